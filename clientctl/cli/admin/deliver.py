@@ -66,7 +66,7 @@ def _deliver(
     without_auth: bool,
     software: Path | None,
     upgrade: bool,
-    pure: bool,
+    pure: bool | None,
     wait: float,
     new_cluster: bool,
     replace: tuple[str, ...],

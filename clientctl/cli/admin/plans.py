@@ -39,7 +39,9 @@ software_option: Final = click.option(
     "otherwise the source tree from which clientctl was installed.",
 )
 pure_option: Final = click.option(
-    "--pure", is_flag=True, help="Install a checkout as plain Python, without compiling it."
+    "--pure/--no-pure",
+    default=None,
+    help="Install a checkout as plain Python, or compile it.  Default: as last time; at first, compile.",
 )
 wait_option: Final = click.option(
     "--wait",

@@ -54,7 +54,7 @@ def _restore(
     dry_run: bool,
     yes: bool,
     software: Path | None,
-    pure: bool,
+    pure: bool | None,
     wait: float,
 ) -> int:
     """Roll the cluster of DIR/cluster.toml back to its backup, or to the snapshot in FILE.

@@ -5,7 +5,7 @@ Each run begins with what the machines and the cluster report, so running it aga
 
 import math
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -25,6 +25,7 @@ from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe import claims, observation
 from clientctl.tools.machines.observe.operator_client import operator_client
+from clientctl.tools.machines.observe.software import PURE_FILE
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import (
     Options,
@@ -80,6 +81,9 @@ class Delivery:
         self._logins = logins
         self._wait_s = wait_s
         self._progress = progress
+        if options.software.is_pure is None:
+            was_pure = (self._directory / PURE_FILE).exists()
+            options = options._replace(software=options.software._replace(is_pure=was_pure))
         self._options = options
         self._lineage_began_at = -math.inf
         """When this run gave the nodes other data. An older backup is not of this cluster."""
@@ -128,6 +132,7 @@ class Delivery:
             Phase.INSTALL_FOLDERS: self._install_folders,
             Phase.RETIRE_OTHERS: self._stop_revoked,
             Phase.INSTALL_NGINX: lambda proxies: self._each(self._install_nginx, proxies),
+            Phase.MASK_WEB_SERVER: lambda proxies: self._each(self._mask_web_server, proxies),
             Phase.FOUND: self._found,
             Phase.REPLACE: self._replace,
             Phase.START: self._start,
@@ -156,12 +161,16 @@ class Delivery:
             raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
 
     def _remember(self) -> None:
-        """Record in the directory what the machines have told."""
+        """Record in the directory what the machines have told, and whether to compile."""
         if self._folders.edition() != self._seen.edition:
             raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
         delivered = (editions.Edition.parse(claim["edition"]) for claim in self._seen.claims.values())
         editions.save(self._directory, self._seen.edition.following(delivered))
         self._folders.note_last_seen(self._seen.last_seen)
+        if self._options.software.is_pure:
+            (self._directory / PURE_FILE).touch()
+        else:
+            (self._directory / PURE_FILE).unlink(missing_ok=True)
         if self._seen.cluster.members:
             self._folders.note_founded()
         for name, facts in self._seen.inspection.facts.items():
@@ -225,6 +234,10 @@ class Delivery:
         )
         self.outcomes.note(proxy.name, "installed NGINX")
 
+    def _mask_web_server(self, proxy: Machine) -> None:
+        self._logins.to(proxy).call(installer.mask_web_server)
+        self.outcomes.note(proxy.name, "masked nginx")
+
     def _stop_revoked(self, machines: Iterable[Machine]) -> None:
         """Each is tried once only, because it may be gone for good."""
 
@@ -273,12 +286,13 @@ class Delivery:
             if node.name in self.outcomes.dropped:
                 raise Blocked(f"{node.name} is not replaced, because the delivery to it has failed")
             self._progress(f"replacing {node.name}")
-            trio.run(expel, self._client(), node.name, self._wait_s)
+            trio.run(expel, self._client(without=self._returning()), node.name, self._wait_s)
             self._ask(Request.JOIN, [node])
 
     def _start(self, machines: Sequence[Machine]) -> None:
         """Give up at once if it is plain that no leader can be elected."""
         nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
+        machines = [machine for machine in machines if machine.name not in self._returning()]
         # A proxy that gets or loses NGINX closes its port for a moment, so the others must serve then.
         switching = [
             machine for machine in machines if self._seen.previews.get(machine.name, remote.Reply()).surplus
@@ -299,7 +313,7 @@ class Delivery:
 
         async def change() -> None:
             await reconcile(
-                self._client(),
+                self._client(without=self._returning()),
                 declared,
                 retired=retired,
                 timeout_s=self._wait_s,
@@ -381,11 +395,18 @@ class Delivery:
         if changes := trio.run(enable_auth, self._client(), names, self._wait_s):
             self.outcomes.note(CLUSTER, *changes)
 
-    def _client(self) -> Administration:
+    def _returning(self) -> set[str]:
+        """Return the nodes whose data the plan moves aside. It may be another cluster's, so they are neither
+        started nor asked for the members before that."""
+        phases = (Phase.REPLACE, Phase.CHANGE_MEMBERS)
+        named = {step.name for step in self.plan.steps if step.is_final and step.phase in phases}
+        return named & {node.name for node in self._description.of(Role.NODE)}
+
+    def _client(self, without: Collection[str] = ()) -> Administration:
         if loss := self._logins.loss():
             raise Blocked(loss)
         try:
-            return operator_client(self._folders, self._logins)
+            return operator_client(self._folders, self._logins, without=without)
         except ValueError as error:
             raise Blocked(str(error)) from None
 

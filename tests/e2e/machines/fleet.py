@@ -157,6 +157,14 @@ class Machine:
         state = subprocess.run(self.argv("systemctl", "is-system-running"), capture_output=True)
         return state.stdout.strip() in (b"running", b"degraded")
 
+    def reboot(self):
+        """Shut it down cleanly, and boot it."""
+        self.attempt("systemctl poweroff")
+        self._nspawn.wait(BOUND_S)
+        self.init = 0
+        self.halt()
+        self.boot()
+
     def cut_power(self):
         """Kill all its processes at once. Unlike a real machine, it keeps what they have not synced."""
         if self.init:

@@ -24,7 +24,10 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
-EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "815443fa"
+EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "d6846621"
+BEFORE_STACK_SETTINGS, BEFORE_MASKED_NGINX = "815443fa", "d6846621"
+PYTHON = Path("/usr/bin/python3")
+"""The host's own builds the layers, because earlier releases may not support the one that runs the tests."""
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
@@ -77,7 +80,7 @@ class Images:
             (layer / "etc").mkdir(parents=True)
             (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
             with TemporaryDirectory(dir=self._cache) as scratch:
-                for release in BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST:
+                for release in {BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, BEFORE_MASKED_NGINX, LAST}:
                     unpack_release(release, Path(scratch), ("deploy",))
                 own = {
                     it.read_text(): it for it in (*Path(scratch).glob("*/deploy/requirements*.txt"), *lists)
@@ -90,8 +93,10 @@ class Images:
     def present(self):
         return self._release("present", _sources(), lambda scratch: ROOT)
 
-    def last(self):
-        return self._release(LAST, [], lambda scratch: unpack_release(LAST, scratch, (*INSTALLABLE, "docs")))
+    def of_commit(self, commit):
+        return self._release(
+            commit, [], lambda scratch: unpack_release(commit, scratch, (*INSTALLABLE, "docs"))
+        )
 
     def next(self):
         """This tree with a higher version."""
@@ -131,7 +136,7 @@ class Images:
                 scratch = Path(name)
                 tree = unpack_release(EARLIER, scratch, INSTALLABLE)
                 release = scratch / f"upper/releases/{EARLIER}"
-                call(tree / "deploy/install.sh", "--build", release, "--python", sys.executable)
+                call(tree / "deploy/install.sh", "--build", release, "--python", PYTHON)
                 shutil.copytree(tree / "deploy", release / "deploy")
                 _download(tree / "deploy/requirements.txt", debian.PYTHONS[debian.SUITE], release / "wheels")
                 command = f"{Release(EARLIER, layer).installer} --wheels /releases/{EARLIER}/wheels"
@@ -147,7 +152,7 @@ class Images:
                 # In place of `aws s3 cp --only-show-errors FILE URL`.
                 (scratch / "aws").write_text(f'#!/bin/sh\nexec cp "$4" "{release}.tar.gz"\n')
                 (scratch / "aws").chmod(0o755)
-                path = f"{scratch}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+                path = f"{scratch}:{PYTHON.parent}:{os.environ['PATH']}"
                 script = tree_in(scratch) / "deploy/ec2/release.sh"
                 call(script, "software", "bucket", env={**os.environ, "PATH": path})
                 call("tar", "-xzf", f"{release}.tar.gz", "-C", release)
@@ -183,7 +188,7 @@ class Images:
 
 def _download(requirements, python, directory):
     flags = ("--no-deps", "--only-binary=:all:", f"--python-version={python}", "--dest", directory)
-    call(sys.executable, "-m", "pip", "download", *flags, "--requirement", requirements)
+    call(sys.executable, "-m", "pip", "--python", PYTHON, "download", *flags, "--requirement", requirements)
 
 
 def _compiled_wheel():

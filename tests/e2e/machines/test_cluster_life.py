@@ -222,7 +222,7 @@ def test_a_rollback_and_another_upgrade(site):
     site.laptop.shell(f"{DELIVER} --upgrade --pure --software {site.last_release}")
     assert len(site.releases() - present) == len(site.releases()) == 1
     site.check_that_all_is_well()
-    site.follow([UPGRADE])
+    site.laptop.shell(f"{UPGRADE.command} --no-pure")
     assert site.releases() == present
     site.load.check()
 

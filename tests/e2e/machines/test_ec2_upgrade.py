@@ -1,9 +1,10 @@
-"""An EC2 stack of the last release is upgraded while a stock client writes. It keeps its template and its
+"""An EC2 stack of an earlier release is upgraded while a stock client writes. It keeps its template and its
 secrets."""
 
 import pytest
 
 from clientctl.tools.machines.raftd_python import nginx
+from tests.e2e.machines import fleet as fleets
 from tests.e2e.machines.cloud import LOGICAL, serving
 from tests.e2e.machines.ec2 import (
     GUIDE,
@@ -14,11 +15,10 @@ from tests.e2e.machines.ec2 import (
     launch_by_the_guide,
     upgrade,
 )
-from tests.e2e.machines.images import LAST
+from tests.e2e.machines.images import BEFORE_STACK_SETTINGS, LAST
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import follow
 from tests.repository.deploy.stack import created
-from tests.support.waiting import block_until
 
 pytestmark = ON_EC2
 
@@ -27,20 +27,31 @@ UNIT_NAMES = "systemctl list-units --plain --no-legend 'raftd*' 'proxyd*' 'nginx
 PORTS = "ss -Hltn | awk '{print $4}' | sort"
 
 
+@pytest.fixture(scope="module", params=[BEFORE_STACK_SETTINGS, LAST])
+def earlier(request, images):
+    return images.of_commit(request.param)
+
+
 @pytest.fixture(scope="module")
-def cloud(fleet, images):
-    template = images.last().layer / f"releases/{LAST}/deploy/cloudformation.yaml"
+def fleet(images, earlier):
+    with fleets.fleet(images.debian) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def cloud(fleet, images, earlier):
+    template = earlier.layer / f"releases/{earlier.name}/deploy/cloudformation.yaml"
     with (
         created("raftd", template) as stack,
-        serving(fleet, stack, (images.last(), images.present())) as made,
+        serving(fleet, stack, (earlier, images.present())) as made,
     ):
         yield made
 
 
 @pytest.fixture(scope="module")
-def operator(fleet, cloud):
-    machine = boot_operator(cloud, LAST)
-    launch_by_the_guide(cloud, machine, LAST)
+def operator(fleet, cloud, earlier):
+    machine = boot_operator(cloud, earlier.name)
+    launch_by_the_guide(cloud, machine, earlier.name)
     check_that_all_is_well(fleet)
     return machine
 
@@ -53,22 +64,21 @@ def units_and_ports(fleet):
 def test_the_upgrade_brings_new_settings_and_keeps_the_rest(fleet, operator, images, tmp_path):
     n1, p1 = fleet.machines["n1"], fleet.machines["p1"]
     n1.shell(f"echo '{OWN_SETTING}' >>/etc/raftd/n1.toml")
-    p1.shell(f"echo '{OWN_SETTING}' | tee -a /etc/raftd/proxyd-?.toml")
-    master = p1.shown("nginx", "MainPID")
-    workers = f"cat /proc/{master}/task/{master}/children"
-    former_workers = set(p1.shell(workers).split())
+    p1.shell(f"echo '{OWN_SETTING}' | tee -a /etc/raftd/proxyd*.toml")
     before = units_and_ports(fleet), n1.shell("cat /etc/raftd/n1.toml")
     load = Load(fleet.machines["client"], tmp_path, "load/", "stock_writer.py")
     load.start()
     try:
         upgrade(fleet, operator, images.present())
-        block_until(lambda: former_workers.isdisjoint(p1.shell(workers).split()))
+        # After a reload, a former worker could still cut its connections.
+        p1.wait_for("systemctl status nginx | grep -c 'is shutting down'", "0")
         load.check()
     finally:
         load.stop()
     assert (units_and_ports(fleet), n1.shell("cat /etc/raftd/n1.toml")) == before
     assert p1.shell("cat /etc/nginx/nginx.conf") == nginx.configuration("0.0.0.0:2379", 2, nginx.SYSTEM_NGINX)
     assert p1.shell("cat /etc/raftd/proxyd-?.toml").count(OWN_SETTING) == 2
+    assert "nginx.service" in p1.shown("proxyd@1", "After").split()
     assert not is_auth_on(fleet)
     check_that_all_is_well(fleet)
 

@@ -146,7 +146,8 @@ def test_nginx_is_installed_and_outlasts_a_proxyd(site):
     p1 = site["p1"]
     p1.shell("dpkg --purge $(dpkg-query --show --showformat '${Package} ' '*nginx*')")
     assert "installed NGINX" in site.follow(PROXY["Turn NGINX on"])
-    assert (p1.shown("nginx", "ActiveState"), p1.shown("nginx", "UnitFileState")) == ("inactive", "disabled")
+    p1.shell("apt-get install --yes --reinstall nginx nginx-common")  # as an update does
+    assert (p1.shown("nginx", "ActiveState"), p1.shown("nginx", "UnitFileState")) == ("inactive", "masked")
     assert "permission denied" in site["app"].attempt("clientctl put other 1").stderr
     for unit in INSTANCES:
         p1.shell(f"systemctl kill --signal=KILL {unit}; systemctl stop {unit}")

@@ -48,6 +48,7 @@ UPGRADES = (
     "e2e/machines/test_cluster_life.py",
     "e2e/machines/test_later_deliveries.py",
     "e2e/machines/test_upgrade_behind_nginx.py",
+    "e2e/machines/test_upkeep.py",
 )
 PARTS = {
     "quick": Part(Kind.QUICK),
@@ -97,7 +98,7 @@ PROMISES = {
         "unit/clientctl/machines/test_restore",
     ),
     "earlier releases and their data keep working": (
-        f"{MIXED}test_a_rolling_upgrade_with_authentication[815443fa]",
+        f"{MIXED}test_a_rolling_upgrade_with_authentication[d6846621]",
         "integration/node/lifecycle/test_releases.py",
     ),
     "TLS and users keep others out": (

@@ -1,5 +1,6 @@
 """Calls a cluster with the operator's key in its directory, through the machines' SSH connections."""
 
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -24,11 +25,15 @@ def refresh_operator(certificates: CertificateDirectory) -> None:
             certificates.extend(certificates.directory / OPERATOR, None)
 
 
-def operator_client(folders: MachineFolders, logins: Logins, *, only_nodes: bool = False) -> Administration:
-    """Raises ValueError for invalid files."""
+def operator_client(
+    folders: MachineFolders, logins: Logins, *, only_nodes: bool = False, without: Collection[str] = ()
+) -> Administration:
+    """The machines named in `without` are no endpoints. Raises ValueError for invalid files."""
     description = folders.in_service()
     if only_nodes:
         description = replace(description, machines=description.of(Role.NODE))
+    if others := [machine for machine in description.machines if machine.name not in without]:
+        description = replace(description, machines=others)
     settings = operator_settings(description, str(folders.certificates.directory / OPERATOR))
     tls = Tls(settings["cacert"], settings["cert"], settings["key"])
     return Administration(settings["endpoints"].split(","), CALL_TIMEOUT_S, dial=logins.dialling(tls))

@@ -24,6 +24,8 @@ SOURCES: Final = (
 """What `install.sh` takes from a checkout."""
 SOFTWARE: Final = ".software"
 """In the certificates' directory: the installed software, so that a later machine gets the same release."""
+PURE_FILE: Final = ".pure"
+"""In that directory, from a delivery with --pure until one with --no-pure."""
 BYTES_MAX: Final = 256 * 1024 * 1024
 _DEBIAN_PACKAGE: Final = b"!<arch>\ndebian-binary"
 _INSTALLER: Final = "deploy/install.sh"
@@ -46,8 +48,8 @@ class Choice(NamedTuple):
     """A checkout or a package; by default this program's own checkout."""
     upgrades: bool = False
     """Whether it replaces other software on the machines."""
-    is_pure: bool = False
-    """Whether to do without compiling."""
+    is_pure: bool | None = None
+    """Whether to do without compiling; None for the same as last time."""
 
 
 class Offer(NamedTuple):

@@ -36,6 +36,7 @@ class Phase(IntEnum):
     INSTALL_FOLDERS = auto()
     RETIRE_OTHERS = auto()
     INSTALL_NGINX = auto()
+    MASK_WEB_SERVER = auto()
     FOUND = auto()
     REPLACE = auto()
     STAGE_DATA = auto()
@@ -140,7 +141,7 @@ class _Planner:
         if not restores and (unfinished := seen.unfinished_restore):
             command = seen.mention("restore", *shlex.split(unfinished["command"]))
             self._exclude(CLUSTER, f"left alone, because a restore is unfinished; run {command} again")
-        elif is_new and (obstacle := self._obstacle_to_founding()):
+        elif not restores and (obstacle := self._obstacle_to_founding() if is_new else self._foreign_nodes()):
             self._exclude(CLUSTER, obstacle)
         steps = [*self._of_cluster(conflict, is_new=is_new), *self._retirements()]
         for machine in (
@@ -236,6 +237,27 @@ class _Planner:
             )
         return missing_founders(seen, self._excluded)
 
+    def _foreign_nodes(self) -> str:
+        """Say which nodes run beside a serving cluster. Only the operator knows whose data is to stay."""
+        tables = [report.table for report in self._seen.cluster.nodes.values() if report.table.cluster_id]
+        leaders = [table for table in tables if table.leader == table.member_id]
+        if not leaders:
+            return ""
+        serving = max(leaders, key=lambda table: len(table.members)).cluster_id
+        foreign = sorted(
+            member.name
+            for table in tables
+            for member in table.members
+            if member.id == table.member_id and table.cluster_id != serving
+        )
+        if set(foreign) <= set(self._options.replaced):
+            return ""
+        command = self._seen.mention("deliver", *(word for name in foreign for word in ("--replace", name)))
+        return (
+            f"left alone, because the data on {', '.join(foreign)} belongs to another cluster; to move it "
+            f"aside, stop raftd there, and run {command}"
+        )
+
     def _warnings(self) -> Iterator[str]:
         is_unprotected = self._requires_auth() and is_open(self._seen.cluster)
         if is_unprotected and not (self._options.enables_auth or self._options.restores):
@@ -325,7 +347,10 @@ class _Planner:
     def _files(self, machine: Machine) -> Iterator[Step]:
         name, preview, claim = machine.name, self._preview(machine), self._seen.claims[machine.name]
         if machine in self._gets_software:
-            yield Step(Phase.INSTALL_SOFTWARE, name, f"install {self._seen.software.title}")
+            offer = self._seen.software
+            is_pure = self._options.software.is_pure and offer.software and not offer.software.is_package
+            how = " as plain Python (--no-pure compiles it)" if is_pure else ""
+            yield Step(Phase.INSTALL_SOFTWARE, name, f"install {offer.title}{how}")
         if preview is None or preview.error or self._recovers or not claim["identity"]:
             yield Step(Phase.INSTALL_FOLDERS, name, "install its certificates and settings")
         elif preview.files:
@@ -353,6 +378,10 @@ class _Planner:
             stopped, stale = set(units), stale - {server_unit(machine)}
         if facts and NGINX_UNIT in units and not facts["has_nginx"]:
             yield Step(Phase.INSTALL_NGINX, name, "install the distribution's NGINX")
+        if facts and machine.role is Role.PROXY and facts["update_starts_nginx"]:
+            yield Step(
+                Phase.MASK_WEB_SERVER, name, "mask the unused service nginx, which an update would start"
+            )
         if starting := [unit for unit in units if unit in stopped]:
             yield Step(Phase.START, name, f"enable and start {', '.join(starting)}")
         if NGINX_UNIT in stale:

@@ -204,7 +204,9 @@ def lack_of_memory(count: int, memory_mib: int) -> str:
 
 def unit_settings(settings: str, count: int, layout: Layout) -> str:
     """Return what the unit of each proxyd needs in addition, given proxyd.toml. Raises ValueError."""
-    text = f"{layout.header}[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
+    # A shutdown reverses the order, so NGINX still carries the replies to the calls in flight.
+    text = f"{layout.header}[Unit]\nAfter={layout.unit}.service\n\n"
+    text += f"[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
     values = tomllib.loads(settings)
     logs = PurePosixPath(str(values.get("audit-log") or values.get("audit_log"))).parent
     if re.fullmatch(r"/var/log/raftd(/[\w@-]+)*", str(logs)):

@@ -28,6 +28,7 @@ RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
 """The unit writes it, because systemd forgets its result at a reboot."""
 NGINX: Final = "/usr/sbin/nginx"
+DEFAULT_SITE: Final = "/etc/nginx/sites-enabled/default"
 PROBE_TIMEOUT_S: Final = 4.0
 SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
@@ -87,6 +88,10 @@ class Facts(TypedDict):
     """The content of `SOURCE_FILE`."""
     has_nginx: bool
     """With its stream module."""
+    update_starts_nginx: bool
+    """The distribution's service is off, but the package's next update would turn it on."""
+    serves_default_site: bool
+    """That service runs, or will after a reboot, with the package's site on port 80."""
     enforces_selinux: bool
     running: list[str]
     """All of raftd's services that run, whether or not they are among `units`."""
@@ -120,6 +125,9 @@ def facts(units: list[str]) -> Facts:
         units=states_of(units),
         running=systemd.services("active"),
         has_nginx=has_nginx(),
+        update_starts_nginx=_update_starts_nginx(systemd),
+        serves_default_site=os.path.exists(DEFAULT_SITE)
+        and (systemd.is_running("nginx") or systemd.is_enabled("nginx")),
         enforces_selinux=read_text(Path("/sys/fs/selinux/enforce")) == "1",
         renewal=renewal(),
     )
@@ -139,6 +147,17 @@ def has_nginx() -> bool:
         return False
     built_in = subprocess.run([NGINX, "-V"], capture_output=True, check=False).stderr.split()
     return b"--with-stream" in built_in or any(map(glob.glob, STREAM_MODULES))
+
+
+def _update_starts_nginx(systemd: Systemd) -> bool:
+    """Debian leaves a service off if a link that it has recorded is gone. It has recorded none where an
+    earlier release installed the package under a temporary mask."""
+    return (
+        os.path.exists("/var/lib/dpkg/info/nginx-common.postinst")
+        and not read_text(Path("/var/lib/systemd/deb-systemd-helper-enabled/nginx.service.dsh-also"))
+        and systemd.show("nginx", "UnitFileState") == "disabled"
+        and systemd.show("nginx", "ActiveState") == "inactive"
+    )
 
 
 def call_cluster(key: str, wait_s: int) -> str:

@@ -111,15 +111,15 @@ def install_nginx() -> None:
     if os.path.exists(NGINX):
         _install_packages(module)
     else:
-        # Debian would start a web server on port 80.
-        run("systemctl", "mask", "--runtime", "nginx")
-        try:
-            _install_packages("nginx", module)
-        finally:
-            run("systemctl", "unmask", "--runtime", "nginx")
-        run("systemctl", "disable", "nginx")
+        mask_web_server()
+        _install_packages("nginx", module)
     if not has_nginx():
         raise Refused("its NGINX does not load the stream module; enable that in /etc/nginx/modules-enabled")
+
+
+def mask_web_server() -> None:
+    """Keep Debian from starting NGINX on port 80, at its installation and at each update. Stops nothing."""
+    run("systemctl", "mask", "nginx")
 
 
 def join_group(user: str) -> None:

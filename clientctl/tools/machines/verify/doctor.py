@@ -130,6 +130,12 @@ def _of_machines(
             yield Problem(name, "has not been set up", _DELIVER)
             continue
         yield from _of_units(name, facts["units"])
+        if facts["serves_default_site"] and any(proxy.name == name for proxy in description.of(Role.PROXY)):
+            remedy = (
+                "run `sudo systemctl mask --now nginx` there or, if you use that site, "
+                f"rename {inspection.DEFAULT_SITE}"
+            )
+            yield Problem(name, "NGINX's default site is on, at port 80, which raftd does not need", remedy)
         if name == description.renew_on and facts["renewal"]["directory"] != str(renewer.DIRECTORY):
             yield Problem(name, "does not renew the certificates", _DELIVER)
         else:

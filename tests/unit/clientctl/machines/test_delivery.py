@@ -171,3 +171,16 @@ def test_a_lost_directory_is_rebuilt_and_changes_no_machine(made, tmp_path, deli
     assert run([*setup, "--remove=alice"]) == 0
     revoked = serials(made / "n1/client.crl")
     assert (carol in revoked, alice.serial_number in revoked) == (True, knows_people)
+
+
+@pytest.mark.slow
+def test_the_choice_not_to_compile_is_remembered(deliver, monkeypatch):
+    chosen, plan = [], delivery.plan_delivery
+    monkeypatch.setattr(
+        delivery,
+        "plan_delivery",
+        lambda seen, options: chosen.append(options.software.is_pure) or plan(seen, options),
+    )
+    for flags in "--pure", "--no-pure --dry-run", "", "--no-pure", "":
+        deliver(*flags.split())
+    assert chosen == [True, False, True, False, False]

@@ -148,3 +148,12 @@ def test_what_stands_in_the_way_of_nginx_is_said_beforehand():
     made = plan(seen)
     assert "clientctl setup --nginx 3" in dict(made.problems)["p1"]
     assert "p1 enforces SELinux" in made.warnings[0]
+
+
+def test_nodes_of_different_clusters_are_refused_at_once():
+    seen = observed(cluster=survey(NODES[:2]))
+    seen.cluster.nodes[3] = returned = survey(NODES).leader
+    seen.cluster.leader.table.cluster_id, returned.table.cluster_id, returned.table.member_id = 1, 2, 3
+    assert "`clientctl deliver --replace n3`" in dict(plan(seen).problems)[CLUSTER]
+    assert not plan(seen).names_in(Phase.CHANGE_MEMBERS)
+    assert plan(seen, replaced=["n3"]).names_in(Phase.REPLACE) == ["n3"]
