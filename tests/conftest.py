@@ -39,7 +39,7 @@ OF_PROGRAMS = (
 DIRECTORY_NUMBERS = itertools.count()
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
-COUNTED = ("simulation", "full stack", "search", "decoders")
+COUNTED = ("simulation", "full stack", "search", "decoders", "longest step in ms")
 """What tests count under these names is added up at the end."""
 
 # In the background of a script Ctrl-C is ignored, and by whatever a test starts there as well.

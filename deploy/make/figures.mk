@@ -42,6 +42,7 @@ missing-figures: $(READY) build/etcdload
 	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
 	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)
 	-@$(BIN)/python -m tests.repository.manual.command_times $(COMPILED_BIN)/clientctl
+	-@$(BIN)/python -m tests.repository.manual.large_store $(COMPILED_BIN)
 	@$(BIN)/python -m tests.repository.manual.figures build/figures
 
 # Only the times of whole commands, beside the etcdctl on the PATH, without compiling.

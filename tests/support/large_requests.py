@@ -83,15 +83,15 @@ def copies_by_turn(size_bytes, is_counting):
         trio.lowlevel.remove_instrument(copies)
 
 
-async def fill(channel, count):
-    """Put `count` keys below k/, all with one lease."""
+async def fill(channel, count, lease=LEASE_ID):
+    """Put `count` keys below k/, all with one lease unless that is 0."""
     await channel.unary(LEASE["LeaseGrant"], rpc.LeaseGrantRequest(ID=LEASE_ID, TTL=3600), timeout=BOUND_S)
 
     async def put_each(starts):
         for start in starts:
             numbers = range(start, min(count, start + 100))
             puts = [
-                {"key": b"k/%07d" % at, "value": b"%0100d" % (at * 7919 % count), "lease": LEASE_ID}
+                {"key": b"k/%07d" % at, "value": b"%0100d" % (at * 7919 % count), "lease": lease}
                 for at in numbers
             ]
             txn = rpc.TxnRequest(success=[{"request_put": put} for put in puts])

@@ -15,7 +15,7 @@ from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.tls.refusal_log import RefusalLog
 
 STEP_MAX_S: Final = 0.1
-"""No request may block the loop for longer. A leader that is silent for three times this is deposed."""
+"""A longer step is logged. A leader that is silent for three times this is deposed."""
 SAMPLE_S: Final = STEP_MAX_S / 2
 IDLE_SAMPLE_S: Final = INTERVAL_S
 IDLE_SHARE: Final = 0.1

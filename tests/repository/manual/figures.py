@@ -38,6 +38,8 @@ FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_CO
 LINE_WIDTH = 130
 COMMANDS = "commands"
 """The block that `command_times.py` writes."""
+LARGE_STORE = "large store"
+"""The block that `large_store.py` writes."""
 
 
 def compared(samples, decimals=0, with_ratios=False):

@@ -18,6 +18,7 @@ from tests.repository.manual.figures import (
     BLOCKS,
     COMMANDS,
     FURTHER,
+    LARGE_STORE,
     PAGE,
     README,
     ROOT,
@@ -90,7 +91,7 @@ def blocks_in(root):
         (page, name): content
         for page in (README, PAGE, FURTHER)
         for name, content in re.findall(BLOCK, (root / page).read_text())
-        if name != COMMANDS
+        if name not in (COMMANDS, LARGE_STORE)
     }
 
 

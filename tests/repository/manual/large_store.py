@@ -1,0 +1,118 @@
+"""Measures one member of raftd and one of etcd with millions of keys, for the benchmarks page.
+
+The argument is the folder of raftd's programs. etcd, etcdctl and etcdutl come from the PATH.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import textwrap
+import time
+from collections import defaultdict
+from contextlib import closing, contextmanager
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+import trio
+
+from bench.clusters import etcd
+from bench.clusters.usage import memory
+from raftd.shared.process.ports import PortGuard
+from raftd.shared.transport.client.channel import connect
+from tests.repository.manual.command_times import output_of
+from tests.repository.manual.figures import LARGE_STORE, LINE_WIDTH, PAGE, fill
+from tests.repository.manual.markup import table
+from tests.repository.manual.reference import ROOT
+from tests.support import large_requests
+from tests.support.waiting import BOUND_S
+
+KEYS, ROUNDS = 4_000_000, 3
+POLL_S = 0.02
+
+
+@contextmanager
+def running(argv, address):
+    """Yield a server's process id once it has served a linearizable read, and stop it afterwards."""
+    with subprocess.Popen(argv, stderr=subprocess.DEVNULL) as server:
+        try:
+            deadline = time.monotonic() + BOUND_S
+            while not serves_reads(address):
+                assert server.poll() is None, f"{argv[0]} has exited"
+                assert time.monotonic() < deadline, f"{argv[0]} does not serve"
+                time.sleep(POLL_S)
+            yield server.pid
+        finally:
+            server.terminate()
+
+
+def serves_reads(address):
+    try:
+        return bool(large_requests.post(address, "kv/range", {"key": "aw=="}))
+    except (OSError, AssertionError):
+        return False
+
+
+async def write_keys(address, keys):
+    async with connect(address) as channel:
+        await large_requests.fill(channel, keys, lease=0)
+
+
+def seconds_of(*argv):
+    began = time.monotonic()
+    subprocess.run(argv, check=True, capture_output=True)
+    return time.monotonic() - began
+
+
+def measure(server, restorer, keys):
+    """Return the samples of each row."""
+    samples = defaultdict(list)
+    with TemporaryDirectory() as folder, closing(PortGuard()) as guard:
+        address, peer = (f"127.0.0.1:{guard.take_free()}" for _ in range(2))
+        snapshot, restored = Path(folder, "snapshot.db"), Path(folder, "restored")
+        argv = [server, "--name=n1", f"--data-dir={folder}/data", f"--initial-cluster=n1=http://{peer}"]
+        argv += [f"--{kind}-client-urls=http://{address}" for kind in ("listen", "advertise")]
+        argv += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
+        with running(argv, address) as pid:
+            trio.run(write_keys, address, keys)
+            samples["MiB allocated after the writes"].append(memory(pid)["anonymous_bytes"] >> 20)
+        for _ in range(ROUNDS):
+            began = time.monotonic()
+            with running(argv, address) as pid:
+                restart_s = time.monotonic() - began
+                samples["MiB allocated after a restart"].append(memory(pid)["anonymous_bytes"] >> 20)
+                samples["s from a restart to the first read"].append(restart_s)
+                samples["s to save a snapshot"].append(
+                    seconds_of("etcdctl", f"--endpoints={address}", "snapshot", "save", snapshot)
+                )
+            samples["s to restore it"].append(
+                seconds_of(restorer, "snapshot", "restore", snapshot, f"--data-dir={restored}")
+            )
+            shutil.rmtree(restored)
+    return samples
+
+
+def cell(samples):
+    shown = "{:,}" if isinstance(samples[0], int) else "{:.1f}"
+    middle, lowest, highest = (shown.format(pick(samples)) for pick in (median, min, max))
+    return middle if lowest == highest else f"{middle} ({lowest}\N{EN DASH}{highest})"
+
+
+def main(programs, keys=KEYS):
+    raftd, clientctl, python = (Path(programs, name) for name in ("raftd", "clientctl", "python"))
+    load = os.getloadavg()[0]
+    theirs, ours = measure(etcd.find(), "etcdutl", keys), measure(raftd, clientctl, keys)
+    rows = [[row, cell(theirs[row]), cell(ours[row])] for row in ours]
+    conditions = (
+        f"The keys were written once, and the rest was repeated {ROUNDS} times, with etcd "
+        f"{etcd.version(etcd.find())} and {output_of(raftd, '--version').strip()} on "
+        f"{output_of(python, '--version').strip()}. The machine had a load average of {load:.1f} before."
+    )
+    block = f"{table([f'{keys:,} keys', 'etcd', 'raftd'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
+    fill(ROOT / PAGE, LARGE_STORE, block)
+    print(block)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
