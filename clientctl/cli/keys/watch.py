@@ -215,7 +215,8 @@ async def _read_watches(settings: Settings, client: "Client", jobs: "Supervisor"
 
     from clientctl.errors import KeyValueError
 
-    lines = InputLines(WATCH_LINE_BYTES_MAX)
+    # Python aborts at its exit if an abandoned thread still holds the lock of the input's buffer.
+    lines = InputLines(WATCH_LINE_BYTES_MAX, reads_ahead=False)
     watches: list[Watch] = []
     failures: list[Exception] = []
     status = DONE

@@ -1,6 +1,7 @@
 """Another program has made a command's standard streams non-blocking."""
 
 import os
+import signal
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
@@ -13,7 +14,8 @@ from tests.unit.clientctl.cli.descriptors import socket_pair, terminal
 
 # Closes a descriptor when the command first waits for a stream. Its exit does that too.
 PROGRAM = """
-import os, select, sys
+import os, select, signal
+signal.signal(signal.SIGINT, signal.default_int_handler)
 from {package}.main import main
 wait, is_waiting = select.select, open({descriptor}, "wb")
 select.select = lambda *arguments: (is_waiting.close(), wait(*arguments))[1]
@@ -45,12 +47,12 @@ def waiting(client, line, stream, descriptor, status=0):
     os.set_blocking(descriptor, False)
     ours, theirs = os.pipe()
     argv = [sys.executable, "-c", PROGRAM.format(package=package, descriptor=theirs), *arguments]
-    with subprocess.Popen(argv, pass_fds=[theirs], **{stream: descriptor}) as process, open(ours) as signal:
+    with subprocess.Popen(argv, pass_fds=[theirs], **{stream: descriptor}) as process, open(ours) as sign:
         os.close(theirs)
-        signal.read()
+        sign.read()
         assert not os.get_blocking(descriptor)
         os.close(descriptor)
-        yield
+        yield process
     assert process.returncode == status
 
 
@@ -94,3 +96,11 @@ def test_output_waits_for_room(client, connect, line, stream, status, expected):
             received += part
     os.close(reader)
     assert expected in received
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["put k", "txn", "watch -i"])
+def test_ctrl_c_ends_the_wait_for_input(client, line):
+    reader, writer = os.pipe()
+    with open(writer, "wb"), waiting(client, f"clientctl {line}", "stdin", reader, 130) as process:
+        process.send_signal(signal.SIGINT)
