@@ -25,12 +25,13 @@ class Declarer(Administrator):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._declaring = trio.Lock()
+        self.reached = 0
+        """The number of declarations that the members have reached. One step may make two."""
         self._random = cluster.world.random("declarations")
 
     @property
-    def declaring(self) -> int:
-        """The number of declarations that are being applied, or wait for their turn."""
-        return self._declaring.locked() + self._declaring.statistics().tasks_waiting
+    def is_declaring(self) -> bool:
+        return self._declaring.locked()
 
     @means("declares {size} members", 20, FEATURE)
     async def declare(self, size: int) -> None:
@@ -66,6 +67,7 @@ class Declarer(Administrator):
             for name in spare:
                 self._start_declared(name, everybody, is_member=name in members)
             await self._reconcile({name: everybody[name] for name in spare})
+            self.reached += 1
             await trio.sleep(FORMER_NODES_RUN_S)
             for server in former:
                 _restart(server)
@@ -92,6 +94,7 @@ class Declarer(Administrator):
         voters = {name: it.ID for name, it in members.items() if not it.isLearner}
         if not members.keys() == voters.keys() == declared.keys() or not kept.items() <= voters.items():
             self.story.fail("the members are not the declared ones", f"{list(members)}, before {kept}")
+        self.reached += 1
         self.story.count("declarations reached")
 
     def _stop_all_but(self, declared: dict[str, str]) -> None:

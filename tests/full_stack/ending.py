@@ -65,11 +65,15 @@ def end(stage: Stage) -> None:
 def _finish_declarations(stage: Stage) -> None:
     """Give each declaration its own time, and clear the alarms that it may be waiting for."""
     administrator, operator = stage.administrator, stage.operator
-    while count := administrator.declaring:
+    while administrator.is_declaring:
+        before = administrator.reached
         stage.expect("a healed cluster does not serve", lambda: not operator.unfinished)
         if operator.has_raised_alarm:
             operator.begin(operator.await_no_alarms)
-        stage.expect("a declaration is not reached", lambda count=count: administrator.declaring < count)
+        stage.expect(
+            "a declaration is not reached",
+            lambda before=before: administrator.reached > before or not administrator.is_declaring,
+        )
 
 
 def _roll_back(stage: Stage, member_id: int, image: Path) -> None:

@@ -327,3 +327,8 @@ def test_another_cluster_at_the_advertised_addresses_gets_no_call():
 def test_a_restarted_proxy_serves_a_new_cluster_without_users():
     story = simulate("--replay", STORIES / "refounded_without_users.txt")
     assert re.search(r"they found a new cluster.*the proxies are restarted", story, re.DOTALL)
+
+
+@pytest.mark.slow
+def test_busy_members_are_exchanged_and_return():
+    assert "administrator: removing n7" in simulate("--replay", STORIES / "slow_exchange.txt", "--log")
