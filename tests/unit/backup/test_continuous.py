@@ -239,7 +239,7 @@ async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, b
 async def test_an_audit_in_flight_does_not_take_our_failed_verification_for_anothers(
     client, backup, monkeypatch, ends_after
 ):
-    audit, hash_kv = Chain.audit, client.hash_kv
+    audit, hash_kv = Chain.check_all, client.hash_kv
     began, released, audited = trio.Event(), trio.Event(), trio.Event()
 
     def slow_audit(chain, repository):
@@ -257,7 +257,7 @@ async def test_an_audit_in_flight_does_not_take_our_failed_verification_for_anot
         return reply
 
     async with backup.running(client) as health, trio.open_nursery() as nursery:
-        monkeypatch.setattr(Chain, "audit", slow_audit)
+        monkeypatch.setattr(Chain, "check_all", slow_audit)
         await began.wait()
         monkeypatch.setattr(client, "hash_kv", wrong_once)
         if ends_after == "the failure":

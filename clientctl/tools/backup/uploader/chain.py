@@ -42,25 +42,29 @@ class Chain:
         for entry in self._ends:
             _require(repository, entry)
 
-    def audit(self, repository: Repository) -> list[Entry]:
-        """Look for all objects. Return the newest other segment with changes, and the newest passed check of
-        each snapshot."""
+    def check_all(self, repository: Repository) -> Timeline:
+        """Look for all objects. Return what the storage has of the timeline, from the oldest of them on."""
         ours = [self.base, *self.segments]
         identity = self.base.timeline
         timeline = Timeline(identity, repository.entries(identity.folder, min(entry.name for entry in ours)))
         sizes = {entry.name: entry.size_bytes for entry in timeline.entries}
         for entry in ours:
-            if (size_bytes := sizes.pop(entry.name, None)) != entry.size_bytes:
+            if (size_bytes := sizes.get(entry.name)) != entry.size_bytes:
                 fate = "vanished from" if size_bytes is None else "changed in"
                 raise Lost(f"{entry.name} has {fate} the storage")
         if not self.has_failed and (failed := timeline.failure(self.base)):
             raise Lost(f"revision {failed.revision} has failed another uploader's verification")
+        return timeline
+
+    def foreign_objects(self, timeline: Timeline) -> list[Entry]:
+        """Return what another uploader may have stored since the base: the newest segment with changes that
+        is not in this chain, and the newest passed check of each snapshot."""
+        ours = {segment.name for segment in self.segments}
         changes = [
             segment
             for segment in timeline.segments
-            if segment.name in sizes and segment.after < segment.revision
+            if segment.name not in ours and segment.revision > max(segment.after, self.base.revision)
         ]
-        changes = [change for change in changes if change.revision > self.base.revision]
         checks = [check for check in timeline.of_kind(VERIFIED) if check.position > self.base.position]
         # The uploader of a clone replays its own snapshot, so only the checks of that one give it away.
         newest_by_snapshot = {(check.after, check.begin_ms): check for check in checks}

@@ -14,6 +14,7 @@ from clientctl.tools.backup.lineage import check_last_change, origin_of, read_ha
 from clientctl.tools.backup.objects import SEGMENT, Check, Entry, RecordedEvents, Segment
 from clientctl.tools.backup.snapshot_file import rows_of
 from clientctl.tools.backup.uploader.attachment import Start, twins_of
+from clientctl.tools.backup.uploader.chain import Chain
 from clientctl.tools.backup.uploader.clock import has_passed
 from clientctl.tools.backup.uploader.context import Context, in_thread
 from clientctl.tools.backup.uploader.observer import read_auth, read_leases, read_members
@@ -173,15 +174,19 @@ class Recorder:
                 return self._stop(Spliced(f"timeline {number} has the changes of a clone of the cluster"))
 
     async def _audit_chain(self) -> list[Entry]:
-        """See `Chain.audit`."""
-        chain, repository = self.chain, self._context.repository
+        """Check that the chain is whole, and return its `foreign_objects`."""
+
+        def audit(chain: Chain) -> list[Entry]:
+            return chain.foreign_objects(chain.check_all(self._context.repository))
+
+        chain = self.chain
         try:
-            return await in_thread(chain.audit, repository)
+            return await in_thread(audit, chain)
         except Lost:
             if chain is self.chain:
                 raise
         # The chain has changed meanwhile, so the audit may have seen our own failed verification.
-        return await in_thread(self.chain.audit, repository)
+        return await in_thread(audit, self.chain)
 
     async def _compare(self, entry: Entry) -> None:
         """Raise Diverged if another uploader's segment or check is not of this cluster."""

@@ -19,6 +19,10 @@ from raftd.shared.restore_space import restore_bytes
 
 HexBuckets = dict[str, dict[str, str]]
 """Rows by the name of their bucket, with keys and values in hexadecimal."""
+UNFOUNDED: Final = 0
+"""The cluster id of data with which a node has never been a member."""
+UNKNOWN: Final = None
+"""The cluster id of data that lacks its log, because a move was interrupted."""
 _SMALL_BUCKETS: Final = ("meta", "auth", "authRoles", "authUsers")
 _CRC_BYTES: Final = 4
 _READ_BYTES: Final = 1 << 20
@@ -32,7 +36,7 @@ class SnapshotContents(TypedDict):
 
 class DataContents(TypedDict):
     cluster_id: int | None
-    """0 if the node has never been a member with this data; None if an interrupted move has taken its log."""
+    """May be `UNFOUNDED` or `UNKNOWN`."""
     has_tables: bool
     written_ms: int
     has_auth: bool
@@ -92,7 +96,7 @@ def of_directories(paths: list[str]) -> dict[str, DataContents]:
             has_auth, revision, users = msgpack.unpackb(row[:-_CRC_BYTES])[1:4] if row else (False, 0, [])
             cluster_id = msgpack.unpackb(msgpack.unpackb(cluster)[1])[1] if cluster else 0
             found[path] = DataContents(
-                cluster_id=cluster_id if Path(path, "log.mdb").exists() else None,
+                cluster_id=cluster_id if Path(path, "log.mdb").exists() else UNKNOWN,
                 written_ms=int(max(file.stat().st_mtime for file in Path(path).iterdir()) * 1000),
                 has_tables=Path(path, "data.mdb").exists(),
                 has_auth=has_auth,

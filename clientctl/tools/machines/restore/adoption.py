@@ -45,37 +45,52 @@ def with_evidence_of_auth(seen: Observation) -> Observation:
 
 
 def of_snapshot(seen: Observation, options: Options, snapshot: Snapshot) -> Adoption:
-    """Raises InvalidSetup."""
-    meta, head, roles, users = (
-        from_hex(snapshot.buckets.get(name, {})) for name in ("meta", "auth", "authRoles", "authUsers")
-    )
-    forks = ancestors_in(meta.get(SNAPSHOT_KEY, b""), snapshot.revision)
+    """For a snapshot that the nodes are about to restore. Raises InvalidSetup."""
+    forks = ancestors_in(_rows(snapshot, "meta").get(SNAPSHOT_KEY, b""), snapshot.revision)
     lineage, ids = seen.last_seen.lineage, [fork.parent for fork in forks]
-    is_file, is_kin = bool(snapshot.digest), not set(lineage).isdisjoint(ids)
+    # A restore point of the backup has no digest, and is always of this cluster's lineage.
+    is_unrelated = bool(snapshot.digest) and set(lineage).isdisjoint(ids)
+    # A file that names a cluster may well be ours, if we do not know our own lineage.
+    auth = _adopt_auth(seen, options, snapshot, is_foreign=is_unrelated and bool(lineage or not ids))
+    buckets = _adopt_lineage(snapshot, forks, lineage) if is_unrelated and lineage else {}
+    notes = [
+        _data_note(snapshot, ids, lineage),
+        *auth.notes,
+        *_backup_notes(seen, "continues in a new timeline"),
+    ]
+    return Adoption(notes, auth.has_auth, auth.buckets | buckets)
+
+
+def _adopt_auth(seen: Observation, options: Options, snapshot: Snapshot, *, is_foreign: bool) -> Adoption:
+    """Keep authentication on if the snapshot or the cluster has it, and then let the delivered users in."""
+    head, roles, users = (_rows(snapshot, name) for name in ("auth", "authRoles", "authUsers"))
     had_auth = head.get(_ENABLED) == b"\1"
     if not (had_auth or snapshot.is_newest):
         _refuse_if_undecided(seen, options)
     has_auth, buckets = had_auth or _must_protect(seen, options), HexBuckets()
-    is_foreign = is_file and not is_kin and bool(lineage or not ids)
     granted = _add_users(_delivered_users(seen), users, roles, is_foreign=is_foreign) if has_auth else []
     if granted or has_auth != had_auth:
         revision = int.from_bytes(head.get(_REVISION, b"\1")) + 1
         head |= {_ENABLED: b"\1", _REVISION: revision.to_bytes(8)}
-        buckets |= {"auth": in_hex(head.items()), "authRoles": in_hex(roles.items())}
-        buckets["authUsers"] = in_hex(users.items())
-    if is_file and lineage and not is_kin:
-        # Ancestors that share no revision: the proxies and the uploader follow, and no client resumes.
-        adopted = [Fork(parent, 0) for parent in dict.fromkeys(lineage)]
-        meta[SNAPSHOT_KEY] = pack([list(fork) for fork in (*forks[: ANCESTORS_MAX - len(adopted)], *adopted)])
-        buckets["meta"] = in_hex(meta.items())
-    moment = f"{'in a file that was last written at' if is_file else 'as of'} {_moment(snapshot.time_ms)}"
+        changed = {"auth": head, "authRoles": roles, "authUsers": users}
+        buckets = {name: in_hex(rows.items()) for name, rows in changed.items()}
     notes = [
-        f"Data: {_owner(ids, lineage)}, {moment}",
         _auth_note(seen, had_auth=had_auth, has_auth=has_auth),
         _users_note(seen, [name.decode(errors="replace") for name in users], granted),
-        *_backup_notes(seen, "continues in a new timeline"),
     ]
     return Adoption(notes, has_auth, buckets)
+
+
+def _adopt_lineage(snapshot: Snapshot, forks: Sequence[Fork], lineage: Sequence[int]) -> HexBuckets:
+    """Add this cluster's lineage to the snapshot's ancestors, so that the proxies and the uploader follow.
+    They share no revision with it, so no client resumes."""
+    adopted = [Fork(parent, 0) for parent in dict.fromkeys(lineage)]
+    ancestors = pack([list(fork) for fork in (*forks[: ANCESTORS_MAX - len(adopted)], *adopted)])
+    return {"meta": in_hex((_rows(snapshot, "meta") | {SNAPSHOT_KEY: ancestors}).items())}
+
+
+def _rows(snapshot: Snapshot, bucket: str) -> dict[bytes, bytes]:
+    return from_hex(snapshot.buckets.get(bucket, {}))
 
 
 def of_data(
@@ -143,6 +158,11 @@ def _add_users(
     return granted
 
 
+def _data_note(snapshot: Snapshot, ids: Sequence[int], lineage: Sequence[int]) -> str:
+    when = "in a file that was last written at" if snapshot.digest else "as of"
+    return f"Data: {_owner(ids, lineage)}, {when} {_moment(snapshot.time_ms)}"
+
+
 def _owner(ids: Sequence[int], lineage: Sequence[int]) -> str:
     if not ids:
         return "that of an etcd, or of ANOTHER cluster that the snapshot does not name"
@@ -183,7 +203,7 @@ def _users_note(seen: Observation, users: Collection[str], granted: Collection[s
 
 def _backup_notes(seen: Observation, change: str) -> Iterator[str]:
     if url := seen.description.backup:
-        yield f"Backup: {change}, beside the earlier moments in {url}"
+        yield f"Backup: {change}, beside the earlier restore points in {url}"
 
 
 def _listed(names: Collection[str]) -> str:

@@ -1,8 +1,23 @@
-"""The rules that add a restore, or its undoing, to the plan of a delivery. They do no I/O."""
+"""The rules that add a restore, or its undoing, to the plan of a delivery. They do no I/O.
+
+Either can be interrupted anywhere, so each node keeps a `Record` of the stage that it has reached:
+
+| stage    | the node is          | its former data is in | its new data is in   |
+|----------|----------------------|-----------------------|----------------------|
+| STAGED   | running              | `present_data`        | `Record.incoming`    |
+| STOPPING | stopped, or stopping | `present_data`        | `Record.incoming`    |
+| EMPTYING | stopped              | either, while moving  | `Record.incoming`    |
+| FILLING  | stopped              | `earlier_data`        | either, while moving |
+| SWITCHED | ready to start       | `earlier_data`        | `present_data`       |
+| DONE     | serving              | `earlier_data`        | `present_data`       |
+
+No node is started until all have switched. An undoing goes through the same stages, with the `earlier_data`
+of the restore as its new data.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from clientctl.tools.machines.describe.configuration import peer_url
@@ -11,7 +26,7 @@ from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.plan.steps import Plan, Step
-from clientctl.tools.machines.raftd_python.contents import DataContents
+from clientctl.tools.machines.raftd_python.contents import UNFOUNDED, UNKNOWN, DataContents
 from clientctl.tools.machines.restore.observation import Snapshot
 from clientctl.tools.machines.system_python.restorer import (
     DONE,
@@ -29,6 +44,21 @@ from raftd.shared.settings.units import format_size
 from raftd.shared.tls.identity import Role
 
 UNDO: Final = "--undo"
+
+
+class Keep:
+    """The node keeps its present data."""
+
+
+class Empty:
+    """The node sets its present data aside, and starts without any."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceWith:
+    """The node sets its present data aside, and takes the content of this directory."""
+
+    path: str
 
 
 def choose_nodes(seen: Observation, delivery: Plan) -> list[str]:
@@ -87,7 +117,9 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
         incoming="",
     )
     if command == UNDO and not unfinished and not _with_earlier_data(seen, new):
-        raise InvalidSetup("no node has data from before the last restore; restore another moment instead")
+        raise InvalidSetup(
+            "no node has data from before the last restore; choose another restore point instead"
+        )
     return new
 
 
@@ -110,29 +142,33 @@ def _undoing_of(seen: Observation, last: Record) -> tuple[int, str]:
 
 def _may_have_served(seen: Observation, number: int, witnesses: list[str]) -> bool:
     """False if these nodes show that no cluster was ever founded with the data of a restore."""
-    ids, is_unswitched = [], False
-    for name in seen.volumes.keys() & witnesses:
-        if (own := _record_on(seen, name, number)) and own["stage"] >= SWITCHED:
-            later = (record for record in seen.volumes[name]["records"] if record["id"] > number)
-            move = next((record for record in later if record["stage"] >= EMPTYING), None)
-            paths = [earlier_data(name, move["id"])] if move else []
-            paths += [present_data(name)] if not move or move["stage"] == EMPTYING else []
-            ids.append(_cluster_id_in(seen, paths))
-        elif own:
-            is_unswitched = True  # no node is started until all have switched
-    return any(ids) or (None in ids and not is_unswitched)
+    names = [name for name in seen.volumes.keys() & witnesses if _record_on(seen, name, number)]
+    switched = [name for name in names if _has_switched(seen, name, number)]
+    ids = {_cluster_id_in(seen, _restored_data(seen, name, number)) for name in switched}
+    if ids - {UNKNOWN, UNFOUNDED}:
+        return True
+    return UNKNOWN in ids and switched == names  # no node is started until all have switched
+
+
+def _restored_data(seen: Observation, name: str, number: int) -> list[str]:
+    """Return the directories that now hold the data which a restore has given to a node."""
+    later = (record for record in seen.volumes[name]["records"] if record["id"] > number)
+    move = next((record for record in later if record["stage"] >= EMPTYING), None)
+    if move is None:
+        return [present_data(name)]
+    set_aside = earlier_data(name, move["id"])
+    return [set_aside, present_data(name)] if move["stage"] == EMPTYING else [set_aside]
 
 
 def _cluster_id_in(seen: Observation, paths: list[str]) -> int | None:
-    """Return `DataContents.cluster_id` of the first of these directories that tells it."""
+    """Return the first `DataContents.cluster_id` of these directories that is not `UNKNOWN`."""
     ids = (seen.data[path]["cluster_id"] for path in paths if path in seen.data)
-    return next((cluster_id for cluster_id in ids if cluster_id is not None), None)
+    return next((cluster_id for cluster_id in ids if cluster_id is not UNKNOWN), UNKNOWN)
 
 
 def _refuse_if_serving(seen: Observation, unfinished: Record, ready: list[str]) -> None:
     """Raise InvalidSetup if starting a restore over could drop writes that its cluster has acknowledged."""
-    records = [_record_on(seen, name, unfinished["id"]) for name in ready]
-    if records and all(own and own["stage"] >= SWITCHED for own in records) and seen.cluster.nodes:
+    if ready and all(_has_switched(seen, name, unfinished["id"]) for name in ready) and seen.cluster.nodes:
         missing = ", ".join(name for name in unfinished["nodes"] if name not in ready)
         raise InvalidSetup(
             f"the restored cluster runs already, but without {missing}; bring that back, or else run "
@@ -140,22 +176,38 @@ def _refuse_if_serving(seen: Observation, unfinished: Record, ready: list[str]) 
         )
 
 
-def incoming_of(seen: Observation, record: Record, name: str) -> str:
-    """Return a node's `Record.incoming`."""
+def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | ReplaceWith:
+    """Decide what a restore, or an undoing, does with the data of a node."""
     if record["command"] != UNDO:
-        return staged_data(name, record["id"])
+        return ReplaceWith(staged_data(name, record["id"]))
     if begun := _record_on(seen, name, record["id"]):
-        return begun["incoming"]
+        if not begun["incoming"]:
+            return Keep()
+        return (
+            Empty()
+            if begun["incoming"] == staged_data(name, record["id"])
+            else ReplaceWith(begun["incoming"])
+        )
     undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
     has_ended = any(known["stage"] == DONE for known in undone)
     # A node that was left behind in the middle of that move may have got other data since.
     is_torn = has_ended and any(own["stage"] == EMPTYING for own in _undone_by(record, seen.volumes[name]))
     if (number := _first_move(seen.volumes[name], record)) and not is_torn:
-        return earlier_data(name, number)
+        return ReplaceWith(earlier_data(name, number))
     if not has_ended or _has_stayed_out(seen, record, name):
-        return ""
-    # It may have joined the restored cluster since. Nothing is staged, so this empties it.
-    return staged_data(name, record["id"])
+        return Keep()
+    return Empty()  # it may have joined the restored cluster since
+
+
+def incoming_of(seen: Observation, record: Record, name: str) -> str:
+    """Return a node's `Record.incoming`, which is the stored form of `_change_of`."""
+    match _change_of(seen, record, name):
+        case Keep():
+            return ""
+        case Empty():
+            return staged_data(name, record["id"])  # an undoing stages nothing there
+        case ReplaceWith(path):
+            return path
 
 
 def resulting_data(seen: Observation, record: Record) -> list[DataContents]:
@@ -166,7 +218,7 @@ def resulting_data(seen: Observation, record: Record) -> list[DataContents]:
 
 def is_in_place(seen: Observation, record: Record) -> bool:
     """True if no node's data is still to be replaced."""
-    return all(_has_switched(seen, name, record) for name in record["nodes"])
+    return all(_has_switched(seen, name, record["id"]) for name in record["nodes"])
 
 
 def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapshot) -> None:
@@ -222,7 +274,7 @@ def needs_snapshot(record: Record) -> bool:
 def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Iterator[Step]:
     yield Step(Phase.STOP_NODES, CLUSTER, _loss(seen, record, snapshot), is_final=True)
     for name in sorted(seen.volumes.keys() - delivery.excluded):
-        if _has_switched(seen, name, record):
+        if _has_switched(seen, name, record["id"]):
             continue
         yield Step(Phase.STOP_NODES, name, f"stop raftd@{name}")
         if name not in record["nodes"]:
@@ -231,7 +283,8 @@ def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot
             size = f" ({format_size(snapshot.size_bytes)})" if snapshot else ""
             yield Step(Phase.STAGE_DATA, name, f"receive the snapshot{size}, and fill a new data directory")
         text = f"replace its data, and keep the present data in {earlier_data(name, record['id'])}"
-        yield Step(Phase.SWITCH_DATA, name, text if incoming_of(seen, record, name) else "keep its data")
+        is_kept = isinstance(_change_of(seen, record, name), Keep)
+        yield Step(Phase.SWITCH_DATA, name, "keep its data" if is_kept else text)
     if record["command"] == UNDO:
         for name in record["nodes"]:
             yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster, if it was no member then")
@@ -247,9 +300,7 @@ def _loss(seen: Observation, record: Record, snapshot: Snapshot | None) -> str:
     if not needs_snapshot(record):
         loss = "" if is_in_place(seen, record) else "; every later write is lost"
         return f"finish the restore of {record['title']}{loss}"
-    title = (
-        snapshot.title if snapshot else "that moment of the backup, which can be read once raftd is installed"
-    )
+    title = snapshot.title if snapshot else "that restore point, which can be read once raftd is installed"
     present = max((report.table.revision for _, report in seen.cluster.servers()), default=0)
     extent = f" (the cluster has reached revision {present})" if present else ""
     return f"go back to {title}; every later write is lost, also to users and roles{extent}"
@@ -259,8 +310,8 @@ def _record_on(seen: Observation, name: str, number: int) -> Record | None:
     return next((record for record in seen.volumes[name]["records"] if record["id"] == number), None)
 
 
-def _has_switched(seen: Observation, name: str, record: Record) -> bool:
-    own = _record_on(seen, name, record["id"])
+def _has_switched(seen: Observation, name: str, number: int) -> bool:
+    own = _record_on(seen, name, number)
     return own is not None and own["stage"] >= SWITCHED
 
 
@@ -283,8 +334,9 @@ def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
     if _first_move(seen.volumes[name], undoing) or not seen.claims[name]["has_data"]:
         return False
     kept = (earlier_data(other, _first_move(volume, undoing)) for other, volume in seen.volumes.items())
-    earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {None}
-    if earlier_ids and (present_id := _cluster_id_in(seen, [present_data(name)])):
+    earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {UNKNOWN}
+    present_id = _cluster_id_in(seen, [present_data(name)])
+    if earlier_ids and present_id not in (UNKNOWN, UNFOUNDED):
         return present_id in earlier_ids
     leader = seen.cluster.leader
     return leader is not None and all(
@@ -300,26 +352,25 @@ def _with_earlier_data(seen: Observation, undoing: Record) -> list[str]:
         filled = [earlier_data(name, number) for number in seen.volumes[name]["kept"]]
         filled += [present_data(name)] if seen.claims[name]["has_data"] else []
         paths = [path for path in _sources(seen, undoing, name) if path in filled]
-        copies, cluster_id = (
-            [seen.data[path] for path in paths if path in seen.data],
-            _cluster_id_in(seen, paths),
-        )
+        copies = [seen.data[path] for path in paths if path in seen.data]
+        cluster_id = _cluster_id_in(seen, paths)
         if paths and not copies:
             unknown.append(name)
-        elif cluster_id is not None and any(copy["has_tables"] for copy in copies):
+        elif cluster_id is not UNKNOWN and any(copy["has_tables"] for copy in copies):
             by_cluster[cluster_id].append(name)
     return sorted([*unknown, *max(by_cluster.values(), key=len, default=[])])
 
 
 def _sources(seen: Observation, record: Record, name: str) -> list[str]:
     """Return the directories with the data that a node will have. It is in two during an interrupted move."""
-    incoming, own = incoming_of(seen, record, name), _record_on(seen, name, record["id"])
-    if not incoming or _has_switched(seen, name, record):
+    change, own = _change_of(seen, record, name), _record_on(seen, name, record["id"])
+    if isinstance(change, Keep) or _has_switched(seen, name, record["id"]):
         return [present_data(name)]
+    if isinstance(change, Empty):
+        return []
     is_moving_out = any(
-        other["stage"] == EMPTYING and incoming == earlier_data(name, other["id"])
+        other["stage"] == EMPTYING and change.path == earlier_data(name, other["id"])
         for other in seen.volumes[name]["records"]
     )
-    return (
-        [incoming, present_data(name)] if is_moving_out or (own and own["stage"] == FILLING) else [incoming]
-    )
+    is_moving_in = own is not None and own["stage"] == FILLING
+    return [change.path, present_data(name)] if is_moving_out or is_moving_in else [change.path]
