@@ -5,12 +5,13 @@ A batch counts as finished when its last operation is. Only the audit log needs 
 
 import math
 import time
+from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftd.shared import errors
 from raftd.shared.admission.admission import CallTicket
-from raftd.shared.admission.lanes import Ticket
+from raftd.shared.admission.lanes import Lane, Ticket
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, Written
@@ -28,21 +29,16 @@ ABANDONED_AFTER_S: Final = 2 * REQUEST_TIMEOUT_S
 
 
 class BatchTicket(Ticket):
-    """The ticket of a batch of commands, or else of reads."""
+    """The ticket of a batch. Its operations have a `session`, and within that the ascending `numbers`."""
 
-    def __init__(self, meter: "StreamMeter", batch: Batch | None, reads: Sequence[Read]) -> None:
-        lanes = meter.admission.lanes
-        if batch is None:
-            super().__init__(
-                meter.client, lanes.reads, len(reads), sum([len(read.request) for read in reads])
-            )
-        else:
-            super().__init__(meter.client, lanes.commands, len(batch.kinds), sum(map(len, batch.requests)))
+    def __init__(
+        self, meter: "StreamMeter", lane: Lane, session: int, numbers: Sequence[int], size_bytes: int
+    ) -> None:
+        super().__init__(meter.client, lane, len(numbers), size_bytes)
         self.meter = meter
-        self.batch = batch
-        self.reads = reads
-        self.session: int = _READS if batch is None else batch.session
-        self.last: int = reads[-1].id if batch is None else batch.sequences[-1]
+        self.session = session
+        self.numbers = numbers
+        self.last: int = numbers[-1]
 
     def start(self) -> None:
         self.meter.on_decided(self, None)
@@ -51,17 +47,52 @@ class BatchTicket(Ticket):
         self.meter.on_decided(self, status)
 
     def remaining_s(self) -> float:
-        sent_ms = (
-            [read.remaining_ms for read in self.reads] if self.batch is None else self.batch.remaining_ms
-        )
+        sent_ms = self.timeouts_ms()
         # Its stream is not read meanwhile, so one without a deadline can wait for ever.
         return max(sent_ms) / 1000 - (time.monotonic() - self.began_at) if all(sent_ms) else math.inf
 
+    @abstractmethod
+    def timeouts_ms(self) -> Sequence[int]:
+        """Return the time that each operation had left when it was sent; 0 for no deadline."""
+
+    @abstractmethod
     def operation(self, index: int) -> tuple[str, bytes]:
         """Return the name and request of one operation."""
-        if self.batch is None:
-            return "Txn" if self.reads[index].txn else "Range", self.reads[index].request
-        return OF_KIND.get(self.batch.kinds[index], "Session"), self.batch.requests[index]
+
+    @abstractmethod
+    def pass_to(self, on_admitted: Admitted, refusal: Status | None) -> None: ...
+
+
+class ReadTicket(BatchTicket):
+    def __init__(self, meter: "StreamMeter", reads: Sequence[Read]) -> None:
+        size_bytes = sum([len(read.request) for read in reads])
+        super().__init__(meter, meter.admission.lanes.reads, _READS, [read.id for read in reads], size_bytes)
+        self._reads = reads
+
+    def timeouts_ms(self) -> Sequence[int]:
+        return [read.remaining_ms for read in self._reads]
+
+    def operation(self, index: int) -> tuple[str, bytes]:
+        return "Txn" if self._reads[index].txn else "Range", self._reads[index].request
+
+    def pass_to(self, on_admitted: Admitted, refusal: Status | None) -> None:
+        on_admitted(None, self._reads, refusal)
+
+
+class CommandTicket(BatchTicket):
+    def __init__(self, meter: "StreamMeter", batch: Batch) -> None:
+        size_bytes = sum(map(len, batch.requests))
+        super().__init__(meter, meter.admission.lanes.commands, batch.session, batch.sequences, size_bytes)
+        self._batch = batch
+
+    def timeouts_ms(self) -> Sequence[int]:
+        return self._batch.remaining_ms
+
+    def operation(self, index: int) -> tuple[str, bytes]:
+        return OF_KIND.get(self._batch.kinds[index], "Session"), self._batch.requests[index]
+
+    def pass_to(self, on_admitted: Admitted, refusal: Status | None) -> None:
+        on_admitted(self._batch, (), refusal)
 
 
 class StreamMeter:
@@ -82,10 +113,10 @@ class StreamMeter:
         self.admission.sweeps[self._sweep] = None
 
     def admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
-        """Pass a batch to `on_admitted`, now or in its turn. The next one must wait until then."""
-        ticket = BatchTicket(self, batch, reads)
+        """Pass commands or else reads to `on_admitted`, now or in turn. The next must wait until then."""
+        ticket = ReadTicket(self, reads) if batch is None else CommandTicket(self, batch)
         if ticket.last in self._flights.get(ticket.session, ()):
-            self._on_admitted(batch, reads, None)  # a retry of one in flight is not counted again
+            ticket.pass_to(self._on_admitted, None)  # a retry of one in flight is not counted again
         else:
             self._waiting = ticket
             self.admission.admit(ticket)
@@ -94,10 +125,9 @@ class StreamMeter:
         self._waiting = None
         self._flights.setdefault(ticket.session, {})[ticket.last] = ticket
         if self._clients.audit is not None and ticket.session:
-            numbers = [read.id for read in ticket.reads] if ticket.batch is None else ticket.batch.sequences
-            for index, number in enumerate(numbers):
+            for index, number in enumerate(ticket.numbers):
                 self._audited[ticket.session, number] = ticket.operation(index)
-        self._on_admitted(ticket.batch, ticket.reads, refusal)
+        ticket.pass_to(self._on_admitted, refusal)
 
     # Results.
 
