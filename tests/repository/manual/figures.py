@@ -21,7 +21,7 @@ from bench.results.plots_compare import draw_outages, draw_puts
 from tests.repository.manual.markup import table, text
 from tests.repository.manual.reference import ROOT
 
-README, PAGE, FURTHER, IMAGES = "README.md", "docs/design/benchmarks.md", "bench/README.md", "docs/images"
+README, PAGE, IMAGES = "README.md", "docs/design/benchmarks.md", "docs/images"
 PATHS = {
     "stock-leader": "at the leader",
     "stock-nodes": "at all nodes",
@@ -193,11 +193,13 @@ def headline(production, default_timeouts, equal_timeouts):
     (failed,) = failed_writes(default_timeouts, "kill", ["etcd"])
     conditions = (
         f"In these failovers, etcd has raftd's election timeout. With its longer default, etcd took {outage} "
-        f"ms after a crash, and failed {failed} writes. raftd runs behind its proxy, compiled by mypyc on "
-        f"Python {production['versions']['python']}. Except in failovers, both have TLS, a user and "
-        f"{production['flags']['sync_delay_ms']} ms added to each sync."
+        f"ms after a crash, and failed {failed} writes. raftd is compiled by mypyc, on Python "
+        f"{production['versions']['python']}. Latency and throughput are measured with TLS, authentication "
+        f"and {production['flags']['sync_delay_ms']} ms added to each sync."
     )
-    return f"{table(['', 'etcd', 'raftd'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
+    return (
+        f"{table(['', 'etcd', 'raftd, through its proxy'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
+    )
 
 
 BLOCKS = {
@@ -210,8 +212,8 @@ BLOCKS = {
     (PAGE, "busiest"): (busiest, "plaintext"),
     (PAGE, "failovers"): (failovers, "plaintext"),
     (PAGE, "equal timeouts"): (failovers, "equal-timeouts"),
-    (FURTHER, "distances"): (distances, "zones", "regions"),
-    (FURTHER, "distant failovers"): (failovers, "regions"),
+    (PAGE, "distances"): (distances, "zones", "regions"),
+    (PAGE, "distant failovers"): (failovers, "regions"),
 }
 """For each page and block: the function that writes it, and the Makefile's comparisons that it needs."""
 

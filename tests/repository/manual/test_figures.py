@@ -17,7 +17,6 @@ from bench.trials.comparison import PRODUCTION, order, tasks, titles
 from tests.repository.manual.figures import (
     BLOCKS,
     COMMANDS,
-    FURTHER,
     LARGE_STORE,
     PAGE,
     README,
@@ -80,7 +79,7 @@ def documents():
 
 @pytest.fixture
 def copy(tmp_path):
-    for page in (README, PAGE, FURTHER):
+    for page in (README, PAGE):
         (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / page, tmp_path / page)
     return tmp_path
@@ -89,7 +88,7 @@ def copy(tmp_path):
 def blocks_in(root):
     return {
         (page, name): content
-        for page in (README, PAGE, FURTHER)
+        for page in (README, PAGE)
         for name, content in re.findall(BLOCK, (root / page).read_text())
         if name not in (COMMANDS, LARGE_STORE)
     }
@@ -132,7 +131,7 @@ def test_a_ratio_stands_beside_its_figures(documents, copy):
     tables = blocks_in(copy)[PAGE, "production"]
     assert "| put, 64 clients | 1,000 | 500, 0.50× | 2,000, 2.00× |" in tables
     assert "| put of 20 kB, 32 clients, 300 per second, p99 | 2.0 | 1.0, 0.50× | 3.0, 1.50× |" in tables
-    assert "| put, 1 client, 2 ms apart | 2.0 | 3.0 |" in blocks_in(copy)[FURTHER, "distances"]
+    assert "| put, 1 client, 2 ms apart | 2.0 | 3.0 |" in blocks_in(copy)[PAGE, "distances"]
 
 
 def test_overlapping_ranges_get_no_ratio():
