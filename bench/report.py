@@ -194,7 +194,7 @@ _NOTES: dict[Kind, Callable[[Any], list[str]]] = {
 
 
 def differing(before: _AnyDocument, after: _AnyDocument) -> dict[str, tuple[object, object]]:
-    """Return what differs between the clusters, the flags, and the load generators' machines and versions."""
+    """Return what differs between the clusters, the disks, the flags and the load generators."""
     one, other = _facts(before), _facts(after)
     return {
         name: (one.get(name), other.get(name)) for name in one | other if one.get(name) != other.get(name)
@@ -204,6 +204,9 @@ def differing(before: _AnyDocument, after: _AnyDocument) -> dict[str, tuple[obje
 def _facts(document: _AnyDocument) -> dict[str, object]:
     facts = {**_cluster_facts(document), **document["flags"], **document["versions"], **document["host"]}
     del facts["load_average"]
+    if disk := document["disk"]:
+        facts["disk's directory"] = disk["directory"]
+        facts["disk's sync, p50 ms"] = round(disk["fdatasync_p50_ms"], 2)
     return facts | {"commit": document["commit"]}
 
 

@@ -158,3 +158,10 @@ def test_a_damaged_file_gets_one_line(tmp_path, field):
     for damaged in {name: whole[name] for name in whole if name != field}, whole | {field: [None]}:
         (line,) = compared(tmp_path, whole, damaged).output.splitlines()
         assert "other is damaged" in line
+
+
+@pytest.mark.parametrize("change", [{"directory": "/777"}, {"fdatasync_p50_ms": 777}])
+def test_a_comparison_names_a_different_disk(tmp_path, change):
+    one = report(disk={"directory": "/tmp", "fdatasync_p50_ms": 1})
+    other = one | {"disk": one["disk"] | change}
+    assert "777" in compared(tmp_path, one, other).output.partition("Also different")[2]
