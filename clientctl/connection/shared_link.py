@@ -208,7 +208,8 @@ class SharedLink:
             self._leaderless = self.address
         elif self._leaderless == self.address:
             self._leaderless = None
-        if error.known_outcome == Outcome.NOT_DONE and not names_no_leader(error):
+        has_answered = names_no_leader(error) or errors.TIMEOUT_APPLIED_INDEX.matches(error)
+        if error.known_outcome == Outcome.NOT_DONE and not has_answered:
             self._failing_since = min(self._failing_since, trio.current_time())
         else:
             self._failing_since = math.inf

@@ -90,6 +90,28 @@ async def test_a_refusal_for_lack_of_a_leader_is_not_hidden_by_endpoints_that_ar
     assert raised.value.text.endswith("n1:1: etcdserver: no leader")
 
 
+async def test_a_member_that_replays_its_log_does_not_use_up_the_dial_timeout(autojump_clock):
+    """It ends streams every second, so that their clients may try other endpoints."""
+
+    @asynccontextmanager
+    async def dial(address):
+        yield address
+
+    async def call(address, remaining_s):
+        await trio.sleep(1)
+        if trio.current_time() < replayed_at:
+            raise errors.TIMEOUT_APPLIED_INDEX.not_done()
+        return "served"
+
+    limits, replayed_at = ClientLimits(), trio.current_time() + 8
+    link = SharedLink(["n1:1"], dial, limits, dial_timeout_s=2)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        result = await attempt(link, limits, call, replayed_at + 10, is_read=True, checks_leader=False)
+        nursery.cancel_scope.cancel()
+    assert result == "served"
+
+
 @pytest.mark.slow
 async def test_a_write_says_that_there_is_no_leader_whichever_endpoint_was_tried_last(tmp_path):
     async with serving(tmp_path, 3, **FAST) as members:
