@@ -243,7 +243,16 @@ class _Planner:
         leaders = [table for table in tables if table.leader == table.member_id]
         if not leaders:
             return ""
-        serving = max(leaders, key=lambda table: len(table.members)).cluster_id
+        size = max(len(table.members) for table in leaders)
+        largest = {table.cluster_id: table for table in leaders if len(table.members) == size}
+        if len(largest) > 1:
+            names = [it.name for table in largest.values() for it in table.members if it.id == table.leader]
+            command = self._seen.mention("deliver", "--replace", "NAME")
+            return (
+                f"left alone, because {' and '.join(sorted(names))} lead different clusters; stop raftd on "
+                f"each node whose data is to be moved aside, and run {command}"
+            )
+        (serving,) = largest
         foreign = sorted(
             member.name
             for table in tables

@@ -157,3 +157,13 @@ def test_nodes_of_different_clusters_are_refused_at_once():
     assert "`clientctl deliver --replace n3`" in dict(plan(seen).problems)[CLUSTER]
     assert not plan(seen).names_in(Phase.CHANGE_MEMBERS)
     assert plan(seen, replaced=["n3"]).names_in(Phase.REPLACE) == ["n3"]
+
+
+def test_neither_of_two_equal_clusters_is_called_the_foreign_one():
+    seen = observed(cluster=survey(["n1"]))
+    seen.cluster.nodes[2] = returned = survey(["n2"]).leader
+    returned.table.members[0].id = returned.table.member_id = returned.table.leader = 2
+    seen.cluster.leader.table.cluster_id, returned.table.cluster_id = 1, 2
+    problem = dict(plan(seen).problems)[CLUSTER]
+    assert "n1 and n2 lead different clusters" in problem
+    assert "`clientctl deliver --replace NAME`" in problem
