@@ -455,9 +455,9 @@ class PeerLinks:
                         peer.reached_address = address
                         if plane is Plane.DATA:
                             peer.channel = channel
+                            self._note_data_stream(peer)
                         else:
                             peer.control_channel = channel
-                            self._note_data_stream(peer)
                         await self._receive_replies(peer, stream, channel if plane is Plane.CONTROL else None)
             except (Status, StreamEnded) as ended:
                 self._note_refusal(peer, ended)
@@ -465,9 +465,9 @@ class PeerLinks:
                 peer.dialled.pop(plane, None)
                 if plane is Plane.DATA:
                     peer.channel = None
+                    self._note_data_stream(peer)
                 else:
                     peer.control_channel = None
-                    self._note_data_stream(peer)
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = POLL_S if has_answered else min(2 * delay_s, CHECK_S)
             with trio.move_on_after(delay_s):

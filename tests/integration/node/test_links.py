@@ -20,7 +20,7 @@ from raftd.core.messages import (
 )
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
-from raftd.peers.links import PeerIdentity, PeerLinks
+from raftd.peers.links import PeerIdentity, PeerLinks, Plane
 from raftd.services.older_members import Forwarding
 from raftd.services.peer import MemberParts, PeerService
 from raftd.services.writes import Writes
@@ -131,6 +131,19 @@ async def test_a_peer_that_has_moved_is_reached_by_the_streams_that_it_dials() -
         # A leader must tell a peer with an older disk so, before it catches that peer up on any stream.
         assert one.node.restored == [2]
         nursery.cancel_scope.cancel()
+
+
+async def test_a_redialled_data_stream_is_reported_although_the_control_stream_has_stayed() -> None:
+    """The entries on the old one may be lost."""
+    one, two = Peer(1), Peer(2)
+    async with linked(one, two):
+        ours, theirs = one.links._peers[2], two.links._peers[1]
+        await until(lambda: all(len(it.dialled) == len(it.accepted) == len(Plane) for it in (ours, theirs)))
+        old, reports = ours.dialled[Plane.DATA], len(one.node.restored)
+        theirs.accepted[Plane.DATA].end(errors.NO_LEADER.status())
+        await until(lambda: ours.dialled.get(Plane.DATA) not in (None, old))
+        # Meanwhile, entries have used the stream that the peer has dialled.
+        assert one.node.restored[reports:] == [2, 2]
 
 
 async def test_two_nodes_with_one_identity_are_noticed() -> None:
