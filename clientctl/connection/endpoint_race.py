@@ -84,22 +84,26 @@ class EndpointRace:
     def _head_start_s(self, address: str, failed_rounds: int) -> float:
         now, seconds = trio.current_time(), HEAD_START_MIN_S
         if failed_rounds or now >= self._silent_until.get(address, now):
-            deadline = min(
-                trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf
-            )
-            share_s = HEAD_START_SHARE * min(self._timeout_s, deadline - now)
-            seconds = max(seconds, min(self.head_start_s, share_s))
+            seconds = max(seconds, min(self.head_start_s, HEAD_START_SHARE * self._remaining_s()))
         return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
 
+    def _remaining_s(self) -> float:
+        """Return the time that is left to the call which is connecting."""
+        now = trio.current_time()
+        deadline = min(trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf)
+        return max(0.0, min(self._timeout_s, deadline - now))
+
     async def _overtake(self, address: str, others: Sequence[str]) -> bool:
-        """Return True as soon as one of `others` has answered and has a leader; False if all fail."""
+        """Return True as soon as one of `others` has answered and has a leader; False if all fail. One
+        without a leader still serves serializable reads, so it counts after another share of the time."""
 
         async def dial(position: int) -> None:
             await trio.sleep(position * HEAD_START_MIN_S)
             with suppress(Status):
                 async with self._dial(others[position]) as link:
                     await _connect(link)
-                    await _until_led(unwrapped(link))
+                    with trio.move_on_after(HEAD_START_SHARE * self._remaining_s()):
+                        await _until_led(unwrapped(link))
                     self._remember(others[position], [address, *others[:position]])
                     dialling.cancel_scope.cancel()
 

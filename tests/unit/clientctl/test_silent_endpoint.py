@@ -129,25 +129,40 @@ async def test_near_endpoints_without_a_leader_do_not_shut_out_a_very_distant_on
     assert network.called == [0]
 
 
-@pytest.mark.parametrize("near", range(3))
-async def test_a_snapshot_comes_from_a_distant_endpoint_if_the_near_one_has_no_leader(
-    autojump_clock, network, monkeypatch, near
-):
-    network.round_trips_s = [0.001 if position == near else 0.4 for position in range(3)]
+def serve_tables(monkeypatch, *, without_leader):
+    """Let each server send its leader table, which names a leader except at this position."""
 
     @asynccontextmanager
     async def watch_table(channel, *_):
         async def receive_all():
-            await trio.sleep(0.1)
-            return [TableUpdate(leader=int(channel.address != ENDPOINTS[near]))]
+            await trio.sleep(0.01)
+            return [TableUpdate(leader=int(channel.address != ENDPOINTS[without_leader]))]
 
         await channel.connect()
         yield SimpleNamespace(receive_all=receive_all)
 
     monkeypatch.setattr(Channel, "stream", watch_table)
+
+
+@pytest.mark.parametrize("near", range(3))
+async def test_a_snapshot_comes_from_a_distant_endpoint_if_the_near_one_has_no_leader(
+    autojump_clock, network, monkeypatch, near
+):
+    network.round_trips_s = [0.001 if position == near else 0.4 for position in range(3)]
+    serve_tables(monkeypatch, without_leader=near)
     async with Client(ENDPOINTS) as client:
         assert await client.race.live_first(ENDPOINTS) == tuple(ENDPOINTS)
         assert (await client._led_endpoint_first())[0] != ENDPOINTS[near]
+
+
+@pytest.mark.parametrize("timeout", [0.5, 1, 2, 5])
+@pytest.mark.parametrize("survivor", range(3))
+async def test_the_only_survivor_is_reached_in_time(autojump_clock, network, monkeypatch, survivor, timeout):
+    network.round_trips_s = [0.001 if position == survivor else math.inf for position in range(3)]
+    serve_tables(monkeypatch, without_leader=survivor)
+    async with Client(ENDPOINTS, timeout=timeout) as client:
+        await client.member_list(consistency="serializable")
+    assert network.called == [survivor]
 
 
 async def test_a_near_endpoint_that_stands_aside_does_not_shut_out_distant_ones(autojump_clock, network):
