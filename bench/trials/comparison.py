@@ -137,6 +137,8 @@ STOCK_OPERATIONS: Final = {
 }
 """Common operations other than puts and gets, by their etcdload names."""
 _ON_EXISTING_KEYS: Final = ("update", "prev", "range", "gets", "stm", "delete")
+_FEW_CONTENDERS: Final = 4
+"""A lock seldom has more, and its rate depends much on their number."""
 _ONLY_READING: Final = ("range", "prefix", "gets", "keepalive", "watch")
 
 
@@ -183,10 +185,11 @@ RANDOM_KEYS: Final = (
 def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
     consistencies: tuple[Consistency, ...] = ("linearizable", "serializable")
     gets = [Task("get", kind, clients) for kind in consistencies for clients in (1, 64, 256)]
+    usual = (64,) if quick else (1, 64, 256)
     others = [
         _stock_task(name, clients)
         for name in STOCK_OPERATIONS
-        for clients in ((64,) if quick else (1, 64, 256))
+        for clients in (sorted({*usual, _FEW_CONTENDERS}) if name == "handover" else usual)
         if peer_load is not None and peer_load.knows_operations
     ]
     return [*PUTS, EQUAL_RATE, *gets, Task("mixed", "linearizable", 64), *others]

@@ -53,7 +53,8 @@ def test_a_compiled_client_adds_workloads_beyond_puts_and_gets(tmp_path: Path) -
     command.write_text("#!/bin/sh\n")
     command.chmod(0o755)
     others = [task for task in tasks(quick=False, peer_load=PeerLoad(str(command))) if task.stock_operation]
-    assert {task.clients for task in others} == {1, 64, 256}
+    assert {task.clients for task in others if task.stock_operation != "handover"} == {1, 64, 256}
+    assert [task.clients for task in others if task.stock_operation == "handover"] == [1, 4, 64, 256]
     ways = {way.name for _, task, way in order(1, others)}
     assert ways == {"stock", "stock-leader", "stock-nodes", "etcd"}
     assert others[0].name == "update if unchanged, else get, 1 client"
