@@ -1,9 +1,13 @@
 """Which timeline a restore takes. Times are in minutes."""
 
+from dataclasses import replace
+
 import pytest
 
 from clientctl.tools.backup.catalog import timelines_of
 from clientctl.tools.backup.choice import Ambiguous, choose_timeline, outlived
+from clientctl.tools.backup.errors import BackupError
+from clientctl.tools.backup.moments import Moment, find_moment
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Mark, TimelineId
 
 MINUTE_MS = 60_000
@@ -36,6 +40,7 @@ CASES = {
     "a time in the outage": ([(0, 10, 1, False), (12, 20, 2, True)], 11, 1),
     "a time after an undone restore": ([(0, 30, 3, True), (12, 20, 2, False)], 25, 1),
     "a time with a copy": ([(0, 30, 3, False), (12, 40, 4, False)], 25, None),
+    "a time that only the earlier one has": ([(0, 30, 1, False), (12, 20, 2, False)], 25, 1),
     "a time after both": ([(0, 30, 3, False), (12, 20, 2, False)], 50, 1),
 }
 
@@ -57,3 +62,20 @@ def test_a_copy_that_outlives_its_original_is_told_from_a_successor():
     assert (outlived(timelines, copy), outlived(timelines, original)) == ([original], [])
     timelines = backup((0, 10, 1, False), (12, 40, 2, True))
     assert outlived(timelines, timelines[1]) == []
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_an_older_timeline_does_not_stand_in_for_the_last_one_if_that_has_vanished(is_live):
+    older, last = backup((0, 10, 1, False), (11, 12, 2, is_live))
+    chosen = choose_timeline(timelines_of(older.entries, [*older.marks, *last.marks]), None, None, None)
+    with pytest.raises(BackupError, match="timeline 2 has lost its snapshots"):
+        find_moment(None, chosen, None, None)
+
+
+def test_a_timeline_that_has_lost_its_end_restores_only_earlier_times():
+    (whole,) = backup((0, 10, 1, False))
+    (timeline,) = timelines_of(whole.entries, [replace(mark, revision=3) for mark in whole.marks])
+    assert find_moment(None, timeline, None, 5 * MINUTE_MS) == Moment(1, 5 * MINUTE_MS)
+    for time_ms in (None, 11 * MINUTE_MS):
+        with pytest.raises(BackupError, match="had reached revision 3"):
+            find_moment(None, timeline, None, time_ms)

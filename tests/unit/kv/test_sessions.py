@@ -8,6 +8,8 @@ import pytest
 from clientctl.errors import error_of_result
 from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, Result, Written
+from raftd.kv.schema.metadata import State
+from raftd.kv.sessions import SessionTable
 from raftd.shared.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED
 from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.support.kv.invariants import check_sessions
@@ -142,6 +144,20 @@ def test_a_retry_gets_the_same_result() -> None:
     assert not rpc_pb2.TxnResponse.FromString(first[0].body).succeeded
     assert replica.apply(*reversed(sent)) == list(reversed(first))
     assert current_revision(replica) == 2
+
+
+@pytest.mark.parametrize("first_outstanding", [1, 2, 3])
+def test_acknowledging_some_puts_of_a_write_set_keeps_the_results_of_the_others(first_outstanding):
+    """The acknowledgement is in the same entry, so those results are not stored yet."""
+    replica = Replica()
+    number = replica.register()
+    sessions = SessionTable(replica.transaction, State.load(replica.transaction), Limits())
+    session = sessions.use(number)
+    sessions.record_all(session, Written(number, (1, 2, 3), 7))
+    sessions.acknowledge(session, first_outstanding)
+    sessions.save()
+    (retried,) = replica.apply((Kind.PUT, number, 3, put(b"k")))
+    assert (revision_of(retried), current_revision(replica)) == (9, 1)
 
 
 def test_sessions_do_not_see_one_another() -> None:

@@ -61,6 +61,7 @@ async def test_a_snapshot_that_was_staged_for_another_member_is_not_installed(tm
         shutil.copy(tmp_path / "other" / DATA_FILE, only.configuration.directory / SNAPSHOT_FILE)
         await start(members, only)
         assert await only.get(b"key") == b"the only copy"
+        assert not (only.configuration.directory / SNAPSHOT_FILE).exists()
 
 
 @pytest.mark.slow

@@ -263,3 +263,13 @@ def test_each_version_of_the_policy_keeps_its_rules():
     assert [Policy(version=version).owner_of("a\0b\0") for version in (1, 2)] == ["a", "a\0b"]
     with pytest.raises(NewerFormat):
         Policy.of_row(Policy(version=POLICY_VERSION + 1).row())
+
+
+def test_a_change_that_makes_the_policy_too_large_is_refused_and_changes_nothing():
+    cluster = Cluster()
+    before = cluster.machine.policy(cluster.transaction)
+    request = auth_pb2.AuthRoleGrantPermissionRequest(name="r", perm={"key": bytes(LIMITS.max_policy_bytes)})
+    change = encode_change("RoleGrantPermission", request.SerializeToString())
+    (refused,) = cluster.of("root", Command(Kind.AUTH, 0, change))
+    assert refused.code == errors.RESOURCE_EXHAUSTED
+    assert cluster.machine.policy(cluster.transaction) == before
