@@ -174,7 +174,9 @@ def test_the_address_serves_throughout_an_upgrade(site):
 def test_nginx_is_turned_off_and_on_beside_another_site(site):
     p1 = site["p1"]
     other = "find /etc/nginx -type f | sort | xargs sha256sum; cat /run/nginx.pid; curl -sSf localhost"
-    before = p1.shell(f"systemctl start nginx; {other}")
+    p1.shell("mv /etc/nginx/sites-enabled/default /etc/nginx/sites-enabled/other")
+    p1.shell("systemctl unmask nginx && systemctl enable --now nginx")
+    before = p1.shell(other)
     site.follow(PROXY["Turn NGINX off"])
     assert "started proxyd@5403" in site.laptop.shell(f"clientctl setup --nginx 3 && {DELIVER}")
     said = site.laptop.shell(f"clientctl setup --nginx 2 && {DELIVER}")
@@ -183,6 +185,7 @@ def test_nginx_is_turned_off_and_on_beside_another_site(site):
     site.reboot(["p1"])
     site.check_that_all_is_well()
     assert site.laptop.shell(DELIVER) == UP_TO_DATE
+    p1.shell("curl -sSf localhost && systemctl mask --now nginx")
     site.load.check()
 
 
