@@ -80,7 +80,9 @@ class Trials:
         if failed is None:
             return "hangs or crashes"
         self._catches.update((file, test) for test in failed)
-        return "caught" if failed else "survives"
+        if failed:
+            return "caught"
+        return "survives" if len(chosen) == len(tests) else "out of time"
 
     def _most_promising_first(self, tests, file):
         """Prefer quick tests, those that have caught others, and the first cases of a parametrized test."""

@@ -7,6 +7,7 @@ from raftd.testing import Cluster
 from tests.support.backup.uploading import Backup
 from tests.support.processes.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
 from tests.support.waiting import BOUND_S
+from tests.unit.backup.model import ModelBackup, ModelCluster
 
 
 @pytest.fixture
@@ -36,3 +37,27 @@ def either(request, tmp_path):
     finally:
         process.kill()
         process.wait()
+
+
+@pytest.fixture
+async def model(tmp_path, monkeypatch, nursery):
+    """A backup in memory. The test also needs `autojump_clock`."""
+
+    async def at_once(work, *arguments, **options):
+        await trio.lowlevel.checkpoint()
+        return work(*arguments)
+
+    # Simulated time would pass during a thread's work.
+    for module in ("lineage", "uploader.attachment", "uploader.maintenance", "uploader.snapshots"):
+        monkeypatch.setattr(f"clientctl.tools.backup.{module}.run_sync", at_once)
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(trio.from_thread, "check_cancelled", lambda: None)
+    return ModelBackup(tmp_path, nursery)
+
+
+@pytest.fixture
+def cluster():
+    """A model, at revision 2."""
+    cluster = ModelCluster()
+    cluster.put("first")
+    return cluster

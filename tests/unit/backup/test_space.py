@@ -1,6 +1,7 @@
 """When an uploader applies its size limit, and what it reports, on a made-up volume."""
 
 import io
+import math
 from dataclasses import replace
 from itertools import product
 from types import SimpleNamespace
@@ -10,7 +11,7 @@ import pytest
 import trio
 
 from clientctl.tools.backup.config import BLOCK_BYTES, Policy
-from clientctl.tools.backup.objects import SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
+from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
 from clientctl.tools.backup.size_limit import Usage
 from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.context import Context
@@ -98,3 +99,16 @@ async def test_a_shortage_is_reported_with_a_limit_that_cures_it(backup, free, i
     )
     assert (len(backup.said), len(backup.timeline().snapshots)) == (1 + bool(missing), 4)
     assert volume.read_record().default_limit_bytes == health.space.limit_bytes
+
+
+@pytest.mark.parametrize(("is_shared", "fetched", "wanted"), [(False, 0, 2), (True, 0, 91), (True, 25, 106)])
+def test_a_restore_needs_room_for_three_unpacked_copies(tmp_path, monkeypatch, is_shared, fetched, wanted):
+    """All in blocks. The snapshot has 20 and its segment 10, but compressed each takes one."""
+    backup, path = Backup(tmp_path), tmp_path / "file"
+    for kind, after, revision, blocks in ((SEGMENT, 1, 2, 50), (SNAPSHOT, 2, 2, 20), (SEGMENT, 2, 3, 10)):
+        path.write_bytes(bytes(blocks * BLOCK_BYTES))
+        backup.repository.put_file(Entry(OWN, kind, 1, 1, after, revision), path)
+    monkeypatch.setattr("clientctl.tools.backup.volume.shares_volume", lambda path: is_shared)
+    volume = Volume(backup.storage)
+    volume.snapshot_bytes = fetched * BLOCK_BYTES
+    assert math.ceil(volume.work_bytes(backup.timeline()) / BLOCK_BYTES) == wanted
