@@ -85,12 +85,14 @@ class Trials:
         return "survives" if len(chosen) == len(tests) else "out of time"
 
     def _most_promising_first(self, tests, file):
-        """Prefer quick tests, those that have caught others, and the first cases of a parametrized test."""
+        """Begin with the tests that are named after the file. Then prefer quick tests, those that have
+        caught others, and the first cases of a parametrized test."""
         cases, costs = Counter(), {}
         for test in sorted(tests):
             function = self._items[test].nodeid.partition("[")[0]
             cases[function] += 1
-            costs[test] = self._took_s[test] * cases[function] / (1 + self._catches[file, test]) ** 3
+            cost = self._took_s[test] * cases[function] / (1 + self._catches[file, test]) ** 3
+            costs[test] = Path(file).stem not in function, cost
         return sorted(costs, key=costs.get)
 
     def _first_failure(self, mutation, tests):

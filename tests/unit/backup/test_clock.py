@@ -27,3 +27,11 @@ async def test_a_server_believes_the_best_uploader_until_it_retracts(autojump_cl
             for age_s in ages_s:
                 age.record(age_s * 1000)
         assert age.seconds() == ages_s[0]
+
+
+async def test_a_drift_is_followed_at_once(autojump_clock):
+    said = []
+    clock = SteadyClock(lambda: round(1001 * trio.current_time()), said.append)
+    for _ in range(3):
+        await trio.sleep(1000)
+        assert (clock.now_ms(), said) == (1001 * trio.current_time(), [])

@@ -76,7 +76,10 @@ def test_a_command_that_fails_unexpectedly_changes_nothing(command, error, monke
     assert replica.tables() != before
 
 
-def test_the_other_commands_of_the_entry_are_executed(monkeypatch):
+@pytest.mark.parametrize(
+    "first", [put(b"x", b"1"), rpc_pb2.PutRequest(key=b"x", lease=7).SerializeToString()]
+)
+def test_the_other_commands_of_the_entry_are_executed(monkeypatch, first):
     replica, session = filled()
 
     def fail(execution, data):
@@ -84,12 +87,13 @@ def test_the_other_commands_of_the_entry_are_executed(monkeypatch):
 
     monkeypatch.setitem(_EXECUTORS, Kind.TXN, fail)
     results = replica.apply(
-        (Kind.PUT, session, 1, put(b"x", b"1")),
+        (Kind.PUT, session, 1, first),
         (Kind.TXN, session, 2, txn()),
         (Kind.PUT, session, 3, put(b"x", b"2")),
     )
     assert [result.code for result in results] == [errors.OK, errors.UNKNOWN, errors.OK]
-    assert replica.call(rpc_pb2.RangeRequest(key=b"x")).kvs[0].value == b"2"
+    (pair,) = replica.call(rpc_pb2.RangeRequest(key=b"x")).kvs
+    assert (pair.value, pair.version) == (b"2", 2)
     (again,) = replica.apply((Kind.TXN, session, 2, txn()))
     assert again.code == errors.UNKNOWN, "the result stays, though the command would succeed now"
 

@@ -292,3 +292,9 @@ def test_the_scrub_names_a_bounded_number_of_problems(tmp_path: Path) -> None:
         damage(directory, b"log", flip(log_key(index)))
     with open_member(directory) as store:
         assert len(problems(store)) == 100
+
+
+def test_a_key_of_the_log_that_is_no_index_is_named(directory: Path) -> None:
+    damage(directory, b"log", replace(log_key(3) + b"?", b""))
+    with open_member(directory) as store:
+        assert "the key is not an index" in problems(store)[0]

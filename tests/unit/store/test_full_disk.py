@@ -3,7 +3,7 @@
 import errno
 import shutil
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
 
@@ -11,7 +11,7 @@ import pytest
 
 from raftd.shared.errors import RESOURCE_EXHAUSTED, Status
 from raftd.snapshots import compact_copy
-from raftd.store import DiskFull, Fenced, Flushed, Logged, Store, flusher, verify
+from raftd.store import AppliedState, DiskFull, Fenced, Flushed, Logged, Store, flusher, verify
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
 from raftd.store.limits import UNJOURNALED_BYTES
 from raftd.store.log import journaled_database
@@ -276,3 +276,16 @@ def test_a_thin_volume_whose_pool_is_full_fences(tmp_path: Path, retried) -> Non
             assert isinstance(fenced, Fenced)
             assert "mdb_txn_commit" in fenced.text
             assert not retried.acquire(blocking=False), "the first error was taken for a full disk"
+
+
+def test_a_flush_learns_that_no_entry_can_be_applied_without_it(tmp_path):
+    """On a full disk it then gives up, so that the member does not stay the leader."""
+    with open_member(tmp_path / "data") as store:
+        store.max_unflushed_bytes = 100
+        with closing(AppliedState(store)) as state:
+            blocks = []
+            for index in (2, 3, 4):
+                state.note_applied(entry(index, bytes(60)))
+                state.begin_flush_if_due(0, is_requested=True)
+                blocks.append(state.flush.blocks_applying.is_set())
+            assert blocks == [False, False, True]

@@ -179,3 +179,14 @@ def test_what_the_database_does_not_show_yet_the_core_has(directory: Path) -> No
     with open_member(directory) as store:
         store.write_log([(None, entries)])
         assert store.load_entries(2, 1 << 30) == (1, entries)
+
+
+@pytest.mark.interpreted
+def test_an_interrupted_write_leaves_no_half(directory: Path) -> None:
+    with open_member(directory) as store:
+        log(store, HardState(2, 7))
+        interrupt = mock.patch("raftd.store.store.append_entries", side_effect=KeyboardInterrupt)
+        with interrupt, pytest.raises(KeyboardInterrupt):
+            store.write_log([(HardState(3, 8), [entry(2, term=3)])])
+    with open_member(directory) as store:
+        assert store.recover().hard_state == HardState(2, 7)

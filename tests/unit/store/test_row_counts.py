@@ -41,7 +41,7 @@ def check(store, random, keys):
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.slow
+@pytest.mark.sample(first=1)
 def test_a_range_has_as_many_rows_as_are_there(tmp_path, seed):
     random = Random(seed)
     keys = set()

@@ -130,6 +130,8 @@ def test_a_lease_ends_again_before_its_keys_are_gone(emptied: bool) -> None:
         assert answer(in_steps, request) == answer(at_once, request)
         seen = masked(in_steps.transaction, State.load(in_steps.transaction))
         assert tables(seen) == tables(at_once.transaction)
+        for asked in (rpc_pb2.LeaseTimeToLiveRequest(ID=1, keys=True), rpc_pb2.LeaseLeasesRequest()):
+            assert answer(in_steps, asked) == answer(at_once, asked)
         for table in (KEYS, LEASE_KEYS):
             assert seen.count_between(table, b"", None) == at_once.transaction.count_between(table, b"", None)
     while in_steps.machine.background_step(in_steps.transaction):

@@ -100,6 +100,8 @@ def test_a_session_and_its_results_are_its_users():
     (stolen,) = cluster.of("ann", Command(Kind.PUT, 2, secret), session=session)
     assert stolen.outcome == Outcome.SESSION_EXPIRED
     assert not stolen.body
+    (unknown,) = cluster.of("ann", Command(Kind.PUT, 2, secret), session=session + 1)
+    assert unknown.outcome == Outcome.SESSION_EXPIRED
     (repeated,) = cluster.of("root", Command(Kind.PUT, 2, secret), session=session)
     assert rpc_pb2.PutResponse.FromString(repeated.body).prev_kv.value == b"secret"
 
@@ -273,3 +275,13 @@ def test_a_change_that_makes_the_policy_too_large_is_refused_and_changes_nothing
     (refused,) = cluster.of("root", Command(Kind.AUTH, 0, change))
     assert refused.code == errors.RESOURCE_EXHAUSTED
     assert cluster.machine.policy(cluster.transaction) == before
+
+
+def test_a_policy_of_the_new_version_may_be_larger():
+    key = bytes(LIMITS.max_old_policy_bytes)
+    request = auth_pb2.AuthRoleGrantPermissionRequest(name="r", perm={"key": key})
+    change = encode_change("RoleGrantPermission", request.SerializeToString())
+    cluster, commands = Cluster(), [Command(Kind.AUTH, 0, change)]
+    assert cluster.of("root", *commands)[0].code == errors.RESOURCE_EXHAUSTED
+    cluster.apply((Kind.RENEW_TOKENS, 0, 0, b""))  # the first one raises the policy's version
+    assert cluster.of("root", *commands)[0].code == errors.OK

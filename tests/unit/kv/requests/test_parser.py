@@ -73,3 +73,8 @@ def test_no_read_is_taken_for_a_write():
         assert not (has_leading_write(data) and is_read_only(request))
         assert has_leading_write(damaged(random, data)) in (True, False)
     assert writes > 100
+
+
+@pytest.mark.parametrize("revision", [-1, -(1 << 63)])
+def test_a_negative_revision_is_left_to_protobuf(revision):
+    assert not is_read_as_by_protobuf(Kind.TXN, update(revision).SerializeToString())
