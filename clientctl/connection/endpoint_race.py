@@ -7,7 +7,6 @@ so callers try their next endpoint by their usual rules.
 import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 import trio
@@ -53,9 +52,15 @@ class EndpointRace:
         channel, excluded = unwrapped(link), set(standing_aside)
         if not isinstance(channel, Channel):
             return
-        if others := [address for address in self._others(channel.address) if address not in excluded]:
-            head_start_s = partial(self._head_start_s, channel.address, failed_rounds)
-            channel.give_way_to(Fallback(head_start_s, partial(self._overtake, channel.address, others)))
+        address, share_s = channel.address, 0.0
+
+        def head_start_s() -> float:
+            nonlocal share_s
+            share_s = self._share_s()  # only this function runs in the caller's cancel scopes
+            return self._head_start_s(address, failed_rounds, share_s)
+
+        if others := [other for other in self._others(address) if other not in excluded]:
+            channel.give_way_to(Fallback(head_start_s, lambda: self._overtake(address, others, share_s)))
 
     async def is_down(self, endpoint: str) -> bool:
         """True if no connection to `endpoint` can be made, or it is silent while another one answers."""
@@ -81,28 +86,28 @@ class EndpointRace:
         position = addresses.index(address)
         return addresses[position + 1 :] + addresses[:position]
 
-    def _head_start_s(self, address: str, failed_rounds: int) -> float:
+    def _head_start_s(self, address: str, failed_rounds: int, share_s: float) -> float:
         now, seconds = trio.current_time(), HEAD_START_MIN_S
         if failed_rounds or now >= self._silent_until.get(address, now):
-            seconds = max(seconds, min(self.head_start_s, HEAD_START_SHARE * self._remaining_s()))
+            seconds = max(seconds, share_s)
         return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
 
-    def _remaining_s(self) -> float:
-        """Return the time that is left to the call which is connecting."""
+    def _share_s(self) -> float:
+        """Return `head_start_s`, or less if the call that is connecting has little time left."""
         now = trio.current_time()
         deadline = min(trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf)
-        return max(0.0, min(self._timeout_s, deadline - now))
+        return max(0.0, min(self.head_start_s, HEAD_START_SHARE * min(self._timeout_s, deadline - now)))
 
-    async def _overtake(self, address: str, others: Sequence[str]) -> bool:
+    async def _overtake(self, address: str, others: Sequence[str], patience_s: float) -> bool:
         """Return True as soon as one of `others` has answered and has a leader; False if all fail. One
-        without a leader still serves serializable reads, so it counts after another share of the time."""
+        without a leader still serves serializable reads, so it counts after `patience_s`."""
 
         async def dial(position: int) -> None:
             await trio.sleep(position * HEAD_START_MIN_S)
             with suppress(Status):
                 async with self._dial(others[position]) as link:
                     await _connect(link)
-                    with trio.move_on_after(HEAD_START_SHARE * self._remaining_s()):
+                    with trio.move_on_after(patience_s):
                         await _until_led(unwrapped(link))
                     self._remember(others[position], [address, *others[:position]])
                     dialling.cancel_scope.cancel()

@@ -4,6 +4,8 @@ endpoints, it waits only for a head start."""
 import math
 import socket
 from contextlib import asynccontextmanager
+from functools import partial
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -130,18 +132,32 @@ async def test_near_endpoints_without_a_leader_do_not_shut_out_a_very_distant_on
 
 
 def serve_tables(monkeypatch, *, without_leader):
-    """Let each server send its leader table, which names a leader except at this position."""
+    """Let each server send its leader table, which names a leader except at these positions."""
 
     @asynccontextmanager
-    async def watch_table(channel, *_):
+    async def watch_table(channel, method, *_, **options):
+        await channel.connect()
+        if method.name != "Watch":
+            raise Status(errors.UNIMPLEMENTED, "as in etcd")
+
         async def receive_all():
             await trio.sleep(0.01)
-            return [TableUpdate(leader=int(channel.address != ENDPOINTS[without_leader]))]
+            return [TableUpdate(leader=int(ENDPOINTS.index(channel.address) not in without_leader))]
 
-        await channel.connect()
         yield SimpleNamespace(receive_all=receive_all)
 
     monkeypatch.setattr(Channel, "stream", watch_table)
+
+
+@pytest.mark.parametrize(("timeout", "round_trip_s"), [(2, 0.3), (3, 0.4)])
+async def test_a_handshake_that_makes_progress_is_not_given_up_for_an_endpoint_without_a_leader(
+    autojump_clock, network, monkeypatch, timeout, round_trip_s
+):
+    network.round_trips_s, network.leaderless = (round_trip_s, 0.001, 0.001), (1, 2)
+    serve_tables(monkeypatch, without_leader=network.leaderless)
+    async with Client(ENDPOINTS, timeout=timeout) as client:
+        await client.leases()
+    assert trio.current_time() == pytest.approx(3 * round_trip_s)
 
 
 @pytest.mark.parametrize("near", range(3))
@@ -149,19 +165,28 @@ async def test_a_snapshot_comes_from_a_distant_endpoint_if_the_near_one_has_no_l
     autojump_clock, network, monkeypatch, near
 ):
     network.round_trips_s = [0.001 if position == near else 0.4 for position in range(3)]
-    serve_tables(monkeypatch, without_leader=near)
+    serve_tables(monkeypatch, without_leader=[near])
     async with Client(ENDPOINTS) as client:
         assert await client.race.live_first(ENDPOINTS) == tuple(ENDPOINTS)
         assert (await client._led_endpoint_first())[0] != ENDPOINTS[near]
 
 
-@pytest.mark.parametrize("timeout", [0.5, 1, 2, 5])
+@pytest.mark.parametrize(
+    ("given_to", "timeout"),
+    [*product(["the client", "the call"], [0.5, 1, 2, 5]), ("a cancel scope", 1), ("a cancel scope", 2)],
+)
 @pytest.mark.parametrize("survivor", range(3))
-async def test_the_only_survivor_is_reached_in_time(autojump_clock, network, monkeypatch, survivor, timeout):
+@pytest.mark.parametrize("read", [Client.member_list, partial(Client.get, key="k")], ids=["members", "key"])
+async def test_the_only_survivor_is_reached_in_time(
+    autojump_clock, network, monkeypatch, read, survivor, given_to, timeout
+):
     network.round_trips_s = [0.001 if position == survivor else math.inf for position in range(3)]
-    serve_tables(monkeypatch, without_leader=survivor)
-    async with Client(ENDPOINTS, timeout=timeout) as client:
-        await client.member_list(consistency="serializable")
+    serve_tables(monkeypatch, without_leader=[survivor])
+    async with Client(ENDPOINTS, timeout=timeout if given_to == "the client" else 5) as client:
+        with trio.fail_after(timeout if given_to == "a cancel scope" else math.inf):
+            await read(
+                client, consistency="serializable", timeout=timeout if given_to == "the call" else None
+            )
     assert network.called == [survivor]
 
 

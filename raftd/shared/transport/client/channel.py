@@ -43,7 +43,7 @@ _CLOSED: Final = "the channel was closed"
 
 class Fallback(NamedTuple):
     """Other servers that the caller could use. Once a connection attempt has met silence for `head_start_s`,
-    `answers` is called, and the attempt fails if that returns True first."""
+    `answers` is called, and the attempt fails if that returns True before the silence ends."""
 
     head_start_s: Callable[[], float]
     answers: Callable[[], Awaitable[bool]]
@@ -139,8 +139,9 @@ class Server:
                 while heard_at != progress.heard_at:
                     heard_at = progress.heard_at
                     await sleep_awake(heard_at + head_start_s - awake_time())
-                if await fallback.answers():
-                    attempt.cancel()
+                    if heard_at == progress.heard_at and not await fallback.answers():
+                        return
+                attempt.cancel()
 
         with trio.CancelScope() as attempt:
             # A nursery would wrap the caller's exceptions in a group.
