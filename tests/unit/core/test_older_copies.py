@@ -73,6 +73,13 @@ def test_a_log_with_other_entries_has_lost_some_too() -> None:
     assert not cluster[2].has_lost_entries
 
 
+@pytest.mark.parametrize("index", [2, 3])
+def test_a_log_that_has_its_reported_end_has_lost_nothing(index: int) -> None:
+    cluster = Cluster(3, logs={3: log_of(1, 1, 1)})
+    cluster.ask(3, 1, LogEnds(2, ((3, index, 1),)))
+    assert (cluster[3].has_lost_entries, cluster[3].has_other_history) == (False, False)
+
+
 @pytest.mark.parametrize(
     "message",
     [

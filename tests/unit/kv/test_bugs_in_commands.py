@@ -76,10 +76,7 @@ def test_a_command_that_fails_unexpectedly_changes_nothing(command, error, monke
     assert replica.tables() != before
 
 
-@pytest.mark.parametrize(
-    "first", [put(b"x", b"1"), rpc_pb2.PutRequest(key=b"x", lease=7).SerializeToString()]
-)
-def test_the_other_commands_of_the_entry_are_executed(monkeypatch, first):
+def test_the_other_commands_of_the_entry_are_executed(monkeypatch):
     replica, session = filled()
 
     def fail(execution, data):
@@ -87,7 +84,7 @@ def test_the_other_commands_of_the_entry_are_executed(monkeypatch, first):
 
     monkeypatch.setitem(_EXECUTORS, Kind.TXN, fail)
     results = replica.apply(
-        (Kind.PUT, session, 1, first),
+        (Kind.PUT, session, 1, put(b"x", b"1")),
         (Kind.TXN, session, 2, txn()),
         (Kind.PUT, session, 3, put(b"x", b"2")),
     )

@@ -182,10 +182,11 @@ def test_what_the_database_does_not_show_yet_the_core_has(directory: Path) -> No
 
 
 @pytest.mark.interpreted
-def test_an_interrupted_write_leaves_no_half(directory: Path) -> None:
+@pytest.mark.parametrize("step", ["store.append_entries", "log.journal.Journal.append"])
+def test_an_interrupted_write_leaves_no_half(directory: Path, step: str) -> None:
     with open_member(directory) as store:
         log(store, HardState(2, 7))
-        interrupt = mock.patch("raftd.store.store.append_entries", side_effect=KeyboardInterrupt)
+        interrupt = mock.patch(f"raftd.store.{step}", side_effect=KeyboardInterrupt)
         with interrupt, pytest.raises(KeyboardInterrupt):
             store.write_log([(HardState(3, 8), [entry(2, term=3)])])
     with open_member(directory) as store:

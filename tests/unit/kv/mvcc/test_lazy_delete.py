@@ -14,7 +14,7 @@ from raftd.kv.mvcc import lazy_delete, masked_view
 from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema import tables as transaction
 from raftd.kv.schema.key_encoding import HISTORY, KEYS
-from raftd.kv.schema.lease_rows import LEASE_KEYS
+from raftd.kv.schema.lease_rows import LEASE_KEYS, lease_key
 from raftd.kv.schema.log_entry import Kind, encode_payload
 from raftd.kv.schema.metadata import FIELDS_OF_RANGE, State
 from raftd.kv.schema.tables import Reader
@@ -130,8 +130,8 @@ def test_a_lease_ends_again_before_its_keys_are_gone(emptied: bool) -> None:
         assert answer(in_steps, request) == answer(at_once, request)
         seen = masked(in_steps.transaction, State.load(in_steps.transaction))
         assert tables(seen) == tables(at_once.transaction)
-        for asked in (rpc_pb2.LeaseTimeToLiveRequest(ID=1, keys=True), rpc_pb2.LeaseLeasesRequest()):
-            assert answer(in_steps, asked) == answer(at_once, asked)
+        of_lease = LEASE_KEYS, lease_key(1), lease_key(1) + b"z"
+        assert list(seen.scan(*of_lease)) == list(at_once.transaction.scan(*of_lease))
         for table in (KEYS, LEASE_KEYS):
             assert seen.count_between(table, b"", None) == at_once.transaction.count_between(table, b"", None)
     while in_steps.machine.background_step(in_steps.transaction):
