@@ -36,7 +36,8 @@ def example_with_certificates() -> str:
     """The shipped example, edited as its comments say, for a new cluster of one node."""
     text = (DEPLOY / "examples" / "node.toml").read_text()
     text = re.sub(r"^#(?=[a-z-]+-file = )", "", text, flags=re.MULTILINE)
-    return re.sub(r"http://127.0.0.1:(2379|2380)", r"https://127.0.0.1:4\1", text).replace("n1=", "t1=")
+    # Above the ephemeral ports, which the connections of the other nodes may hold.
+    return re.sub(r"http://127.0.0.1:(2379|2380)", r"https://127.0.0.1:6\1", text).replace("n1=", "t1=")
 
 
 @pytest.fixture(scope="module")
@@ -134,7 +135,7 @@ def test_renewed_certificates(machine: Machine) -> None:
     folder = "/root/certs/operator"
     files = {"CACERT": "server-ca.crt", "CERT": "client.crt", "KEY": "client.key"}
     environ = [f"CLIENTCTL_{name}={folder}/{file}" for name, file in files.items()]
-    operator = ("env", "CLIENTCTL_ENDPOINTS=https://127.0.0.1:42379", *environ)
+    operator = ("env", "CLIENTCTL_ENDPOINTS=https://127.0.0.1:62379", *environ)
     assert machine.run(*operator, "clientctl", "put", "k", "v") == "OK\n"
 
     def renew() -> None:
