@@ -203,6 +203,8 @@ async def without_leader(members: Members) -> Member:
         await member.stop()
         assert member.status == EXIT_OK
     await until(lambda: survivor.node.soft_state.leader is None)
+    # For QUIET_ELECTION_S, it would still send writes to the old leader, which leaves their outcome unknown.
+    survivor.node.announce()
     return survivor
 
 
