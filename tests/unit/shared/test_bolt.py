@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftd.shared.bolt.layout import BRANCH, HEAD, PAGE_BYTES
+from raftd.shared.bolt.layout import BRANCH, HEAD, LEAF_ELEMENT, PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bolt.writer import write_bolt
 
@@ -56,6 +56,24 @@ def test_damage_is_noticed_or_harmless(tmp_path):
         (tmp_path / "db").write_bytes(changed)
         with suppress(NotBolt), BoltFile(tmp_path / "db") as file:
             assert len(list(file.rows(b"key"))) <= 400
+
+
+@pytest.mark.parametrize(
+    ("layout", "offset", "field", "reason"),
+    [(HEAD, 0, 2, "a page is cut off"), (LEAF_ELEMENT, HEAD.size, 3, "a row extends beyond its page")],
+    ids=["number of rows", "length of a value"],
+)
+def test_a_leaf_yields_nothing_from_beyond_its_page(tmp_path, layout, offset, field, reason):
+    value = b"v" * (PAGE_BYTES // 2)
+    written(tmp_path / "db", {b"key": {b"k": value}})
+    content = bytearray((tmp_path / "db").read_bytes())
+    at = content.index(value) // PAGE_BYTES * PAGE_BYTES + offset
+    fields = list(layout.unpack_from(content, at))
+    fields[field] = PAGE_BYTES
+    layout.pack_into(content, at, *fields)
+    (tmp_path / "db").write_bytes(content)
+    with pytest.raises(NotBolt, match=reason), BoltFile(tmp_path / "db") as file:
+        next(file.rows(b"key"))
 
 
 def test_no_branch_has_a_single_child(tmp_path, monkeypatch):

@@ -18,6 +18,7 @@ from raftd.store import StoreRefused
         ('data-dir = "new"', "new/log.mdb", "has data"),
         ('data-dir = "new"', "new/n1/log.mdb", "has data"),
         ('data-dir = "new"', "new/log.mdb old/log.mdb old/NO-DATA", "has data"),
+        ('data-dir = "new"\nname = "n1"', "new/log.mdb", "has data"),
         ('data-dir = "loop"', "", "cannot be read"),
         ('data-dir = "new"', "new/log.mdb old/log.mdb", "warning"),
         ('data-dir = "new"', "", "warning"),

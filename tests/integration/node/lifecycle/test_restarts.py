@@ -128,10 +128,15 @@ async def test_a_long_replay_times_out_the_calls_that_depend_on_it(tmp_path, mon
                 (AUTH["Authenticate"], auth.AuthenticateRequest(name="root")),
             ):
                 assert await error_of(only.channel.unary(method, request)) == TIMEOUT_APPLIED_INDEX
-            reads = [rpc.RangeRequest(key=b"k", range_end=end, serializable=True) for end in (b"", b"z")]
+            get, scan, linearizable = (
+                Read(number, rpc.RangeRequest(key=b"k", **fields).SerializeToString())
+                for number, fields in enumerate(
+                    ({"serializable": True}, {"serializable": True, "range_end": b"z"}, {}), start=1
+                )
+            )
             for method, request in (
                 (WATCH["Watch"], rpc.WatchRequest()),
-                *((SESSION_STREAM, encode_request(reads=[Read(1, it.SerializeToString())])) for it in reads),
+                *((SESSION_STREAM, encode_request(reads=it)) for it in ([get], [scan], [get, linearizable])),
             ):
                 async with only.channel.stream(method) as stream:
                     await stream.send(request)
@@ -175,6 +180,17 @@ def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is
     replay = LogReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
     replay.on_applied(Entry(index, term, EntryKind.NOOP, b""))
     assert replay.is_pending == replay.lacks_policy == is_pending
+    assert replay.done.is_set() == replay.policy_done.is_set() == (not is_pending)
+
+
+def test_a_call_that_needs_only_the_users_is_released_before_the_replay_ends():
+    change, put = (
+        Entry(index, 2, EntryKind.COMMANDS, encode_payload(0, [single(kind, b"")]))
+        for index, kind in ((7, Kind.AUTH), (8, Kind.PUT))
+    )
+    replay = LogReplay([change, put])
+    replay.on_applied(change)
+    assert (replay.policy_done.is_set(), replay.done.is_set()) == (True, False)
 
 
 @pytest.mark.sample(first=1)
