@@ -66,21 +66,23 @@ def test_a_store_restored_from_a_snapshot_equals_the_original(tmp_path, seed):
     check_versions(copy.transaction)
     now = original.machine.current_revision(original.transaction)
     compacted = hash_kv(original.transaction, 0).compacted_revision
-    for change in (None, rpc_pb2.PutRequest(key=b"b", value=b"new"), rpc_pb2.DeleteRangeRequest(**ALL)):
+    leases = [{lease.ID for lease in it.call(rpc_pb2.LeaseLeasesRequest()).leases} for it in (original, copy)]
+    assert leases[0] == leases[1] == {7, -9, 1 << 40}
+    lookups = [rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True) for lease in leases[0]]
+    assert any(original.call(lookup).keys for lookup in lookups)
+    assert [*map(original.call, lookups)] == [*map(copy.call, lookups)]
+    for change in (
+        None,
+        rpc_pb2.PutRequest(key=b"b", value=b"new"),
+        *(rpc_pb2.LeaseRevokeRequest(ID=lease) for lease in leases[0]),
+        rpc_pb2.DeleteRangeRequest(**ALL),
+    ):
         if change is not None:
             assert original.call(change) == copy.call(change)
         for revision in range(max(compacted, 1), now + 1):
             request = rpc_pb2.RangeRequest(**ALL, revision=revision)
             assert original.call(request) == copy.call(request)
         assert hash_kv(original.transaction, 0) == hash_kv(copy.transaction, 0)
-    leases = [{lease.ID for lease in it.call(rpc_pb2.LeaseLeasesRequest()).leases} for it in (original, copy)]
-    assert leases[0] == leases[1] == {7, -9, 1 << 40}
-    for lease in leases[0]:
-        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
-        assert original.call(request) == copy.call(request)
-        assert original.call(rpc_pb2.LeaseRevokeRequest(ID=lease)) == copy.call(
-            rpc_pb2.LeaseRevokeRequest(ID=lease)
-        )
 
 
 @pytest.mark.parametrize("batch_rows", [1, 2, 7])
