@@ -59,6 +59,43 @@ def test_an_interrupted_undoing_is_finished_and_not_repeated(nodes):
             nodes.restore("--undo")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("interrupted", ["", "--undo"])
+def test_an_undoing_finds_each_file_of_the_earlier_data_during_a_move(nodes, interrupted):
+    for _ in nodes.each_interruption(interrupted, lambda: interrupted and nodes.restore("", "written")):
+        seen = nodes.seen()
+        record, made = nodes.plan(seen, "--undo")
+        copies = planning.resulting_data(seen, record)
+        assert [it["cluster_id"] for it in copies if it["cluster_id"] is not contents.UNKNOWN] == [1, 1, 1]
+        assert sum(it["has_tables"] for it in copies) == 3
+        assert "no quorum" not in str(made.warnings)
+
+
+def have_switched(seen, names):
+    return all(
+        any(record["stage"] >= restorer.SWITCHED for record in seen.volumes[name]["records"])
+        for name in names
+    )
+
+
+@pytest.mark.slow
+def test_finishing_a_restore_names_the_loss_until_all_nodes_have_switched(nodes):
+    for _ in nodes.each_interruption(""):
+        seen = nodes.seen()
+        (loss,) = (step.text for step in nodes.plan(seen, "")[1].steps if step.is_final)
+        assert ("is lost" in loss) != have_switched(seen, NODES)
+
+
+@pytest.mark.slow
+def test_a_restore_starts_over_without_a_node_unless_its_cluster_may_serve(nodes):
+    for _ in nodes.each_interruption(""):
+        seen = nodes.seen(dead=["n3"])
+        may_serve = have_switched(seen, ["n1", "n2"])
+        with pytest.raises(InvalidSetup, match="runs already") if may_serve else nullcontext():
+            nodes.plan(seen, "")
+        assert nodes.plan(replace(seen, cluster=Survey()), "")[0]["nodes"] == ["n1", "n2"]
+
+
 def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
     nodes.restore("", "first", finishes=False)
     nodes.fill("/var/lib/raftd/n1", "written")
@@ -116,6 +153,16 @@ def test_an_undoing_keeps_the_data_of_a_node_that_has_stayed_out(nodes):
     nodes.members = ["n1", "n2"]
     assert "no quorum" not in str(nodes.restore("--undo").warnings)
     assert nodes.data("n1", "n3") == {"old"}
+
+
+@pytest.mark.parametrize(("data", "members"), [("old", NODES), ("written", ["n1", "n2"])])
+def test_the_cluster_id_of_its_data_decides_whether_a_node_has_stayed_out(nodes, data, members):
+    """Whatever the list of members suggests."""
+    nodes.restore("", "written", dead=["n3"])
+    nodes.fill("/var/lib/raftd/n3", data)
+    nodes.members = members
+    nodes.restore("--undo")
+    assert nodes.seen().claims["n3"]["has_data"] == (data == "old")
 
 
 @pytest.mark.parametrize("fits", [True, False])
