@@ -203,8 +203,6 @@ async def without_leader(members: Members) -> Member:
         await member.stop()
         assert member.status == EXIT_OK
     await until(lambda: survivor.node.soft_state.leader is None)
-    # For QUIET_ELECTION_S, it would still send writes to the old leader, which leaves their outcome unknown.
-    survivor.node.announce()
     return survivor
 
 
@@ -216,6 +214,8 @@ async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> No
         await members.all[0].get(b"k")
         survivor = await without_leader(members)
         node = survivor.node
+        # For QUIET_ELECTION_S, writes would still go to the old leader, and their outcome would be unknown.
+        node.announce()
         assert await survivor.get(b"k", serializable=True) == b"v"
         put, get = rpc_pb2.PutRequest(key=b"k", value=b"w"), rpc_pb2.RangeRequest(key=b"k")
         assert await refused(survivor, KV["Put"], put, timeout=1) == (*errors.NO_LEADER, Outcome.NOT_DONE)
