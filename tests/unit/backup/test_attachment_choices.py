@@ -1,0 +1,127 @@
+"""The table of an uploader's choices when it attaches to a backup, on a model of the cluster."""
+
+from dataclasses import replace
+
+import pytest
+
+from clientctl.tools.backup.config import Policy
+from clientctl.tools.backup.errors import OtherCluster
+from clientctl.tools.backup.health import Health
+from clientctl.tools.backup.objects import FAILED, VERIFIED, Check
+from clientctl.tools.backup.uploader.attachment import Attachment
+from clientctl.tools.backup.uploader.clock import SteadyClock
+from clientctl.tools.backup.uploader.context import Context
+from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.source import Source
+from tests.unit.backup.model import ModelCluster
+
+
+def compaction(model, cluster):
+    cluster.compacted = cluster.revision
+
+
+def compaction_without_marks(model, cluster):
+    model.remove(*model.repository.marks())
+    compaction(model, cluster)
+
+
+def failed_verification(model, cluster):
+    (check,) = model.timeline().of_kind(VERIFIED)
+    model.repository.put_record(replace(check, kind=FAILED), model.repository.get_record(check, Check))
+
+
+def rollback(model, cluster):
+    cluster.become(cluster.clone(2))
+
+
+def other_history(model, cluster):
+    rollback(model, cluster)
+    cluster.put("x", "y", "z")
+
+
+def other_history_compacted(model, cluster):
+    other_history(model, cluster)
+    compaction(model, cluster)
+
+
+def stranger(model, cluster):
+    cluster.become(ModelCluster(2, has_lineage=bool(cluster.lineage)))
+    cluster.put("x")
+
+
+def namesake(model, cluster):
+    cluster.become(ModelCluster(1, has_lineage=bool(cluster.lineage)))
+    cluster.put("x")
+
+
+EVENTS = {
+    "nothing": lambda model, cluster: None,
+    "a compaction": compaction,
+    "a compaction, without marks": compaction_without_marks,
+    "a failed verification": failed_verification,
+    "a damaged snapshot": lambda model, _: model.damage(model.timeline().snapshots[0]),
+    "a lost last segment": lambda model, _: model.remove(*model.timeline().segments[-1:]),
+    "an emptied storage": lambda model, _: model.storage.objects.clear(),
+    "a rollback": rollback,
+    "another history": other_history,
+    "another history, compacted": other_history_compacted,
+    "a restore": lambda _, cluster: cluster.become(cluster.restored(2, 3)),
+    "a stranger": stranger,
+    "a stranger with the same id": namesake,
+}
+UPLOADERS = ("starts", "starts with --new-timeline", "has reconnected", "is connected", "needs a snapshot")
+C, S, B, R = "continue", "resnapshot", "begin", "refuse"
+CHOICES = {
+    "nothing": ([C, C, C, C, S], [C, C, C, C, S]),
+    "a compaction": ([S, S, S, S, S], [B, B, B, S, S]),
+    "a compaction, without marks": ([B, B, B, S, S], [B, B, B, S, S]),
+    "a failed verification": ([S, S, S, S, S], [B, B, B, S, S]),
+    "a damaged snapshot": ([S, S, S, S, S], [B, B, B, S, S]),
+    "a lost last segment": ([C, C, C, C, S], [B, B, B, C, S]),
+    "an emptied storage": ([B, B, B, S, S], [B, B, B, S, S]),
+    "a rollback": ([B, B, B, B, B], [B, B, B, B, B]),
+    "another history": ([B, B, B, B, B], [B, B, B, B, B]),
+    "another history, compacted": ([S, S, S, S, S], [B, B, B, S, S]),
+    "a restore": ([B, B, B, B, B], [B, B, B, B, B]),
+    "a stranger": ([R, B, R, R, R], [R, B, R, R, R]),
+    "a stranger with the same id": ([B, B, B, B, B], [R, B, R, R, R]),
+}
+"""After each event, the choice of each of `UPLOADERS`: for a cluster with a lineage, and for an etcd."""
+
+
+async def choice_after(model, event, uploader, has_lineage):
+    cluster = ModelCluster(has_lineage=has_lineage)
+    cluster.put("first")
+    await model.record(cluster, "a", "b")
+    said = []
+    clock, presence = SteadyClock(model.clock, said.append), Presence(model.repository)
+    context = Context(model.repository, Policy(), Health(said.append), clock, presence)
+    attachment = Attachment(context, "--new-timeline" in uploader)
+    async with Source.open(cluster) as first:
+        if not uploader.startswith("starts"):
+            await attachment.attach(first)
+    cluster.put("missed")
+    EVENTS[event](model, cluster)
+    cluster.calls.clear()
+    known = [attachment.timeline, *(timeline.id for timeline in model.repository.timelines())]
+    async with Source.open(cluster) as second:
+        is_connected = uploader in ("is connected", "needs a snapshot") and first == second
+        try:
+            await attachment.attach(
+                first if is_connected else second, needs_snapshot=uploader == "needs a snapshot"
+            )
+        except OtherCluster:
+            return R
+    if attachment.timeline not in known:
+        return B
+    return S if cluster.times_of("save_snapshot") else C
+
+
+@pytest.mark.parametrize("event", EVENTS)
+async def test_the_choice(autojump_clock, model, event):
+    choices = [], []
+    for has_lineage, row in zip((True, False), choices, strict=True):
+        for uploader in UPLOADERS:
+            model.storage.objects.clear()
+            row.append(await choice_after(model, event, uploader, has_lineage))
+    assert choices == CHOICES[event]
