@@ -1,0 +1,147 @@
+"""The S3 storage, with the real boto3 and a fake server on loopback. `test_s3.py` has a real server."""
+
+import io
+import os
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import pytest
+
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
+from clientctl.tools.backup.storage import open_storage
+
+NAMES = ["0001-a/1", "0001-a/2", "0001-a/3", "0001-ab/1", "uploaders/1"]
+FOREIGN = {"ours": b"", "ours2/0001-a/1": b"theirs", "other/0001-a/1": b"theirs"}
+
+
+class Bucket(BaseHTTPRequestHandler):
+    """Serves `server.objects`. While `server.errors` has any, each request gets the next."""
+
+    def serve(self):
+        url, objects = urlsplit(self.path), self.server.objects
+        key = unquote(url.path).removeprefix("/bucket").removeprefix("/")
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        self.server.headers.update(name.lower() for name in self.headers)
+        status, content = 200, b""
+        if self.server.errors or (key and key not in objects and self.command in ("GET", "HEAD")):
+            status, code = self.server.errors.pop() if self.server.errors else (404, "NoSuchKey")
+            content = f"<Error><Code>{code}</Code></Error>".encode()
+        elif self.command == "PUT":
+            objects[key] = body
+        elif self.command == "DELETE":
+            objects.pop(key, None)
+        else:
+            content = objects[key] if key else self.page(dict(parse_qsl(url.query)))
+        self.send_response(status)
+        self.send_header("content-length", str(len(content) + self.server.missing_bytes))
+        self.send_header("connection", "close")
+        self.end_headers()
+        self.wfile.write(b"" if self.command == "HEAD" else content)
+
+    def page(self, query):
+        objects, count = self.server.objects, int(query["max-keys"])
+        after = query.get("continuation-token") or query.get("start-after", "")
+        keys = [key for key in sorted(objects) if key.startswith(query.get("prefix", "")) and key > after]
+        parts = [
+            f"<Contents><Key>{it}</Key><Size>{len(objects[it])}</Size></Contents>" for it in keys[:count]
+        ]
+        if len(keys) > count:
+            token = f"<NextContinuationToken>{keys[count - 1]}</NextContinuationToken>"
+            parts += ["<IsTruncated>true</IsTruncated>", token]
+        return f"<ListBucketResult>{''.join(parts)}</ListBucketResult>".encode()
+
+    do_GET = do_HEAD = do_PUT = do_DELETE = serve
+    protocol_version = "HTTP/1.1"
+
+    def log_message(self, *arguments):
+        pass
+
+
+@pytest.fixture
+def server(monkeypatch, tmp_path):
+    for name in [it for it in os.environ if it.startswith("AWS_") or it.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "BOTO_CONFIG"):
+        monkeypatch.setenv(name, str(tmp_path / "absent"))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "tester")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "of the tester")
+    monkeypatch.setattr(config, "S3_PAGE_OBJECTS", 2)
+    monkeypatch.setattr("botocore.endpoint.time", type("NoPause", (), {"sleep": lambda seconds: None}))
+    with ThreadingHTTPServer(("127.0.0.1", 0), Bucket) as made:
+        made.objects, made.errors, made.headers, made.missing_bytes = dict(FOREIGN), [], set(), 0
+        made.url = f"http://127.0.0.1:{made.server_port}"
+        threading.Thread(target=made.serve_forever, args=[0.01]).start()
+        yield made
+        made.shutdown()
+
+
+@pytest.fixture
+def bucket(server):
+    return open_storage("s3://bucket/ours", server.url)
+
+
+@pytest.mark.parametrize("url", ["s3://bucket/ours", "s3://bucket//ours/"])
+def test_only_objects_below_the_prefix_are_listed_and_deleted(server, url):
+    bucket = open_storage(url, server.url)
+    for name in NAMES:
+        bucket.write(name, io.BytesIO(name.encode()))
+    assert list(bucket.list()) == [(name, len(name)) for name in NAMES]
+    assert [name for name, _ in bucket.list("0001-a")] == NAMES[:3]
+    assert (b"".join(bucket.read(NAMES[0])), bucket.exists(NAMES[0])) == (NAMES[0].encode(), True)
+    for name in (*NAMES, "absent"):
+        bucket.delete(name)
+    assert (server.objects, bucket.exists(NAMES[0])) == (FOREIGN, False)
+    assert not [it for it in server.headers if "checksum" in it or "trailer" in it]
+
+
+def test_a_listing_includes_its_start(server):
+    server.objects = dict.fromkeys(["a/10", "a/20", "a/30"], b"")
+    assert list(open_storage("s3://bucket", server.url).list("a", "a/20")) == [("a/20", 0), ("a/30", 0)]
+
+
+def test_only_an_absent_object_counts_as_missing(server, bucket):
+    """After any other error, the uploader must not take its backup for lost."""
+    with pytest.raises(Damaged, match="absent is missing"):
+        list(bucket.read("absent"))
+    for call in (
+        bucket.exists,
+        bucket.delete,
+        lambda name: list(bucket.read(name)),
+        lambda _: list(bucket.list()),
+    ):
+        server.errors.append((403, "AccessDenied"))
+        with pytest.raises(StorageError, match=r"^s3://bucket/ours: .*(403|AccessDenied)"):
+            call("absent")
+
+
+def test_a_download_that_is_cut_off_is_no_damage(server, bucket):
+    server.objects["ours/name"], server.missing_bytes = b"content", 1
+    with pytest.raises(StorageError):
+        list(bucket.read("name"))
+
+
+def test_throttling_is_retried_for_a_bounded_number_of_attempts(server, bucket):
+    server.errors = [(503, "SlowDown")] * (2 * config.S3_ATTEMPTS - 1)
+    with pytest.raises(StorageError, match="SlowDown"):
+        bucket.write("name", io.BytesIO(b"content"))
+    bucket.write("name", io.BytesIO(b"content"))
+    assert (server.objects["ours/name"], server.errors) == (b"content", [])
+
+
+def test_checksums_are_sent_if_the_variable_for_object_lock_asks_for_them(server, monkeypatch):
+    monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_supported")
+    open_storage("s3://bucket", server.url).write("name", io.BytesIO(b"content"))
+    assert any("checksum" in name for name in server.headers)
+
+
+def test_wrong_settings_are_named(server, monkeypatch):
+    with pytest.raises(BackupError, match="names no bucket"):
+        open_storage("s3:///ours", server.url)
+    with pytest.raises(BackupError, match="give --s3-endpoint as"):
+        open_storage("s3://bucket", server.url.removeprefix("http://"))
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    with pytest.raises(StorageError, match="there are no credentials"):
+        list(open_storage("s3://bucket", server.url).list())
