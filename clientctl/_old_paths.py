@@ -10,6 +10,7 @@ from importlib.machinery import ModuleSpec
 from types import CodeType, ModuleType
 
 _MOVED = ("backup", "machines", "members")
+_BACKUP = "clientctl.tools.backup"
 _MACHINES = "clientctl.tools.machines"
 _REGROUPED = {
     f"{_MACHINES}.{module}": f"{_MACHINES}.{folder}.{module}"
@@ -25,6 +26,8 @@ _REGROUPED = {
     )
     for module in modules
 } | {
+    f"{_BACKUP}.health": f"{_BACKUP}.uploader.status",
+    f"{_BACKUP}.uploader.space": f"{_BACKUP}.uploader.limit_enforcement",
     f"{_MACHINES}.checks": f"{_MACHINES}.observe.preflight",
     f"{_MACHINES}.examination": f"{_MACHINES}.verify.doctor",
     f"{_MACHINES}.ssh.session": f"{_MACHINES}.system_python.session",

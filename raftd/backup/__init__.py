@@ -1,1 +1,1 @@
-"""Snapshots in etcd's format: saving and restoring."""
+"""Snapshots in etcd's format: saving and restoring. The continuous backup is `clientctl.tools.backup`."""

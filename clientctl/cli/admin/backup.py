@@ -25,9 +25,9 @@ from raftd.shared.systems import refuse_on_windows
 if TYPE_CHECKING:
     from clientctl.client import Client
     from clientctl.tools.backup.catalog import Timeline
-    from clientctl.tools.backup.health import Health
     from clientctl.tools.backup.replay import Restored
     from clientctl.tools.backup.repository import Repository
+    from clientctl.tools.backup.uploader.status import Status
 
 _BAR_STEPS = 1000
 _LEASES_NAMED = 10
@@ -176,14 +176,14 @@ def _run(
     URL is a directory or s3://BUCKET/PREFIX. Several uploaders may share it. They need an administrator's
     rights in the cluster.
     """
-    from clientctl.tools.backup.health import Health
     from clientctl.tools.backup.storage import open_storage
     from clientctl.tools.backup.uploader import Uploader
+    from clientctl.tools.backup.uploader.status import Status
 
     async def run(client: "Client") -> None:
-        health = Health(say)
-        uploader = Uploader(client, storage, config.Policy(**policy), health, new_timeline=new_timeline)
-        await until_signal(lambda: race(lambda: _serve_metrics(listen_metrics_url, health), uploader.run))
+        status = Status(say)
+        uploader = Uploader(client, storage, config.Policy(**policy), status, new_timeline=new_timeline)
+        await until_signal(lambda: race(lambda: _serve_metrics(listen_metrics_url, status), uploader.run))
 
     with _reported_errors():
         storage = open_storage(url, s3_endpoint)
@@ -191,7 +191,7 @@ def _run(
     return DONE
 
 
-async def _serve_metrics(address: str | None, health: "Health") -> None:
+async def _serve_metrics(address: str | None, status: "Status") -> None:
     import trio
 
     from raftd.shared.errors import without_groups
@@ -200,7 +200,7 @@ async def _serve_metrics(address: str | None, health: "Health") -> None:
     if address is None:
         await trio.sleep_forever()
     try:
-        await Monitoring({}, {}, health.metrics).serve([address])
+        await Monitoring({}, {}, status.metrics).serve([address])
     except Exception as error:
         raise BackupError(f"--listen-metrics-url: {without_groups(error)}") from None
 

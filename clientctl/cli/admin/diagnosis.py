@@ -8,7 +8,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broken_path
 from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
-from clientctl.tools.backup.times import format_time
+from clientctl.tools.backup.times import format_time, now_ms
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from clientctl.tools.members.survey import Problem as Problem
@@ -19,7 +19,7 @@ from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 from raftd.shared.reasons import Reason, WarningKind
-from raftd.shared.settings.units import format_size
+from raftd.shared.settings.units import format_duration, format_size
 
 SLOW_SYNC_US: Final = 128_000
 """Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
@@ -124,8 +124,15 @@ def _reach(survey: Survey) -> str:
     text, space = f" The backup reaches back to {format_time(report.backup_oldest_ms)}.", report.backup_space
     if space.limit_bytes:
         text += f" It takes {format_size(space.size_bytes)} of its limit of {format_size(space.limit_bytes)}"
-        text += ", which has shortened its retention." if space.is_shortened else "."
+        text += f", which has shortened its retention to {_age_of(report)}." if space.is_shortened else "."
     return text
+
+
+def _age_of(report: ServerReport) -> str:
+    """Return how far back a restore can go, rounded down."""
+    age_s = max(0, now_ms() - report.backup_oldest_ms) // 1000
+    unit_s = next((unit_s for unit_s in (86_400, 3600, 60) if age_s >= 2 * unit_s), 1)
+    return format_duration(age_s - age_s % unit_s or 1)
 
 
 def _plaintext(survey: Survey) -> str:
@@ -518,13 +525,22 @@ def _backup(survey: Survey) -> Iterator[Problem]:
 
 
 def _backup_space(report: ServerReport) -> Iterator[Problem]:
-    problems = ["has paused for lack of space"] if report.backup_space.is_paused else []
+    space = report.backup_space
+    problems = ["has paused for lack of space"] if space.is_paused else []
     remedy = f"free space or inodes where its log says; {_READ_UPLOADERS_LOG}"
     if missing_bytes := report.backup_missing_bytes:
         problems.append(f"its volume lacks {missing_bytes // MIB + 1} MiB to leave room for a restore")
         remedy = "enlarge the volume, or delete other files there"
-    if limit_bytes := report.backup_space.fitting_limit_bytes:
-        size = f"{limit_bytes // MIB}MiB" if limit_bytes > 100 * MIB else f"{limit_bytes // 1024 + 1}KiB"
+    limit_bytes = space.fitting_limit_bytes
+    size = f"{limit_bytes // MIB}MiB" if limit_bytes > 100 * MIB else f"{limit_bytes // 1024 + 1}KiB"
+    if limit_bytes and not problems:
+        yield Problem(
+            "backup",
+            f"its volume cannot hold its size limit of {format_size(space.limit_bytes)}",
+            f"enlarge the volume, or set a lower limit, such as `--max-size {size}`; for a delivered "
+            f'cluster, that is backup-max-size = "{size}" in cluster.toml',
+        )
+    elif 0 < limit_bytes < space.size_bytes:
         # Appending to a short file needs no free block, unlike an editor or a delivery.
         remedy += (
             f"; or give up the oldest restore points with `--max-size {size}`: for the service, run "

@@ -29,6 +29,7 @@ class Timeline:
         self.entries = sorted(entries, key=by_position)
         self.snapshots = self.of_kind(SNAPSHOT)
         self.segments = self.of_kind(SEGMENT)
+        self.checks = self.of_kind(VERIFIED, FAILED)
         self.marks = marks
         self.origin = max((mark.origin for mark in marks), default=0)
         """As in `Mark`. Unless it is 0, the cluster id is that of no other lineage."""
@@ -53,9 +54,8 @@ class Timeline:
     @property
     def reached(self) -> int:
         """The newest revision that was ever stored, whether or not its object is still there."""
-        return max(
-            [0, *(mark.revision for mark in self.marks), *(entry.revision for entry in self.entries[-1:])]
-        )
+        marked = max((mark.revision for mark in self.marks), default=0)
+        return max(marked, self.entries[-1].revision if self.entries else 0)
 
     def of_kind(self, *kinds: str) -> list[Entry]:
         return [entry for entry in self.entries if entry.kind in kinds]
@@ -74,16 +74,21 @@ class Timeline:
         failed = self._checks(snapshot, FAILED)
         return failed[-1] if failed and failed[-1].revision >= self.verified_revision(snapshot) else None
 
+    def sound_snapshots(self) -> list[Entry]:
+        """Return the snapshots without a `failure`. Only these may take the place of older objects."""
+        return [snapshot for snapshot in self.snapshots if not self.failure(snapshot)]
+
+    def last_verified(self) -> Entry | None:
+        """Return the newest sound snapshot that has passed a check. Nothing from it on is ever deleted."""
+        return next(filter(self.verified_revision, reversed(self.sound_snapshots())), None)
+
     def _checks(self, snapshot: Entry, kind: str) -> list[Entry]:
-        # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
-        return [entry for entry in self.of_kind(kind) if (entry.after, entry.begin_ms) == snapshot.position]
+        return [check for check in self.checks if check.kind == kind and check.anchor == snapshot.position]
 
     def spans(self) -> list[Span]:
         """Return what can be restored, oldest first."""
         spans: list[Span] = []
-        for entry in sorted(
-            self.of_kind(SNAPSHOT, SEGMENT), key=lambda entry: (entry.after, entry.kind != SNAPSHOT)
-        ):
+        for entry in sorted([*self.snapshots, *self.segments], key=attrgetter("after")):  # snapshots first
             if not spans or entry.after > spans[-1].last.revision:
                 if entry.kind == SEGMENT:
                     continue
@@ -91,10 +96,8 @@ class Timeline:
                 across = [
                     segment for segment in self.segments if segment.after < entry.revision < segment.revision
                 ]
-                if across:
-                    spans.append(Span(entry, max(across, key=by_position), 0, across[-1].size_bytes))
-                else:
-                    spans.append(Span(entry, entry))
+                last = across[-1] if across else entry
+                spans.append(Span(entry, last, size_bytes=last.size_bytes if across else 0))
             span = spans[-1]
             span.last = max(span.last, entry, key=by_position)
             span.snapshots += entry.kind == SNAPSHOT
@@ -110,11 +113,7 @@ class Timeline:
     def chain(self, revision: int, time_ms: int | None = None) -> tuple[Entry, list[Entry]]:
         """Return the newest snapshot, not later than `time_ms`, and the segments that lead from it to
         `revision`. Raises BackupError."""
-        bases = [
-            snapshot
-            for snapshot in self.snapshots
-            if snapshot.revision <= revision and is_by(snapshot, time_ms)
-        ]
+        bases = [base for base in self.snapshots if base.revision <= revision and is_by(base, time_ms)]
         if not bases:
             raise BackupError(f"the backup has no snapshot at or before revision {revision}; see backup list")
         reached, segments = bases[-1].revision, []

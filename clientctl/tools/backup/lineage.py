@@ -14,7 +14,7 @@ from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import HASH_TIMEOUT_S
 from clientctl.tools.backup.errors import BackupError, Diverged, Mismatch, Overtaken, StorageError
 from clientctl.tools.backup.moments import Moment
-from clientctl.tools.backup.objects import Check, Row
+from clientctl.tools.backup.objects import Check, Entry, Row
 from clientctl.tools.backup.replay import Replay, replayed
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone, revision_of
@@ -76,17 +76,15 @@ async def check_last_change(client: Client, revision: int, last_row: Row | None)
 async def check_history(client: Client, repository: Repository, timeline: Timeline, revision: int) -> None:
     """Raise Diverged unless a replay to this revision has the cluster's HashKV. Raises Overtaken if the
     revision is compacted, and another BackupError if it cannot be restored."""
-    reply = await read_hash(client, revision)
-    check = Check(
-        format=1,
-        hash=reply.hash,
-        compacted_revision=reply.compact_revision,
-        snapshot=timeline.chain(revision)[0].name,
-    )
+    check = check_of(await read_hash(client, revision), timeline.chain(revision)[0])
     try:
         await run_sync(compare, repository, timeline, revision, check)
     except Mismatch:
         raise Diverged(f"the cluster has another history up to revision {revision} than the backup") from None
+
+
+def check_of(reply: HashKVResponse, base: Entry) -> Check:
+    return Check(format=1, hash=reply.hash, compacted_revision=reply.compact_revision, snapshot=base.name)
 
 
 async def read_hash(client: Client, revision: int = 0) -> HashKVResponse:
@@ -146,10 +144,8 @@ def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, re
             return all(row in theirs for row in ours if row[1])  # both are sorted, and `in` consumes
 
         # If damage hides that revision, a later snapshot stands in.
-        for last in [
-            shared,
-            *(stored.revision for stored in timeline.snapshots if shared < stored.revision <= revision),
-        ]:
+        later = [stored.revision for stored in timeline.snapshots if shared < stored.revision <= revision]
+        for last in [shared, *later]:
             try:
                 return replayed(repository, timeline, Moment(last), partial(includes_ours, last))[0]
             except StorageError:

@@ -64,6 +64,11 @@ class Entry:
         """Orders objects by the state at their end."""
         return self.revision, self.end_ms
 
+    @property
+    def anchor(self) -> tuple[int, int]:
+        """Orders objects for deletion: `position`, or for a check that of the snapshot that was replayed."""
+        return self.position if self.kind in (SNAPSHOT, SEGMENT) else (self.after, self.begin_ms)
+
     @classmethod
     def parse(cls, name: str, size_bytes: int = 0) -> Self | None:
         """Return None if this is not the name of a backup's object."""

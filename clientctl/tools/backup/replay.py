@@ -122,9 +122,8 @@ class Replay:
             for row in self.versions():
                 pair = KeyValue.FromString(row[1])
                 if pair.lease and not is_tombstone(row[0]):
-                    attached.put(
-                        shortened(pair.key), _LEASE_AND_TTL.pack(pair.lease, self._ttls.get(pair.lease, 0))
-                    )
+                    ttl_s = self._ttls.get(pair.lease, 0)
+                    attached.put(shortened(pair.key), _LEASE_AND_TTL.pack(pair.lease, ttl_s))
                     has_leases = True
                 elif has_leases:
                     attached.delete(shortened(pair.key))

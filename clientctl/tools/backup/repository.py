@@ -5,7 +5,7 @@ import hashlib
 import io
 import tempfile
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -45,6 +45,11 @@ class Repository:
 
     def marks(self) -> list[Mark]:
         return list(filter(None, (Mark.parse(name) for name, _ in self.storage.list(MARKS))))
+
+    def delete(self, names: Sequence[str]) -> None:
+        for count, name in enumerate(names):
+            self.progress("Deleting objects", count, len(names))
+            self.storage.delete(name)
 
     def put_mark(self, mark: Mark) -> None:
         self.storage.write(mark.name, io.BytesIO())

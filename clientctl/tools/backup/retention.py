@@ -10,7 +10,7 @@ from itertools import pairwise
 
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import DAY_S, HEARTBEAT_S, Policy
-from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
+from clientctl.tools.backup.objects import Entry, TimelineId
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.storage.directory import PARTIAL
 
@@ -20,26 +20,22 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0
     running without storing anything, by the monotonic clock.
 
     Everything stays from the last snapshot before `keep_s`, or from the last verified one if that is older.
-    A snapshot that has failed a verification replaces no other object.
     """
 
     def age_s(snapshot: Entry) -> float:
         return _recorded_s(timeline, snapshot, policy) + idle_s
 
-    # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
-    verified = [(check.after, check.begin_ms) for check in timeline.of_kind(VERIFIED)]
-    failed = {(check.after, check.begin_ms) for check in timeline.of_kind(FAILED)}
-    sound = [snapshot for snapshot in timeline.snapshots if snapshot.position not in failed]
+    sound, verified = timeline.sound_snapshots(), timeline.last_verified()
     old = [snapshot for snapshot in sound if snapshot.end_ms <= now_ms - policy.keep_s * 1000]
     old = old[: bisect_left(old, True, key=lambda entry: age_s(entry) < policy.keep_s)]
     if not verified or not old:
         return []
-    base = min(old[-1].position, max(verified))
+    base = min(old[-1].position, verified.position)
     present_ms = min(now_ms, old[-1].end_ms + round(age_s(old[-1]) * 1000))
     preferred = [*sound, *timeline.snapshots]
     kept = _first_of_each(preferred, DAY_S, policy.keep_daily, present_ms)
     kept |= _first_of_each(preferred, 7 * DAY_S, policy.keep_weekly, present_ms)
-    return [entry for entry in timeline.entries if needed_until(entry) < base and entry not in kept]
+    return [entry for entry in timeline.entries if entry.anchor < base and entry not in kept]
 
 
 def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:
@@ -49,11 +45,6 @@ def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:
         [since.end_ms, *(entry.end_ms for entry in timeline.entries if entry.position > since.position)]
     )
     return sum(later - at for at, later in pairwise(times_ms) if later - at <= gap_max_ms) / 1000
-
-
-def needed_until(entry: Entry) -> tuple[int, int]:
-    """A check expires with the changes after its snapshot."""
-    return entry.position if entry.kind in (SNAPSHOT, SEGMENT) else (entry.after, entry.begin_ms)
 
 
 def _first_of_each(snapshots: Iterable[Entry], period_s: int, count: int, now_ms: int) -> set[Entry]:
@@ -79,7 +70,5 @@ def delete_expired(
         entry.name + PARTIAL for entry in partial if _recorded_s(timeline, entry, policy) + idle_s > DAY_S
     ]
     names += [entry.name for entry in expired(timeline, policy, now_ms, idle_s)]
-    for count, name in enumerate(names):
-        repository.progress("Deleting expired objects", count, len(names))
-        repository.storage.delete(name)
+    repository.delete(names)
     return timeline.without(set(names))

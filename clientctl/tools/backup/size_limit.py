@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from clientctl.tools.backup import config
 from clientctl.tools.backup.catalog import Timeline
-from clientctl.tools.backup.objects import FAILED, SNAPSHOT, VERIFIED, Entry, TimelineId
-from clientctl.tools.backup.retention import expired, needed_until
+from clientctl.tools.backup.objects import SNAPSHOT, Entry, TimelineId
+from clientctl.tools.backup.retention import expired
 
 
 class Usage(NamedTuple):
@@ -98,20 +98,18 @@ def size_on_disk(entries: Iterable[Entry], file_bytes_min: int = 0) -> int:
 
 
 def oldest_restore_points(timelines: Iterable[Timeline]) -> Iterator[list[Entry]]:
-    """Yield each snapshot with the objects that depend on it, oldest first. Each timeline keeps its last
-    verified snapshot and all that follows. A snapshot that has failed its verification replaces nothing."""
+    """Yield each sound snapshot before its timeline's last verified one, oldest first, with the objects up to
+    the next."""
     for timeline in timelines:
-        checks = Timeline(timeline.id, timeline.of_kind(VERIFIED, FAILED))
-        sound = [snapshot for snapshot in timeline.snapshots if not checks.failure(snapshot)]
-        verified = [snapshot for snapshot in sound if checks.verified_revision(snapshot)]
+        sound, verified = timeline.sound_snapshots(), timeline.last_verified()
         if not verified:
             continue
         group: list[Entry] = []
-        for entry in sorted(timeline.entries, key=lambda it: (needed_until(it), it.kind != SNAPSHOT)):
+        for entry in sorted(timeline.entries, key=lambda it: (it.anchor, it.kind != SNAPSHOT)):
             if group and entry.kind == SNAPSHOT and entry in sound:
                 yield group
                 group = []
-            if needed_until(entry) >= verified[-1].position:
+            if entry.anchor >= verified.position:
                 break
             group.append(entry)
 

@@ -30,21 +30,16 @@ async def history_of(
     header, lineage = await read_cluster(client)
     if len(timelines) == 1 and not (lineage and timelines[0].origin):
         return [(timelines[0], math.inf)]  # nothing tells whose it is, and there is no other
-    own = [
-        timeline
-        for timeline in timelines
-        if timeline.id.cluster_id == header.cluster_id and timeline.snapshots
-    ]
+    namesakes = (timeline for timeline in timelines if timeline.id.cluster_id == header.cluster_id)
+    own = [timeline for timeline in namesakes if timeline.snapshots]
     if len(own) > 1 or not (lineage and all(timeline.origin for timeline in own)):
         own = await _sift(client, repository, own, header.revision)
     found = [(timeline, math.inf) for timeline in own]
     if lineage:
         for fork in lineage.ancestors:
             # If several timelines have one cluster id, they may be of different lineages.
-            if (
-                len(parents := [timeline for timeline in timelines if timeline.id.cluster_id == fork.parent])
-                == 1
-            ):
+            parents = [timeline for timeline in timelines if timeline.id.cluster_id == fork.parent]
+            if len(parents) == 1:
                 found.append((parents[0], lineage.shared_with(fork.parent)))
     return found
 
@@ -143,9 +138,8 @@ def read_past(repository: Repository, timeline: Timeline, keys: Range, moment: M
     """Return the keys at this moment. Blocks; raises BackupError."""
     past = Past(moment.revision)
     try:
-        replayed(
-            repository, trusted(repository, timeline, moment), moment, lambda replay: past.fill(replay, keys)
-        )
+        timeline = trusted(repository, timeline, moment)
+        replayed(repository, timeline, moment, lambda replay: past.fill(replay, keys))
     except BaseException as error:
         past.close()
         if isinstance(error, sqlite3.Error):
@@ -186,11 +180,8 @@ def recorded_deletions(
                     found.log.on_put(key)
                 (leased.add if event.kv.lease else leased.discard)(key)
                 if found.log.newest == revision:
-                    found.times_s[revision], found.newest[timeline.id], damaged = (
-                        seen_ms // 1000,
-                        revision,
-                        None,
-                    )
+                    found.times_s[revision], found.newest[timeline.id] = seen_ms // 1000, revision
+                    damaged = None
         if damaged is not None:  # it may hold a later deletion
             raise damaged
     return found

@@ -4,6 +4,7 @@ All functions block.
 """
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -36,6 +37,17 @@ def compare(repository: Repository, timeline: Timeline, revision: int, check: Ch
         )
 
 
+def failure_of(repository: Repository, timeline: Timeline, revision: int, check: Check) -> BackupError | None:
+    """Return what `compare` finds wrong with the backup. Raises StorageError, which says nothing about it."""
+    try:
+        compare(repository, timeline, revision, check)
+    except StorageError:
+        raise
+    except BackupError as error:
+        return error
+    return None
+
+
 def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timeline:
     """Return a timeline that restores the moment from a snapshot that no verification speaks against.
 
@@ -50,34 +62,17 @@ def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timel
         check = repository.get_record(failed, Check)
     except Damaged as damaged:
         raise Mismatch(f"revision {failed.revision} has failed its verification, and {damaged}") from None
-    try:
-        compare(repository, timeline, failed.revision, check)
-    except Mismatch:
-        for earlier in [snapshot for snapshot in timeline.snapshots if snapshot.position < base.position][
-            -1:
-        ]:
-            if _has_hash(repository, timeline, failed.revision, replace(check, snapshot=earlier.name)):
-                return timeline.without({base.name})
-        passed = [check.revision for check in timeline.of_kind(VERIFIED) if check.revision < failed.revision]
-        advice = f"--rev {passed[-1]} is the last that passed one" if passed else "no earlier one has passed"
-        raise Mismatch(
-            f"revision {failed.revision} has failed its verification: it differs from the cluster's; {advice}"
-        ) from None
-    except StorageError:
-        raise
-    except BackupError:
-        pass  # a restore notices by itself if it needs an object that is damaged or missing
-    return timeline
-
-
-def _has_hash(repository: Repository, timeline: Timeline, revision: int, check: Check) -> bool:
-    try:
-        compare(repository, timeline, revision, check)
-    except StorageError:
-        raise
-    except BackupError:
-        return False
-    return True
+    repeat = partial(failure_of, repository, timeline, failed.revision)
+    if not isinstance(repeat(check), Mismatch):
+        return timeline  # a restore notices by itself if it needs an object that is damaged or missing
+    earlier = [snapshot.name for snapshot in timeline.snapshots if snapshot.position < base.position]
+    if earlier and not repeat(replace(check, snapshot=earlier[-1])):
+        return timeline.without({base.name})
+    passed = [check.revision for check in timeline.of_kind(VERIFIED) if check.revision < failed.revision]
+    advice = f"--rev {passed[-1]} is the last that passed one" if passed else "no earlier one has passed"
+    raise Mismatch(
+        f"revision {failed.revision} has failed its verification: it differs from the cluster's; {advice}"
+    )
 
 
 def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError | int]:
@@ -102,15 +97,10 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
         yield lost
     snapshots = {snapshot.name for snapshot in timeline.snapshots}
     for name, (revision, check) in checks.items():
-        try:
-            if name not in snapshots:
-                raise Damaged(name, "is missing")
-            compare(repository, timeline, revision, check)
-            yield revision
-        except StorageError:
-            raise
-        except BackupError as error:
-            yield error
+        if name in snapshots:
+            yield failure_of(repository, timeline, revision, check) or revision
+        else:
+            yield Damaged(name, "is missing")
 
 
 def _missing(timeline: Timeline, links: list[tuple[Entry, str]]) -> Iterator[Damaged]:

@@ -15,8 +15,6 @@ from clientctl.tools.backup.size_limit import Record, Usage, size_on_disk
 from clientctl.tools.backup.storage.directory import Directory
 
 LIMIT_FILE: Final = "size-limit"
-CAPACITY_FILE: Final = "capacity"
-"""The record of an earlier release. It is left alone, for a rollback."""
 _GZIP_SIZE_BYTES: Final = 4
 """A gzip file ends with the size of its content, modulo 4 GiB."""
 
@@ -66,9 +64,8 @@ class Volume:
         chain = [base, *(segment for segment in timeline.segments if segment.revision > base.revision)]
         if not shares_volume(self.path):
             return size_on_disk(chain)  # only the next snapshot comes here, compressed
-        sizes = self._unpacked_bytes = {
-            entry: known.get(entry) or self._unpacked_size(entry) for entry in chain
-        }
+        sizes = {entry: known.get(entry) or self._unpacked_size(entry) for entry in chain}
+        self._unpacked_bytes = sizes
         replayed_bytes = sum(sizes.values()) + max(0, self.snapshot_bytes - sizes[base])
         return config.REPLAY_COPIES * replayed_bytes + base.size_bytes
 

@@ -12,7 +12,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy
-from clientctl.tools.backup.health import Health
+from clientctl.tools.backup.uploader.status import Status
 from raftd.shared.process.ports import PortGuard
 from tests.repository.deploy.stack import DEPLOY
 from tests.support.http import get
@@ -93,7 +93,7 @@ async def scraped(directory: Path) -> set[str]:
 
 
 async def test_every_metric_that_is_shown_or_watched_exists(tmp_path: Path) -> None:
-    there = await scraped(tmp_path) | {it.name for it in Health(print).metrics()}
+    there = await scraped(tmp_path) | {it.name for it in Status(print).metrics()}
     named = {name for expression in expressions() for name in METRIC.findall(expression)} - {"up"}
     assert len(named) > 30
     assert named - there == set()

@@ -108,6 +108,8 @@ def test_removals_are_found() -> None:
         ("proto.bolt.writer", "raftd.shared.bolt.writer"),
         ("clientctl.certificates", "clientctl.tools.certificates.issuing"),
         ("clientctl.backup.errors", "clientctl.tools.backup.errors"),
+        ("clientctl.backup.health", "clientctl.tools.backup.uploader.status"),
+        ("clientctl.tools.backup.uploader.space", "clientctl.tools.backup.uploader.limit_enforcement"),
         ("clientctl.tools.machines.host", "clientctl.tools.machines.system_python.host"),
         ("clientctl.tools.machines.planning", "clientctl.tools.machines.plan.planning"),
         ("clientctl.machines.checks", "clientctl.tools.machines.observe.preflight"),

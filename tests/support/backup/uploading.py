@@ -12,7 +12,6 @@ from clientctl.requests import delete_request, put_request
 from clientctl.tools.backup.choice import choose_timeline
 from clientctl.tools.backup.config import Policy
 from clientctl.tools.backup.errors import BackupError
-from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.lineage import current_header
 from clientctl.tools.backup.moments import find_moment
 from clientctl.tools.backup.replay import Restored, restore
@@ -21,6 +20,7 @@ from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, is_tomb
 from clientctl.tools.backup.storage import Storage
 from clientctl.tools.backup.storage.directory import Directory
 from clientctl.tools.backup.uploader import Uploader
+from clientctl.tools.backup.uploader.status import Status
 from clientctl.tools.backup.verification import trusted, verify
 from raftd.backup.__main__ import main as fill_directory
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -41,7 +41,7 @@ class Backup:
         self.repository = Repository(self.storage)
         self.time_ms = START_MS
         self.said: list[str] = []
-        self.health = Health(self.said.append)
+        self.status = Status(self.said.append)
         self._files = 0
         self._began_s: float | None = None
 
@@ -55,36 +55,36 @@ class Backup:
         return self.time_ms + int(1000 * (now_s - self._began_s))
 
     def uploader(self, client: Client, new_timeline: bool = False, **policy) -> Uploader:
-        self.health = Health(self.said.append)
+        self.status = Status(self.said.append)
         settings = replace(QUICK, **policy)
         return Uploader(
-            client, self.storage, settings, self.health, new_timeline=new_timeline, clock=self.clock
+            client, self.storage, settings, self.status, new_timeline=new_timeline, clock=self.clock
         )
 
     @asynccontextmanager
-    async def running(self, client: Client, **options) -> AsyncIterator[Health]:
+    async def running(self, client: Client, **options) -> AsyncIterator[Status]:
         """Run an uploader from its first verification until it has stored all writes of the block."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.uploader(client, **options).run)
-            health, began_ms = self.health, self.clock()
-            await until_reported(health, lambda: health.verified_ms > began_ms and health.revision)
-            yield health
-            await self.caught_up(health)
+            status, began_ms = self.status, self.clock()
+            await until_reported(status, lambda: status.verified_ms > began_ms and status.revision)
+            yield status
+            await self.caught_up(status)
             nursery.cancel_scope.cancel()
 
-    async def caught_up(self, health: Health | None = None) -> int:
+    async def caught_up(self, status: Status | None = None) -> int:
         """Wait until the present state is stored, with its leases. Return a time at which it held."""
-        health = health or self.health
+        status = status or self.status
         for _ in range(2):  # the first poll may have been in flight
             asked_ms = self.clock()
-            await until_reported(health, lambda asked_ms=asked_ms: health.complete_ms > asked_ms)
+            await until_reported(status, lambda asked_ms=asked_ms: status.complete_ms > asked_ms)
         return self.clock()
 
     async def verified(self) -> None:
         """Let the next verification become due, and wait for it."""
         self.time_ms += round(QUICK.verify_interval_s * 1000)
         due_ms = self.clock()
-        await until_reported(self.health, lambda: self.health.verified_ms > due_ms)
+        await until_reported(self.status, lambda: self.status.verified_ms > due_ms)
 
     def timeline(self):
         return self.repository.timelines()[-1]
@@ -120,10 +120,10 @@ def keys_in(path: Path) -> list[KeyValue]:
     return [keys[key] for key in sorted(keys) if keys[key]]
 
 
-async def until_reported(health: Health, condition: Callable[[], object]) -> None:
+async def until_reported(status: Status, condition: Callable[[], object]) -> None:
     with trio.fail_after(BOUND_S):
         while not condition():
-            await health.changed.wait()
+            await status.changed.wait()
 
 
 @contextmanager

@@ -13,10 +13,10 @@ import trio
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.tools.backup.config import Policy
 from clientctl.tools.backup.errors import Damaged
-from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.snapshot_file import lease_rows, rows_of, write_snapshot
 from clientctl.tools.backup.uploader import Uploader
 from clientctl.tools.backup.uploader.context import FAILURES
+from clientctl.tools.backup.uploader.status import Status
 from clientctl.watch import Stage
 from raftd.shared import errors
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
@@ -223,9 +223,9 @@ class Run:
 
     def __init__(self, backup, cluster, new_timeline, policy):
         self.said, self.error = [], None
-        self.health = Health(self.said.append)
+        self.status = Status(self.said.append)
         self._uploader = Uploader(
-            cluster, backup.storage, policy, self.health, new_timeline=new_timeline, clock=backup.clock
+            cluster, backup.storage, policy, self.status, new_timeline=new_timeline, clock=backup.clock
         )
         self._scope, self._ended = trio.CancelScope(), trio.Event()
 

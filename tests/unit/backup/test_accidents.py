@@ -53,17 +53,17 @@ async def test_a_loss_in_the_storage_is_noticed_and_repaired(either, backup, har
         async with backup.running(client):
             pass
         shutil.copytree(backup.path, backup.directory / "earlier")
-        async with backup.running(client) as health:
+        async with backup.running(client) as status:
             for _ in range(3):
                 await write(client, 1)
                 await backup.caught_up()
             HARMS[harm](backup)
-            await until_reported(health, lambda: health.is_lost)
-            assert (health.revision, health.complete_ms, health.verified_ms) == (0, 0, 0)
-            await until_reported(health, lambda: not health.is_lost)
+            await until_reported(status, lambda: status.is_lost)
+            assert (status.revision, status.complete_ms, status.verified_ms) == (0, 0, 0)
+            await until_reported(status, lambda: not status.is_lost)
             await backup.caught_up()
             await backup.assert_is_current(client)
-    assert (health.failures > 0, backup.timeline().id.number) == (True, 1)
+    assert (status.failures > 0, backup.timeline().id.number) == (True, 1)
 
 
 class Small(Directory):
@@ -88,16 +88,16 @@ class Small(Directory):
 
 async def test_a_full_storage_is_freed_by_retention(client, backup):
     backup = Backup(backup.directory, Small(backup.path))
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         for count in range(1, 4):
             await client.put("large", os.urandom(20_000))
             backup.time_ms += config.DAY_S * 1000
-            await until_reported(health, lambda count=count: len(backup.timeline().snapshots) > count)
+            await until_reported(status, lambda count=count: len(backup.timeline().snapshots) > count)
             await backup.verified()
     backup.storage.bytes_max = backup.storage.used()
     await client.put("small", "1")
-    async with backup.running(client, keep_s=0.1, keep_daily=0, keep_weekly=0) as health:
-        assert health.storage_failures
+    async with backup.running(client, keep_s=0.1, keep_daily=0, keep_weekly=0) as status:
+        assert status.storage_failures
     await backup.assert_is_current(client)
 
 
@@ -106,8 +106,8 @@ async def test_a_wrong_clock_at_the_start_deletes_nothing_and_stops_no_snapshots
         first = await write(client, 1)
     for count, days in enumerate((90, -90), 2):
         backup.time_ms += days * config.DAY_S * 1000
-        async with backup.running(client) as health:
-            await until_reported(health, lambda count=count: len(backup.timeline().snapshots) >= count)
+        async with backup.running(client) as status:
+            await until_reported(status, lambda count=count: len(backup.timeline().snapshots) >= count)
             await write(client, 1)
             await backup.verified()
     await backup.assert_restores(client, first)
@@ -120,10 +120,10 @@ async def undelete(client, backup, *words):
 
 
 async def test_a_copy_of_the_cluster_under_the_same_url_takes_nothing_over(client, backup):
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         await client.put("app", "production")
         backup.time_ms += config.DAY_S * 1000
-        await until_reported(health, lambda: len(backup.timeline().snapshots) > 1)
+        await until_reported(status, lambda: len(backup.timeline().snapshots) > 1)
         await backup.verified()
         before, theirs = set(backup.timeline().entries), Backup(backup.directory)
         theirs.time_ms = backup.clock()
@@ -139,7 +139,7 @@ async def test_a_copy_of_the_cluster_under_the_same_url_takes_nothing_over(clien
                     for it, value in ((client, b"production"), (copy, b"staging")):
                         await it.delete("app")
                         assert await undelete(it, backup) == value
-        await until_reported(health, lambda: max(backup.repository.marks(), key=lambda it: it.turn).is_live)
+        await until_reported(status, lambda: max(backup.repository.marks(), key=lambda it: it.turn).is_live)
         await backup.caught_up()
         await backup.assert_is_current(client)
     assert before <= set(backup.repository.timelines()[0].entries)
@@ -225,11 +225,11 @@ async def test_the_mark_of_a_killed_uploader_is_retired(client, backup, monkeypa
         await write(client, 1)
     backup.repository.put_mark(Mark(backup.timeline().id, 0, 1, 1, "0"))
     with cluster_from(backup.restore()[0]) as cluster:
-        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored) as health:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored) as status:
             with pytest.raises(Ambiguous):
                 backup.restore()
             monkeypatch.setattr(config, "LIVE_S", 0)
-            await until_reported(health, lambda: not backup.repository.timelines()[0].is_live)
+            await until_reported(status, lambda: not backup.repository.timelines()[0].is_live)
             await backup.assert_is_current(restored)
 
 
@@ -243,12 +243,12 @@ async def test_the_number_of_a_removed_timeline_is_not_used_again(client, backup
 
 
 async def test_two_uploaders_that_have_each_begun_a_timeline_agree_on_one(client, backup):
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         first = backup.timeline().id
         second = TimelineId(2, first.cluster_id)
         shutil.copytree(backup.path / first.folder, backup.path / second.folder)
         backup.repository.put_mark(Mark(second, first.cluster_id, 1, 1, "0"))
-        await until_reported(health, lambda: not backup.repository.timelines()[0].is_live)
+        await until_reported(status, lambda: not backup.repository.timelines()[0].is_live)
         await write(client, 1)
     await backup.assert_is_current(client)
 
@@ -291,8 +291,8 @@ async def test_the_uploader_of_a_clone_is_refused(backup, clones, original):
 async def test_the_original_does_not_move_into_the_timeline_of_an_idle_clone(backup, clones):
     one, other = clones
     await write(one, 1)
-    async with backup.running(one) as health, Backup(backup.directory).running(other, new_timeline=True):
-        await until_reported(health, lambda: sum("backing up timeline" in it for it in backup.said) == 2)
+    async with backup.running(one) as status, Backup(backup.directory).running(other, new_timeline=True):
+        await until_reported(status, lambda: sum("backing up timeline" in it for it in backup.said) == 2)
         await write(one, 1)
     assert [it.reached for it in backup.repository.timelines()] == [
         (await client.get("any")).header.revision for client in clones
@@ -318,7 +318,7 @@ async def test_clones_at_the_same_addresses_do_not_go_on_sharing_a_timeline(back
 
         await backup.verified()
         await theirs.verified()
-        await until_reported(backup.health, has_each_its_own)
+        await until_reported(backup.status, has_each_its_own)
 
 
 @pytest.mark.parametrize("verified_last", ["the clone", "this uploader", "its standby"])
@@ -328,7 +328,7 @@ async def test_the_snapshot_of_a_clone_is_noticed_whoever_verified_last(
     """Each uploader's checks pass, because it replays its own snapshot. A restore takes the clone's."""
     one, other = clones
     await diverge(one, other)
-    async with backup.running(one) as health:
+    async with backup.running(one) as status:
         theirs, standby = Backup(tmp_path_factory.mktemp("theirs")), Backup(backup.directory)
         theirs.time_ms = backup.clock()
         async with theirs.running(other):
@@ -341,7 +341,7 @@ async def test_the_snapshot_of_a_clone_is_noticed_whoever_verified_last(
                 pass
         for entry in theirs.timeline().of_kind(SNAPSHOT, VERIFIED):
             (theirs.path / entry.name).rename(backup.path / entry.name)
-        await until_reported(health, lambda: any("backing up timeline 2" in it for it in backup.said))
+        await until_reported(status, lambda: any("backing up timeline 2" in it for it in backup.said))
     await backup.assert_is_current(one)
 
 
@@ -387,7 +387,7 @@ async def test_an_etcd_with_the_same_id_and_last_change_is_not_spliced_on(
             await ending(old)
             await backup.caught_up()
         async with etcd(tmp_path / "new", ports) as new:
-            await until_reported(backup.health, lambda: backup.health.revision == revision)
+            await until_reported(backup.status, lambda: backup.status.revision == revision)
             await backup.assert_is_current(new)
         nursery.cancel_scope.cancel()
     first, second = backup.repository.timelines()
@@ -407,7 +407,7 @@ async def test_a_restarted_etcd_continues_its_timeline(backup, tmp_path, back):
             await backup.caught_up()
             await direct.compact(revision - back, physical=True)
         async with etcd(tmp_path / "etcd", ports) as direct:
-            await until_reported(backup.health, lambda: sum("backing up" in it for it in backup.said) == 2)
+            await until_reported(backup.status, lambda: sum("backing up" in it for it in backup.said) == 2)
             await write(direct, 1)
             await backup.caught_up()
             await backup.assert_is_current(direct)

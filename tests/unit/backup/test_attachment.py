@@ -75,7 +75,7 @@ async def test_a_timeline_is_continued_only_if_it_is_certainly_the_clusters(
     happen(model, cluster)
     run = await model.start(cluster)
     assert (model.shape(), run.error) == (of_raftd if has_lineage else of_etcd, None)
-    assert (run.health.revision, model.pairs()) == (cluster.revision, cluster.pairs())
+    assert (run.status.revision, model.pairs()) == (cluster.revision, cluster.pairs())
 
 
 async def test_a_restart_reports_what_the_backup_already_has(autojump_clock, model):
@@ -84,8 +84,8 @@ async def test_a_restart_reports_what_the_backup_already_has(autojump_clock, mod
     future = replace(check, end_ms=check.end_ms + 1000 * config.DAY_S)
     model.repository.put_record(future, model.repository.get_record(check, Check))
     cluster.faults["hash_kv"] = 3
-    health = (await model.start(cluster)).health
-    assert (health.revision, health.verified_ms, health.oldest_ms) == (4, check.end_ms, check.begin_ms)
+    status = (await model.start(cluster)).status
+    assert (status.revision, status.verified_ms, status.oldest_ms) == (4, check.end_ms, check.begin_ms)
 
 
 @pytest.mark.parametrize("has_lineage", [True, False])
@@ -154,7 +154,7 @@ async def test_a_clone_is_refused_while_the_original_is_backed_up(
     if original == "runs":
         assert ("one is a clone" in str(run.error), list(model.shape())) == (True, [1])
     else:
-        assert (run.health.revision, len(model.shape())) == (
+        assert (run.status.revision, len(model.shape())) == (
             clone.revision,
             1 + (clone.events != cluster.events),
         )
@@ -210,7 +210,7 @@ async def test_a_full_volume_at_the_start_is_waited_out_and_reported(autojump_cl
     cluster.compacted = cluster.put("a", "b")
     model.storage.faults["write"] = VolumeFull("full")
     run = await model.start(cluster, for_s=121)
-    assert (run.error, run.health.space.is_paused) == (None, True)
+    assert (run.error, run.status.space.is_paused) == (None, True)
     assert 120_000 < cluster.ages[-1] < 130_000
     assert (
         pytest.approx(30, abs=1)

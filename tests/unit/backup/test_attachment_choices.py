@@ -4,15 +4,25 @@ from dataclasses import replace
 
 import pytest
 
+from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import Policy
 from clientctl.tools.backup.errors import OtherCluster
-from clientctl.tools.backup.health import Health
-from clientctl.tools.backup.objects import FAILED, VERIFIED, Check
-from clientctl.tools.backup.uploader.attachment import Attachment
+from clientctl.tools.backup.objects import FAILED, VERIFIED, Check, TimelineId
+from clientctl.tools.backup.uploader.attachment import (
+    Attachment,
+    Begin,
+    Continue,
+    Evidence,
+    Refuse,
+    Resnapshot,
+    Tip,
+    choose,
+)
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.context import Context
 from clientctl.tools.backup.uploader.presence import Presence
 from clientctl.tools.backup.uploader.source import Source
+from clientctl.tools.backup.uploader.status import Status
 from tests.unit.backup.model import ModelCluster
 
 
@@ -95,7 +105,7 @@ async def choice_after(model, event, uploader, has_lineage):
     await model.record(cluster, "a", "b")
     said = []
     clock, presence = SteadyClock(model.clock, said.append), Presence(model.repository)
-    context = Context(model.repository, Policy(), Health(said.append), clock, presence)
+    context = Context(model.repository, Policy(), Status(said.append), clock, presence)
     attachment = Attachment(context, "--new-timeline" in uploader)
     async with Source.open(cluster) as first:
         if not uploader.startswith("starts"):
@@ -125,3 +135,27 @@ async def test_the_choice(autojump_clock, model, event):
             model.storage.objects.clear()
             row.append(await choice_after(model, event, uploader, has_lineage))
     assert choices == CHOICES[event]
+
+
+OWN, CLONE = (Timeline(TimelineId(number, 1), ()) for number in (1, 2))
+TIP = Tip(None, None, {})
+
+
+@pytest.mark.parametrize(
+    ("evidence", "situation", "choice"),
+    [
+        (Evidence(OWN, TIP), "is_starting", Continue(OWN, TIP)),
+        (Evidence(OWN, TIP), "needs_snapshot", Resnapshot(OWN)),
+        (Evidence(OWN), "is_starting", Resnapshot(OWN)),
+        (Evidence(clone=CLONE), "is_starting", Refuse(CLONE)),
+        (Evidence(clone=CLONE, is_in_doubt=True), "is_starting", Refuse(CLONE)),
+        (Evidence(clone=CLONE), "is_starting accepts_stranger", Begin(needs_kin=False)),
+        (Evidence(clone=CLONE), "", Begin(needs_kin=True)),
+        (Evidence(is_in_doubt=True), "is_starting", Begin(needs_kin=False)),
+        (Evidence(), "is_starting", Begin(needs_kin=True)),
+    ],
+)
+def test_the_rule(evidence, situation, choice):
+    flags = {flag: flag in situation for flag in ("is_starting", "accepts_stranger", "needs_snapshot")}
+    chosen = choose(evidence, **flags)
+    assert (type(chosen), chosen) == (type(choice), choice)

@@ -30,7 +30,7 @@ async def test_only_a_foreign_mark_that_is_renewed_shows_a_clone(
     monkeypatch.setattr(clones, "in_thread", at_once)  # simulated time would pass during a thread's work
     context = SimpleNamespace(
         presence=SimpleNamespace(others_on=others_on),
-        health=SimpleNamespace(say=lambda text: None),
+        status=SimpleNamespace(say=lambda text: None),
         policy=SimpleNamespace(interval_s=1),
     )
     assert await clones.is_of_clone(context, TIMELINE, lambda mark: is_ours) == (is_alive and not is_ours)

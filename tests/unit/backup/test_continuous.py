@@ -41,21 +41,21 @@ async def test_every_revision_restores_to_the_hash_of_the_server(either, backup)
 
 @pytest.mark.slow
 async def test_verification_follows_compaction(either, backup):
-    async with Client([either], timeout=BOUND_S) as client, backup.running(client) as health:
+    async with Client([either], timeout=BOUND_S) as client, backup.running(client) as status:
         for everything in (False, True):
             revision = await write(client)
             await backup.caught_up()
             await client.compact(revision - 2, physical=True)
             await (client.delete(b"\0", from_key=True) if everything else client.put("k/2", "again"))
             await backup.verified()
-    assert not health.failures
+    assert not status.failures
     assert problems(backup) == []
 
 
 @pytest.mark.slow
 async def test_a_time_has_its_keys_leases_and_users(either, backup):
     """A lease that has ended since must not take its keys out of the past."""
-    async with Client([either], timeout=BOUND_S) as client, backup.running(client) as health:
+    async with Client([either], timeout=BOUND_S) as client, backup.running(client) as status:
         await client.lease_grant(500, lease_id=7)
         await client.lease_grant(600, lease_id=8)
         await client.put("held", "1", lease=7)
@@ -63,7 +63,7 @@ async def test_a_time_has_its_keys_leases_and_users(either, backup):
         options = auth_pb2.UserAddOptions(no_password=True)
         await client.call_once(AUTH["UserAdd"], auth_pb2.AuthUserAddRequest(name="ann", options=options))
         with_user_ms = await backup.caught_up()
-        await until_reported(health, lambda: len(backup.timeline().snapshots) > 1)
+        await until_reported(status, lambda: len(backup.timeline().snapshots) > 1)
         await client.lease_revoke(7)
     for time_ms, leases, users in [
         (without_user_ms, {7: 500, 8: 600}, []),
@@ -97,7 +97,7 @@ async def test_a_lease_that_was_never_observed_keeps_its_key(client, backup):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [SEGMENT, SNAPSHOT])
 async def test_a_ttl_that_was_recorded_only_later_is_restored(client, backup, monkeypatch, kind):
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         with monkeypatch.context() as patch:
             patch.setattr(observer, "LEASE_LOOKUPS_S", 0)
             await client.lease_grant(4000, lease_id=9)
@@ -107,7 +107,7 @@ async def test_a_ttl_that_was_recorded_only_later_is_restored(client, backup, mo
                 await backup.caught_up()
             if kind == SNAPSHOT:
                 backup.time_ms += config.DAY_S * 1000
-                await until_reported(health, lambda: len(backup.timeline().snapshots) > 1)
+                await until_reported(status, lambda: len(backup.timeline().snapshots) > 1)
                 await client.lease_revoke(9)
                 await backup.caught_up()
     path, restored = backup.restore(revision)
@@ -183,13 +183,13 @@ async def test_a_failing_storage_is_outlasted_with_bounded_memory(client, tmp_pa
     monkeypatch.setattr(config, "SEGMENT_BYTES_MAX", 1000)
     storage = Unreliable(tmp_path / "backup")
     backup = Backup(tmp_path, storage)
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         storage.fault = fault
         await client.put("first", "1")
-        await until_reported(health, lambda: health.failures)
+        await until_reported(status, lambda: status.failures)
         for _ in range(8):
             await client.put("large", bytes(1000))
-        assert health.revision == 1
+        assert status.revision == 1
         storage.fault = ""
     assert len([it for it in backup.timeline().segments if it.revision > it.after]) > 2
     assert problems(backup) == []
@@ -216,7 +216,7 @@ async def test_a_snapshot_is_named_after_its_content(client, backup, monkeypatch
 
 @pytest.mark.slow
 async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, backup, monkeypatch):
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         hash_kv = client.hash_kv
 
         async def wrong_once(*arguments, **options):
@@ -228,7 +228,7 @@ async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, b
         monkeypatch.setattr(client, "hash_kv", wrong_once)
         await write(client, 1)
         await backup.verified()
-    assert health.failures == len(backup.timeline().of_kind(FAILED)) == 1, backup.said
+    assert status.failures == len(backup.timeline().of_kind(FAILED)) == 1, backup.said
     assert len(backup.timeline().snapshots) == 2
     (problem,) = problems(backup)
     assert "but the cluster had" in problem
@@ -256,18 +256,18 @@ async def test_an_audit_in_flight_does_not_take_our_failed_verification_for_anot
         reply.hash ^= 1
         return reply
 
-    async with backup.running(client) as health, trio.open_nursery() as nursery:
+    async with backup.running(client) as status, trio.open_nursery() as nursery:
         monkeypatch.setattr(Chain, "check_all", slow_audit)
         await began.wait()
         monkeypatch.setattr(client, "hash_kv", wrong_once)
         if ends_after == "the failure":
             nursery.start_soon(backup.verified)
-            await until_reported(health, lambda: health.failures)
+            await until_reported(status, lambda: status.failures)
         else:
             await backup.verified()
         released.set()
         await audited.wait()
-    assert health.failures == 1, backup.said
+    assert status.failures == 1, backup.said
 
 
 @pytest.mark.slow
@@ -307,7 +307,7 @@ async def test_a_restored_cluster_is_recognised_despite_a_damaged_old_snapshot(c
         await write(client, 1)
         await backup.caught_up()
         backup.time_ms += config.DAY_S * 1000
-        await until_reported(backup.health, lambda: len(backup.timeline().snapshots) > 1)
+        await until_reported(backup.status, lambda: len(backup.timeline().snapshots) > 1)
     (backup.path / backup.timeline().snapshots[0].name).write_bytes(b"damaged")
     with cluster_from(backup.restore()[0]) as cluster:
         async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored):
@@ -325,7 +325,7 @@ async def test_a_stopped_uploader_stores_what_it_has_received(client, backup, mo
 
         monkeypatch.setattr(Recorder, "_take", take_and_stop)
         nursery.start_soon(backup.uploader(client, interval_s=1000).run)
-        await until_reported(backup.health, lambda: backup.health.complete_ms)
+        await until_reported(backup.status, lambda: backup.status.complete_ms)
         await client.put("last", "write")
     assert backup.restore()[1].revision == 2
 
@@ -379,7 +379,7 @@ async def test_a_compacted_deletion_keeps_its_revision(client, backup):
 @pytest.mark.slow
 async def test_old_changes_expire_but_foreign_files_stay(client, backup):
     policy = {"keep_s": 0.1, "keep_daily": 0, "keep_weekly": 0, "snapshot_interval_s": 0.2}
-    async with backup.running(client, **policy) as health:
+    async with backup.running(client, **policy) as status:
         first = backup.timeline().snapshots[0]
         foreign = [backup.path / "notes", backup.path / f"{first.name}.copy"]
         for path in foreign:
@@ -387,7 +387,7 @@ async def test_old_changes_expire_but_foreign_files_stay(client, backup):
         old = await write(client, 1)
         await backup.caught_up()
         await write(client, 1)
-        await until_reported(health, lambda: backup.timeline().entries[0].revision > old)
+        await until_reported(status, lambda: backup.timeline().entries[0].revision > old)
     assert all(path.exists() for path in foreign)
     assert problems(backup) == []
     await backup.assert_restores(client)
@@ -403,10 +403,10 @@ async def test_a_proxy_shows_the_age(backup, tmp_path):
         assert await age_s() is None
         await client.report_backup_age(address, 1000 * 1000)
         assert await age_s() >= 1000
-        async with backup.running(client) as health:
+        async with backup.running(client) as status:
             with trio.fail_after(BOUND_S):
                 while await age_s() >= 1000:
-                    await health.changed.wait()
+                    await status.changed.wait()
 
 
 @NEEDS_ETCD

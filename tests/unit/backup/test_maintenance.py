@@ -37,7 +37,7 @@ async def test_each_is_repeated_at_its_interval(autojump_clock, model, cluster):
     assert pauses_s(cluster.times_of("hash_kv")) == pytest.approx([31, 20, 31, 20], abs=3)
     timeline = model.timeline()
     assert [timeline.verified_revision(it) for it in timeline.snapshots] == [2, 2, 2]
-    assert (run.health.verified_ms, run.has_said("verified revision 2")) == (
+    assert (run.status.verified_ms, run.has_said("verified revision 2")) == (
         timeline.of_kind(VERIFIED)[-1].end_ms,
         5,
     )
@@ -100,12 +100,12 @@ async def test_a_wrong_hash_is_recorded_and_retracts_the_backup_until_a_new_snap
     answers_once(cluster, "hash_kv", other)
     cluster.faults["save_snapshot"] = NotDone(errors.UNAVAILABLE, "later")
     await trio.sleep(60)
-    assert (run.health.is_lost, run.health.revision, run.has_said("backing up")) == (True, 0, 1)
+    assert (run.status.is_lost, run.status.revision, run.has_said("backing up")) == (True, 0, 1)
     assert [it.revision for it in model.timeline().of_kind(FAILED)] == [3]
     assert (run.has_said("but the cluster had"), run.has_said("verified revision")) == (1, 1)
     cluster.faults.clear()
     await trio.sleep(60)
-    assert (run.health.revision, model.snapshots(), model.pairs()) == (3, [2, 3], cluster.pairs())
+    assert (run.status.revision, model.snapshots(), model.pairs()) == (3, [2, 3], cluster.pairs())
     assert run.has_said("verifying a snapshot works again") == 1
 
 
@@ -125,7 +125,7 @@ async def test_the_answer_of_a_wrong_member_is_not_stored(autojump_clock, model,
     other.put(*"a" * (member != "is behind"))
     answers_once(cluster, method, other)
     await trio.sleep(2 * SETTLED_S)
-    assert (run.health.failures, model.snapshots(), model.timeline().of_kind(FAILED)) == (1, [2, 2], [])
+    assert (run.status.failures, model.snapshots(), model.timeline().of_kind(FAILED)) == (1, [2, 2], [])
 
 
 @pytest.mark.parametrize("method", ["hash_kv", "save_snapshot"])
@@ -148,8 +148,8 @@ async def test_a_failing_storage_fails_no_verification(autojump_clock, model, cl
     run = await model.start(cluster, verify_interval_s=10)
     model.storage.unreadable[model.timeline().snapshots[0].name] = StorageError("down")
     await trio.sleep(60)
-    assert (run.health.is_lost, model.timeline().of_kind(FAILED), model.snapshots()) == (False, [], [2])
-    assert 5 <= run.health.failures <= 10
+    assert (run.status.is_lost, model.timeline().of_kind(FAILED), model.snapshots()) == (False, [], [2])
+    assert 5 <= run.status.failures <= 10
 
 
 async def test_a_verification_waits_for_the_changes(autojump_clock, model, cluster):
@@ -157,7 +157,7 @@ async def test_a_verification_waits_for_the_changes(autojump_clock, model, clust
     cluster.faults["receive"] = 20
     cluster.put("late")
     await trio.sleep(20 + SETTLED_S)
-    assert (run.health.failures, [it.revision for it in model.timeline().of_kind(VERIFIED)]) == (0, [2, 3])
+    assert (run.status.failures, [it.revision for it in model.timeline().of_kind(VERIFIED)]) == (0, [2, 3])
 
 
 async def test_a_dead_endpoint_is_passed_over(autojump_clock, model, cluster):

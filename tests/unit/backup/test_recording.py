@@ -8,8 +8,10 @@ import trio
 
 from clientctl.errors import HistoryForked, InvalidRequest, NotDone
 from clientctl.tools.backup import config
+from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.errors import OtherCluster, StorageError, VolumeFull
-from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Mark, Segment, TimelineId
+from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, Segment, TimelineId
+from clientctl.tools.backup.uploader.chain import Chain
 from clientctl.watch import Stage
 from raftd.shared import errors
 from tests.support.backup.uploading import problems
@@ -19,7 +21,7 @@ AUDITED_S = config.AUDIT_S_MAX + 2 * SETTLED_S
 
 
 def age_s(model, run):
-    return (model.clock() - run.health.complete_ms) / 1000
+    return (model.clock() - run.status.complete_ms) / 1000
 
 
 async def test_a_write_is_stored_within_the_interval(autojump_clock, model, cluster):
@@ -27,9 +29,9 @@ async def test_a_write_is_stored_within_the_interval(autojump_clock, model, clus
     for key in "abc":
         revision = cluster.put(key, key)
         await trio.sleep(3.1)
-        assert (run.health.revision, model.pairs()) == (revision, cluster.pairs())
+        assert (run.status.revision, model.pairs()) == (revision, cluster.pairs())
         assert 0 < age_s(model, run) < 2.6
-    metrics = {it.name: it.samples[0].value for it in run.health.metrics()}
+    metrics = {it.name: it.samples[0].value for it in run.status.metrics()}
     assert (metrics["raftd_backup_revision"], metrics["raftd_backup_failures"]) == (8, 0)
     assert metrics["raftd_backup_oldest_timestamp_seconds"] == model.timeline().first_ms / 1000
     assert (problems(model), run.has_said("backing up timeline 1 from revision 2")) == ([], 1)
@@ -51,13 +53,13 @@ async def test_what_was_received_is_stored_without_the_cluster(autojump_clock, m
     await trio.sleep(0.5)
     cluster.faults["any"] = fault
     await trio.sleep(100)
-    assert (run.health.revision, model.timeline().segments[-1].after) == (revision, revision - 1)
+    assert (run.status.revision, model.timeline().segments[-1].after) == (revision, revision - 1)
     assert age_s(model, run) > 100
     if isinstance(fault, Exception):
         cluster.faults.clear()
         await trio.sleep(SETTLED_S)
         assert [run.has_said(f"polling the cluster {it}") for it in ("fails", "works again")] == [1, 1]
-        assert (age_s(model, run) < 2.6, run.health.storage_failures) == (True, 0)
+        assert (age_s(model, run) < 2.6, run.status.storage_failures) == (True, 0)
 
 
 async def test_a_watch_that_lags_makes_the_backup_look_old(autojump_clock, model, cluster):
@@ -74,13 +76,13 @@ async def test_a_failing_storage_is_retried_and_nothing_is_claimed(autojump_cloc
     model.storage.faults["write"] = error
     revision = cluster.put("a")
     await trio.sleep(50)
-    health = run.health
-    assert (health.revision, health.space.is_paused, run.has_said("has paused")) == (2, is_full, is_full)
-    assert 14 <= health.failures == health.storage_failures <= 18
+    status = run.status
+    assert (status.revision, status.space.is_paused, run.has_said("has paused")) == (2, is_full, is_full)
+    assert 14 <= status.failures == status.storage_failures <= 18
     assert cluster.ages[-1] > 45_000
     model.storage.faults.clear()
     await trio.sleep(30)
-    assert (health.revision, health.space.is_paused, model.pairs()) == (revision, False, cluster.pairs())
+    assert (status.revision, status.space.is_paused, model.pairs()) == (revision, False, cluster.pairs())
     for activity in ("storing changes", "renewing the mark"):
         assert [run.has_said(f"{activity} {it}") for it in ("fails", "works again")] == [1, 1]
 
@@ -94,7 +96,7 @@ async def test_few_changes_wait_in_memory(autojump_clock, model, cluster, monkey
     assert len(cluster.times_of("receive")) == 4
     model.storage.faults.clear()
     await trio.sleep(1.1)
-    assert (run.health.revision, model.pairs()) == (revision, cluster.pairs())
+    assert (run.status.revision, model.pairs()) == (revision, cluster.pairs())
     assert [it.revision - it.after for it in model.timeline().segments] == [2] * 5
 
 
@@ -156,15 +158,15 @@ async def test_a_loss_is_reported_until_it_is_repaired(autojump_clock, model, cl
     cluster.faults["history"] = cluster.faults["save_snapshot"] = NotDone(errors.UNAVAILABLE, "later")
     cluster.faults["AuthStatus"] = 1
     with trio.fail_after(noticed_s):
-        while not run.health.is_lost:
-            await run.health.changed.wait()
+        while not run.status.is_lost:
+            await run.status.changed.wait()
     await trio.sleep(0.5)
-    health = run.health
-    assert (health.is_lost, health.revision, health.complete_ms, health.verified_ms) == (True, 0, 0, 0)
-    assert health.failures == 1
+    status = run.status
+    assert (status.is_lost, status.revision, status.complete_ms, status.verified_ms) == (True, 0, 0, 0)
+    assert status.failures == 1
     cluster.faults.clear()
     await trio.sleep(2 * SETTLED_S)
-    assert (health.is_lost, health.revision, model.pairs()) == (False, cluster.revision, cluster.pairs())
+    assert (status.is_lost, status.revision, model.pairs()) == (False, cluster.revision, cluster.pairs())
     assert list(model.shape()) == [1]
 
 
@@ -186,7 +188,7 @@ async def test_a_compaction_that_overtakes_the_watch_leaves_a_gap(autojump_clock
     revision = cluster.put("c")
     await trio.sleep(2 * SETTLED_S)
     assert model.shape() == {1: [(3, 3), (revision, revision)]}
-    assert (run.health.revision, model.pairs(), problems(model)) == (revision, cluster.pairs(), [])
+    assert (run.status.revision, model.pairs(), problems(model)) == (revision, cluster.pairs(), [])
 
 
 @pytest.mark.parametrize("noticed_by", ["a poll", "the watch", "the library"])
@@ -288,7 +290,7 @@ async def test_uploaders_of_one_cluster_share_a_timeline(autojump_clock, model, 
     compared = len(cluster.times_of("hash_kv"))
     await trio.sleep(AUDITED_S)
     assert (len(cluster.times_of("hash_kv")), model.shape()) == (compared, {1: [(2, 3)]})
-    assert [(it.has_said("backing up"), it.health.failures) for it in runs] == [(1, 0), (1, 0)]
+    assert [(it.has_said("backing up"), it.status.failures) for it in runs] == [(1, 0), (1, 0)]
 
 
 async def test_an_uploader_moves_to_a_later_timeline_of_its_cluster(autojump_clock, model, cluster):
@@ -338,7 +340,7 @@ async def test_old_objects_expire_once_a_later_snapshot_is_verified(autojump_clo
     model.storage.faults.clear()
     await trio.sleep(30)
     assert (model.snapshots()[0], run.has_said("deleting expired objects works")) == (revision, 1)
-    assert (run.health.oldest_ms, model.pairs()) == (model.timeline().snapshots[0].end_ms, cluster.pairs())
+    assert (run.status.oldest_ms, model.pairs()) == (model.timeline().snapshots[0].end_ms, cluster.pairs())
 
 
 async def test_a_day_without_an_uploader_expires_nothing(autojump_clock, model, cluster):
@@ -373,3 +375,19 @@ async def test_a_failing_audit_is_reported(autojump_clock, model, cluster):
     await trio.sleep(config.AUDIT_S_MAX)
     for activity in ("checking the storage", "applying the size limit"):
         assert [run.has_said(f"{activity} {it}") for it in ("fails", "works again")] == [1, 1]
+
+
+@pytest.mark.parametrize(
+    ("after", "revision", "is_foreign"),
+    [(3, 5, False), (5, 5, False), (6, 6, False), (4, 6, True), (5, 6, True)],
+)
+def test_another_uploaders_segment_is_compared_if_it_has_changes_after_our_snapshot(
+    after, revision, is_foreign
+):
+    """A heartbeat has no changes, and those before the snapshot are not replayed."""
+    identity = TimelineId(1, 1)
+    base, ours = Entry(identity, SNAPSHOT, 1, 1, 5, 5), Entry(identity, SEGMENT, 2, 2, 5, 7)
+    theirs = Entry(identity, SEGMENT, 3, 3, after, revision)
+    assert (
+        Chain(base, [ours]).foreign_objects(Timeline(identity, [base, ours, theirs])) == [theirs] * is_foreign
+    )

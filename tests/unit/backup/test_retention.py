@@ -8,7 +8,9 @@ import pytest
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import DAY_S, Policy
 from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
+from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.retention import delete_expired, expired
+from clientctl.tools.backup.size_limit import oldest_restore_points
 
 ID = TimelineId(1, 1)
 HOUR_MS = 3600_000
@@ -67,7 +69,7 @@ def test_a_wrong_clock_deletes_nothing_that_the_right_one_keeps(days):
 
 def test_a_snapshot_that_failed_its_verification_replaces_nothing():
     daily, base = (history().snapshots[hour // 6] for hour in (24 * 90, 24 * 97 - 6))
-    failed = [replace(it, kind=FAILED) for it in (daily, base)]
+    failed = [replace(it, kind=FAILED, revision=it.revision + 2) for it in (daily, base)]
     left = left_of(Timeline(ID, [*history().entries, *failed]))
     assert left.without({base.name}).has(base.revision + 1)
     assert [it.end_ms // HOUR_MS for it in left.snapshots if it.end_ms // HOUR_MS // 24 == 90] == [
@@ -86,7 +88,29 @@ def test_objects_are_deleted_when_both_clocks_agree_and_partial_files_after_a_da
         for kind in (SNAPSHOT, VERIFIED)
     ]
     names.append(f"{names[2]}.part")
-    repository = Mock()
+    repository = Repository(Mock())
     repository.storage.list.return_value = [(name, 1) for name in names]
     delete_expired(repository, ID, Policy(keep_s=10, keep_daily=0, keep_weekly=0), 1000 * now_s, idle_s)
     assert [names.index(call.args[0]) for call in repository.storage.delete.call_args_list] == deleted
+
+
+@pytest.mark.parametrize(
+    ("checks", "replaces"),
+    [
+        ([VERIFIED], True),
+        ([FAILED, VERIFIED], True),
+        ([VERIFIED, FAILED], False),
+        ([FAILED], False),
+        ([], False),
+    ],
+)
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_the_retention_and_the_size_limit_trust_the_same_snapshots(checks, replaces, has_successor):
+    """The first snapshot has passed its check, the second has these, and a third has none yet."""
+    first, second, third = (Entry(ID, SNAPSHOT, at, at, at, at) for at in (10, 20, 30))
+    results = [replace(second, kind=kind, revision=20 + n) for n, kind in enumerate(checks)]
+    snapshots = [first, second, third] if has_successor else [first, second]
+    timeline = Timeline(ID, [*snapshots, replace(first, kind=VERIFIED), *results])
+    by_age = expired(timeline, Policy(keep_s=1, keep_daily=0, keep_weekly=0), NOW_MS, idle_s=DAY_S)
+    by_size = [entry for group in oldest_restore_points([timeline]) for entry in group]
+    assert by_age == by_size == (timeline.entries[:2] if replaces else [])

@@ -106,14 +106,14 @@ async def test_a_backup_survives_throttling_and_broken_uploads(relay, tmp_path, 
             for _ in range(10):  # incompressible, so that the snapshot is uploaded in parts
                 await client.put("large", os.urandom(1 << 20))
             await write(client, 1)
-            async with backup.running(client) as health:
+            async with backup.running(client) as status:
                 for fault in ("throttle", "cut", "garble", "swallow"):
                     relay.faults.append(fault)
                     await write(client, 1)
                     await backup.caught_up()
                     assert not relay.faults
             await backup.assert_restores(client)
-    assert health.failures >= 2, "boto3 retries only the first two"
+    assert status.failures >= 2, "boto3 retries only the first two"
     assert problems(backup) == []
     for word in ("continuation-token", "partNumber=2", "start-after"):
         assert any(word in request for request in relay.requests)

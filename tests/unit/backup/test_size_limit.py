@@ -166,3 +166,9 @@ def test_only_the_limit_deletes_and_the_rest_can_be_restored(existing, load, cho
 def test_a_new_timeline_is_not_its_own_predecessor():
     own = timeline(1, PASSED)
     assert planned([own]).size_bytes == size_on_disk(own.entries)
+
+
+def test_a_backup_that_just_fits_has_not_outgrown_its_limit():
+    own = timeline(1, PASSED)
+    plans = [planned([own], Policy(max_size_bytes=size_on_disk(own.entries) - less)) for less in (0, 1)]
+    assert [plan.has_outgrown_limit for plan in plans] == [False, True]

@@ -65,7 +65,7 @@ async def pass_snapshots(backup, client, count):
         await backup.caught_up()
         backup.time_ms += round(config.Policy().snapshot_interval_s * 1000)
         backup.said.clear()
-        await until_reported(backup.health, has_verified_a_snapshot)
+        await until_reported(backup.status, has_verified_a_snapshot)
 
 
 async def diagnosis_with(client, text):
@@ -77,16 +77,16 @@ async def diagnosis_with(client, text):
 
 @ON_A_VOLUME
 async def test_the_oldest_moments_make_room_for_the_newest(client, backup, volume):
-    async with backup.running(client) as health:
-        first_ms = health.verified_ms
+    async with backup.running(client) as status:
+        first_ms = status.verified_ms
         for _ in range(14):
             await pass_snapshots(backup, client, 1)
             assert shutil.disk_usage(volume.path).free > VOLUME_MIB * MIB / config.RESERVE_DIVISOR
-    assert (health.storage_failures, problems(backup)) == (0, [])
-    async with backup.running(client) as health:
-        await diagnosis_with(client, f"reaches back to {format_time(health.oldest_ms)}")
+    assert (status.storage_failures, problems(backup)) == (0, [])
+    async with backup.running(client) as status:
+        await diagnosis_with(client, f"reaches back to {format_time(status.oldest_ms)}")
     (span,) = backup.timeline().spans()
-    assert first_ms < health.oldest_ms <= span.first.end_ms
+    assert first_ms < status.oldest_ms <= span.first.end_ms
     assert span.snapshots > 2
     await backup.assert_is_current(client)
 
@@ -104,8 +104,8 @@ async def test_another_program_makes_it_delete_nothing_even_after_a_restart(
     await overwrite(client)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(backup.uploader(client).run)
-        await until_reported(backup.health, lambda: backup.health.failures > 2)
-        assert backup.health.missing_bytes
+        await until_reported(backup.status, lambda: backup.status.failures > 2)
+        assert backup.status.missing_bytes
         assert before <= set(backup.timeline().entries)
         volume.free()
         await backup.caught_up()
@@ -139,9 +139,9 @@ async def test_the_limit_that_doctor_names_resumes_a_backup_on_a_full_volume(
         await diagnosis_with(client, "has paused for lack of space")
         size = re.search(r"--max-size (\w+)", str(await diagnosis_with(client, "--max-size")))[1]
         nursery.cancel_scope.cancel()
-    async with backup.running(client, max_size_bytes=config.parse_max_size(size)) as health:
+    async with backup.running(client, max_size_bytes=config.parse_max_size(size)) as status:
         await pass_snapshots(backup, client, 2)
-    assert not health.space.is_paused
+    assert not status.space.is_paused
     assert (len(backup.repository.timelines()), problems(backup)) == (1, [])
     await backup.assert_is_current(client)
 
@@ -152,8 +152,8 @@ async def test_objects_expire_on_a_full_volume(client, backup, volume):
         await pass_snapshots(backup, client, 4)
     volume.leave("blocks")
     await overwrite(client)
-    async with backup.running(client, keep_s=0, keep_daily=0, keep_weekly=0) as health:
-        assert not health.space.is_shortened
+    async with backup.running(client, keep_s=0, keep_daily=0, keep_weekly=0) as status:
+        assert not status.space.is_shortened
     await backup.assert_is_current(client)
 
 
@@ -176,33 +176,42 @@ async def test_no_moment_is_given_up_for_temporary_files_on_another_volume(
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     for number in range(3):
         await client.put(f"compressible/{number}", bytes(MIB))
-    async with backup.running(client) as health:
+    async with backup.running(client) as status:
         await pass_snapshots(backup, client, 3)
     assert len(backup.timeline().snapshots) == 4
-    assert not health.missing_bytes
+    assert not status.missing_bytes
 
 
 @pytest.mark.parametrize("is_bucket", [False, True])
 async def test_a_chosen_limit_shortens_the_retention_and_doctor_says_so(client, roomy, is_bucket):
     if is_bucket:
         roomy.storage = Mock(wraps=roomy.storage)
-    async with roomy.running(client, max_size_bytes=MIB) as health:
+    async with roomy.running(client, max_size_bytes=MIB) as status:
         await diagnosis_with(client, "of its limit of 1.0 MB.")
         first = roomy.timeline().snapshots[0]
         await pass_snapshots(roomy, client, 3)
-        await diagnosis_with(client, "of its limit of 1.0 MB, which has shortened its retention")
-        await until_reported(health, lambda: sum(it.size_bytes for it in roomy.timeline().entries) <= MIB)
+        await diagnosis_with(client, "of its limit of 1.0 MB, which has shortened its retention to ")
+        await until_reported(status, lambda: sum(it.size_bytes for it in roomy.timeline().entries) <= MIB)
     assert first not in roomy.timeline().snapshots
     assert (roomy.path / LIMIT_FILE).exists() != is_bucket
     await roomy.assert_is_current(client)
 
 
+async def test_doctor_names_a_limit_that_the_volume_can_hold(client, roomy):
+    async with roomy.running(client, max_size_bytes=10**18):
+        found = await diagnosis_with(client, "its volume cannot hold its size limit of 1.0 EB")
+    size = re.search(r"--max-size (\w+)", str(found))[1]
+    async with roomy.running(client, max_size_bytes=config.parse_max_size(size)) as status:
+        await until_reported(status, lambda: status.space.limit_bytes)
+    assert not status.space.fitting_limit_bytes
+
+
 async def test_changes_that_exceed_the_limit_are_replaced_by_a_snapshot(client, roomy):
-    async with roomy.running(client, max_size_bytes=MIB) as health:
+    async with roomy.running(client, max_size_bytes=MIB) as status:
         for _ in range(6):
             await overwrite(client)
             await roomy.caught_up()
-        await until_reported(health, lambda: health.space.is_shortened)
+        await until_reported(status, lambda: status.space.is_shortened)
     await roomy.assert_is_current(client)
 
 
@@ -210,10 +219,10 @@ async def test_changes_that_exceed_the_limit_are_replaced_by_a_snapshot(client, 
 async def test_the_default_limit_outlasts_a_restart_and_a_damaged_one_is_replaced(client, roomy, record):
     roomy.path.mkdir()
     (roomy.path / LIMIT_FILE).write_bytes(record)
-    async with roomy.running(client) as health:
-        await until_reported(health, lambda: health.space.limit_bytes)
+    async with roomy.running(client) as status:
+        await until_reported(status, lambda: status.space.limit_bytes)
     least_bytes = 9 * 10**15 if b"4096" in record else MIB
-    assert min(health.space.limit_bytes, int((roomy.path / LIMIT_FILE).read_text().split()[0])) >= least_bytes
+    assert min(status.space.limit_bytes, int((roomy.path / LIMIT_FILE).read_text().split()[0])) >= least_bytes
 
 
 async def test_the_backup_of_another_cluster_loses_nothing(client, roomy, tmp_path, monkeypatch):

@@ -1,9 +1,4 @@
-"""Keeps a backup current: finds the cluster's timeline, records it, and takes, verifies and expires
-snapshots.
-
-Uploaders need no coordination. Objects are immutable and named by their content, and a replay skips what
-overlaps.
-"""
+"""Keeps a backup current. The tour in `clientctl.tools.backup` describes its tasks."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,7 +17,6 @@ from clientctl.tools.backup.errors import (
     StorageError,
     is_lack_of_space,
 )
-from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.retention import delete_expired
 from clientctl.tools.backup.storage import Storage
@@ -31,11 +25,12 @@ from clientctl.tools.backup.times import now_ms
 from clientctl.tools.backup.uploader.attachment import Attachment, Start
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
+from clientctl.tools.backup.uploader.limit_enforcement import SizeLimit
 from clientctl.tools.backup.uploader.maintenance import Maintenance
 from clientctl.tools.backup.uploader.presence import Presence
 from clientctl.tools.backup.uploader.recorder import Recorder
 from clientctl.tools.backup.uploader.source import Source
-from clientctl.tools.backup.uploader.space import SizeLimit
+from clientctl.tools.backup.uploader.status import Status
 from clientctl.tools.backup.volume import Volume
 
 __all__ = ["OtherCluster", "Uploader"]
@@ -49,16 +44,16 @@ class Uploader:
         client: Client,
         storage: Storage,
         policy: config.Policy,
-        health: Health,
+        status: Status,
         *,
         new_timeline: bool = False,
         clock: Callable[[], int] = now_ms,
     ) -> None:
         repository = Repository(storage, lambda label, done, total: trio.from_thread.check_cancelled())
         self._client = client
-        self._health = health
+        self._status = status
         self._context = Context(
-            repository, policy, health, SteadyClock(clock, health.say), Presence(repository)
+            repository, policy, status, SteadyClock(clock, status.say), Presence(repository)
         )
         self._context.volume = Volume(storage) if isinstance(storage, Directory) else None
         self._attachment = Attachment(self._context, new_timeline)
@@ -91,7 +86,7 @@ class Uploader:
                     return error
                 # Without space, each attempt costs the cluster a snapshot.
                 pause_max_s = config.AUDIT_S_MAX if is_lack_of_space(error) else config.PAUSE_MAX_S
-                await trio.sleep(self._health.failed("resuming", error, pause_max_s, blocks_backup=True))
+                await trio.sleep(self._status.failed("resuming", error, pause_max_s, blocks_backup=True))
 
     async def _follow(self, source: Source) -> None:
         """Record the source, until it may have been replaced."""
@@ -100,17 +95,15 @@ class Uploader:
             needs_snapshot = isinstance(ended, Overtaken | Spliced)
             await self._limit.apply_before_attaching(source)
             start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
-            self._health.succeeded("resuming")
+            self._status.succeeded("resuming")
             ended = await self._record(source, start)
-            if isinstance(ended, Lost):
-                self._health.failures += 1
-            self._health.say(str(ended))
+            self._status.ended(ended)
             await trio.sleep(min(config.PAUSE_MAX_S, self._context.policy.interval_s * config.RESUME_SHARE))
 
     async def _record(self, source: Source, start: Start) -> Exception:
         tip = start.tip.entry
-        self._health.verified_ms = start.verified_ms
-        self._health.say(f"backing up timeline {tip.timeline.number} from revision {tip.revision}")
+        self._status.verified(start.verified_ms)
+        self._status.say(f"backing up timeline {tip.timeline.number} from revision {tip.revision}")
         recorder = Recorder(self._context, source, start)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Maintenance(self._context, source, recorder, self._limit).run)
@@ -124,52 +117,52 @@ class Uploader:
     async def _renew_mark(self) -> None:
         """Continues while the cluster is down, so that a restore does not take a copy's timeline for the only
         live one."""
-        health, complete_ms = self._health, 0
+        status, complete_ms = self._status, 0
         while True:
             await trio.sleep(self._context.policy.audit_interval_s)
-            has_written, complete_ms = health.complete_ms not in (0, complete_ms), health.complete_ms
+            has_written, complete_ms = status.complete_ms not in (0, complete_ms), status.complete_ms
             try:
                 await in_thread(self._context.presence.renew, has_written, trio.current_time())
-                health.succeeded("renewing the mark")
+                status.succeeded("renewing the mark")
             except StorageError as error:
-                health.failed("renewing the mark", error)
+                status.failed("renewing the mark", error)
 
     async def _expire(self) -> None:
         """Apply the retention after each verification, and while the storage fails: it may be full."""
-        context, health = self._context, self._health
+        context, status = self._context, self._status
         verified_ms = failures = 0
         while True:
-            while (health.verified_ms, health.storage_failures) == (verified_ms, failures):
-                await health.changed.wait()
-            verified_ms, failures = health.verified_ms, health.storage_failures
+            while (status.verified_ms, status.storage_failures) == (verified_ms, failures):
+                await status.changed.wait()
+            verified_ms, failures = status.verified_ms, status.storage_failures
             if timeline := self._attachment.timeline:
                 times = context.clock.now_ms(), trio.current_time() - context.stored_at
                 try:
                     left = await in_thread(
                         delete_expired, context.repository, timeline, context.policy, *times
                     )
-                    health.listed([left], is_complete=False)
-                    health.succeeded("deleting expired objects")
+                    status.listed([left], is_complete=False)
+                    status.succeeded("deleting expired objects")
                 except StorageError as error:
-                    health.failed("deleting expired objects", error)
+                    status.failed("deleting expired objects", error)
             await trio.sleep(context.policy.audit_interval_s)
 
     async def _report_age(self) -> None:
         """Tell the endpoints how old the backup is, for `doctor` and the status pages of proxies."""
-        health = self._health
+        status = self._status
         while True:
             await trio.sleep(min(self._context.policy.interval_s, config.AGE_REPORT_S_MAX))
             for endpoint in self._client.endpoints:
-                complete_ms = health.complete_ms
-                if not complete_ms and not health.is_lost:
-                    if not health.space.is_paused:
+                complete_ms = status.complete_ms
+                if not complete_ms and not status.is_lost:
+                    if not status.space.is_paused:
                         break
-                    complete_ms = health.newest_ms  # it has been paused since its start
+                    complete_ms = status.newest_ms  # it has been paused since its start
                 with suppress(KeyValueError):
                     await self._client.report_backup_age(
                         endpoint,
                         max(0, self._context.clock.now_ms() - complete_ms),
-                        oldest_ms=health.oldest_ms,
-                        missing_bytes=health.missing_bytes,
-                        space=health.space,
+                        oldest_ms=status.oldest_ms,
+                        missing_bytes=status.missing_bytes,
+                        space=status.space,
                     )

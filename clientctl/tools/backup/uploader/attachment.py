@@ -1,9 +1,4 @@
-"""Finds the timeline that a cluster continues, or begins a new one.
-
-A timeline is continued if its replay has the cluster's HashKV. If compaction or damage prevents that proof,
-the identity of the cluster's lineage decides, and without one a new timeline begins.
-A timeline that is being written for a clone of the cluster is left alone.
-"""
+"""Finds the timeline that a cluster continues: gathers the evidence, lets `choose` decide, and acts."""
 
 from dataclasses import dataclass
 from operator import attrgetter
@@ -61,14 +56,47 @@ class Start:
     """When a replay last had the cluster's HashKV."""
 
 
-class _Found(NamedTuple):
-    """What is known of the cluster's timeline. By default, it has none."""
-
-    timeline: Timeline | None = None
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    own: Timeline | None = None
+    """The cluster's timeline, as shown by their common history, the lineage, or an earlier attachment."""
     tip: Tip | None = None
-    """None if the timeline needs a snapshot to be continued."""
+    """Set only if the cluster's history is proven to lead through it."""
     is_in_doubt: bool = False
-    """True if there is no `timeline`, but one may be the cluster's nevertheless."""
+    """True if a timeline has the cluster's id, and their histories cannot be compared."""
+    clone: Timeline | None = None
+    """One that is being written for another cluster with the same id."""
+
+
+class Continue(NamedTuple):
+    timeline: Timeline
+    tip: Tip
+
+
+class Resnapshot(NamedTuple):
+    timeline: Timeline
+
+
+class Begin(NamedTuple):
+    needs_kin: bool
+    """If so, and the backup has snapshots, the cluster must be related to one of its timelines."""
+
+
+class Refuse(NamedTuple):
+    clone: Timeline
+
+
+def choose(
+    evidence: Evidence, *, is_starting: bool, accepts_stranger: bool, needs_snapshot: bool
+) -> Continue | Resnapshot | Begin | Refuse:
+    """A running uploader begins a timeline beside a clone's, because its cluster must stay backed up."""
+    if evidence.own and evidence.tip and not needs_snapshot:
+        return Continue(evidence.own, evidence.tip)
+    if evidence.own:
+        return Resnapshot(evidence.own)
+    if evidence.clone and is_starting and not accepts_stranger:
+        return Refuse(evidence.clone)
+    return Begin(needs_kin=not (accepts_stranger or evidence.is_in_doubt))
 
 
 class Attachment:
@@ -89,98 +117,92 @@ class Attachment:
         await read_auth(source.client)  # fails early without an administrator's rights
         context.presence.members = await read_members(source.client)
         timelines = await in_thread(context.repository.timelines)
-        context.health.listed(timelines, is_complete=True)
-        own, tip, is_in_doubt = await self._find_beside_clones(source, timelines)
-        if own:
-            self.timeline, self._source = own.id, source
-        if own and tip and not needs_snapshot:
-            base, segments = own.chain(tip.entry.revision)
-            segments += [] if tip.entry in (base, *segments) else [tip.entry]
-        else:
-            async with fetch_snapshot(context, source) as snapshot:
-                own = own or await self._begin(source, timelines, snapshot, is_in_doubt)
-                base, segments = await store_snapshot(context, own.id, snapshot, own.snapshots), []
-            tip = Tip(base, snapshot.last_row, snapshot.leases)
+        context.status.listed(timelines, is_complete=True)
+        choice = choose(
+            await self._gather(source, timelines),
+            is_starting=self.timeline is None,
+            accepts_stranger=self._accepts_stranger,
+            needs_snapshot=needs_snapshot,
+        )
+        match choice:
+            case Continue(own, tip):
+                base, segments = own.chain(tip.entry.revision)
+                chain = Chain(base, segments if tip.entry in (base, *segments) else [*segments, tip.entry])
+            case Resnapshot(own):
+                self.timeline, self._source = own.id, source  # on a full volume, its objects must expire
+                async with fetch_snapshot(context, source) as snapshot:
+                    chain = Chain(await store_snapshot(context, own.id, snapshot, own.snapshots))
+                tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
+            case Begin(needs_kin):
+                async with fetch_snapshot(context, source) as snapshot:
+                    own = await self._begin(source, timelines, snapshot, needs_kin)
+                    chain = Chain(await store_snapshot(context, own.id, snapshot, ()))
+                tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
+            case Refuse(clone):
+                raise OtherCluster(
+                    f"timeline {clone.id.number} at this URL is being written for another cluster with the "
+                    f"id {source.cluster_id:x}, so one is a clone: give another URL, or stop that uploader"
+                )
         self.timeline, self._source, self._accepts_stranger = own.id, source, False
         await in_thread(context.presence.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
         twins = twins_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
-        now_ms = context.clock.now_ms()
-        verified_ms = max(
-            (entry.end_ms for entry in own.of_kind(VERIFIED) if entry.end_ms <= now_ms), default=0
-        )
-        return Start(tip, Chain(base, segments), own.reached, twins, verified_ms)
+        now_ms, checks = context.clock.now_ms(), own.of_kind(VERIFIED)
+        verified_ms = max((check.end_ms for check in checks if check.end_ms <= now_ms), default=0)
+        return Start(tip, chain, own.reached, twins, verified_ms)
 
-    async def _find_beside_clones(self, source: Source, timelines: list[Timeline]) -> _Found:
-        """Like `_find`, without the timelines of clones. Raises OtherCluster if the uploader is starting, and
-        would have to begin a timeline beside one of these."""
+    async def _gather(self, source: Source, timelines: list[Timeline]) -> Evidence:
+        """Examine the timelines that have the cluster's id, until one is the cluster's."""
         context, revision = self._context, await source.revision()
-        is_starting = self.timeline is None
-
-        def is_ours(mark: Mark) -> bool:
-            # The timeline of an idle clone is a prefix of ours, but it never catches up.
-            return mark.members in ("", context.presence.members) and (
-                is_starting or mark.revision >= revision
-            )
-
-        clones: list[Timeline] = []
-        while True:
-            found = await self._find(source, [timeline for timeline in timelines if timeline not in clones])
-            own = found.timeline
-            if own is None or own.id == self.timeline or not await is_of_clone(context, own.id, is_ours):
-                break
-            clones.append(own)
-        if own or not is_starting or self._accepts_stranger:
-            return found
-        # Without a lineage, a cluster that was restored keeps its id too.
-        for timeline in timelines if source.lineage and not (found.is_in_doubt or clones) else ():
-            is_namesake = timeline.id.cluster_id == source.cluster_id
-            if is_namesake and await is_of_clone(context, timeline.id, lambda mark: False):
-                clones.append(timeline)
-        if clones:
-            raise OtherCluster(
-                f"timeline {clones[0].id.number} at this URL is being written for another cluster with the "
-                f"id {source.cluster_id:x}, so one is a clone: give another URL, or stop that uploader"
-            )
-        return found
-
-    async def _find(self, source: Source, timelines: list[Timeline]) -> _Found:
-        """Return the first of the timelines with the cluster's id that is the cluster's."""
-        revision = await source.revision()
-        candidates = [timeline for timeline in timelines if timeline.id.cluster_id == source.cluster_id]
+        namesakes = [timeline for timeline in timelines if timeline.id.cluster_id == source.cluster_id]
         known = self.timeline if source is self._source else None
+        is_starting = self.timeline is None
 
         def preference(timeline: Timeline) -> tuple[object, ...]:
             # All uploaders of a cluster prefer the same live timeline.
             return timeline.is_live * timeline.id.number, timeline.id == known, timeline.recency
 
-        is_in_doubt = False
-        for timeline in sorted(candidates, key=preference, reverse=True):
+        def is_ours(mark: Mark) -> bool:
+            # The timeline of an idle clone is a prefix of ours, but it never catches up.
+            is_current = is_starting or mark.revision >= revision
+            return is_current and mark.members in ("", context.presence.members)
+
+        is_in_doubt, clone = False, None
+        for timeline in sorted(namesakes, key=preference, reverse=True):
             if timeline.reached <= revision:
                 is_certain = timeline.id == known or bool(source.lineage and timeline.origin)
                 found = await self._examine(source, timeline, is_certain)
-                if found.timeline:
+                if not found.own:
+                    is_in_doubt |= found.is_in_doubt
+                elif timeline.id == self.timeline or not await is_of_clone(context, timeline.id, is_ours):
                     return found
-                is_in_doubt |= found.is_in_doubt
-        has_vanished = known is not None and all(timeline.id != known for timeline in candidates)
-        return _Found(Timeline(known, ()) if known and has_vanished else None, is_in_doubt=is_in_doubt)
+                else:
+                    clone = clone or timeline
+        if known and all(timeline.id != known for timeline in namesakes):  # its folder has vanished
+            return Evidence(Timeline(known, ()))
+        # A live namesake with another history is a clone's. Only a restored etcd keeps its id too.
+        if source.lineage and is_starting and not (self._accepts_stranger or is_in_doubt or clone):
+            for timeline in namesakes:
+                if await is_of_clone(context, timeline.id, lambda mark: False):
+                    return Evidence(clone=timeline)
+        return Evidence(is_in_doubt=is_in_doubt, clone=clone)
 
-    async def _examine(self, source: Source, timeline: Timeline, is_certain: bool) -> _Found:
-        """Decide on one timeline. With `is_certain`, it is the cluster's unless it is proven not to be."""
+    async def _examine(self, source: Source, timeline: Timeline, is_certain: bool) -> Evidence:
+        """With `is_certain`, the timeline is the cluster's unless it is proven not to be."""
         try:
-            return _Found(timeline, await self._prove(source, timeline, is_certain))
+            return Evidence(timeline, await self._prove(source, timeline, is_certain))
         except StorageError:
             raise
         except Diverged:
-            return _Found()
+            return Evidence()
         except (BackupError, OSError) as error:
             # A new snapshot may fit although a replay of many changes does not.
             if isinstance(error, OSError) and not is_lack_of_space(error):
                 raise
             if is_certain:
-                self._context.health.say(f"{error}: taking a new snapshot")
-                return _Found(timeline)
-            self._context.health.say(f"{error}, so timeline {timeline.id.number} may be another cluster's")
-            return _Found(is_in_doubt=True)
+                self._context.status.say(f"{error}: taking a new snapshot")
+                return Evidence(timeline)
+            self._context.status.say(f"{error}, so timeline {timeline.id.number} may be another cluster's")
+            return Evidence(is_in_doubt=True)
 
     async def _prove(self, source: Source, timeline: Timeline, is_certain: bool) -> Tip:
         """Return the tip, if the cluster's history leads through it. Raises Diverged if it does not, and
@@ -197,7 +219,7 @@ class Attachment:
         return tip
 
     async def _begin(
-        self, source: Source, timelines: list[Timeline], snapshot: Snapshot, is_in_doubt: bool
+        self, source: Source, timelines: list[Timeline], snapshot: Snapshot, needs_kin: bool
     ) -> Timeline:
         """Return a new timeline. Raises OtherCluster."""
 
@@ -207,16 +229,14 @@ class Attachment:
             return descends_from(self._context.repository, timeline, snapshot.path, snapshot.revision)
 
         restorable = [timeline for timeline in reversed(timelines) if timeline.snapshots]
-        needs_kin = restorable and not (self._accepts_stranger or is_in_doubt)
-        if needs_kin and not await run_sync(any, map(is_kin, restorable)):
+        if needs_kin and restorable and not await run_sync(any, map(is_kin, restorable)):
             raise OtherCluster(
                 f"this URL has the backup of another cluster ({restorable[0].id.cluster_id:x}): give "
                 f"another URL, or --new-timeline if cluster {source.cluster_id:x} is its successor"
             )
         # The mark of a timeline whose folder was removed must not come to describe a new one.
-        taken = [
-            mark.timeline for mark in await in_thread(self._context.repository.marks) if not mark.is_live
-        ]
+        marks = await in_thread(self._context.repository.marks)
+        taken = [mark.timeline for mark in marks if not mark.is_live]
         taken += [timeline.id for timeline in timelines] + ([self.timeline] if self.timeline else [])
         number = 1 + max(map(attrgetter("number"), taken), default=0)
         return Timeline(TimelineId(number, source.cluster_id), ())

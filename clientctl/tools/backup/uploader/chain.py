@@ -67,7 +67,7 @@ class Chain:
         ]
         checks = [check for check in timeline.of_kind(VERIFIED) if check.position > self.base.position]
         # The uploader of a clone replays its own snapshot, so only the checks of that one give it away.
-        newest_by_snapshot = {(check.after, check.begin_ms): check for check in checks}
+        newest_by_snapshot = {check.anchor: check for check in checks}
         return [*changes[-1:], *newest_by_snapshot.values()]
 
 

@@ -9,10 +9,10 @@ import trio
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup.config import Policy
 from clientctl.tools.backup.errors import BackupError
-from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.status import Status
 from clientctl.tools.backup.volume import Volume
 from raftd.shared.bolt.reader import NotBolt
 
@@ -26,7 +26,7 @@ _Value = TypeVar("_Value")
 class Context:
     repository: Repository
     policy: Policy
-    health: Health
+    status: Status
     clock: SteadyClock
     presence: Presence
     stored_at: float = 0.0

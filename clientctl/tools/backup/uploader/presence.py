@@ -64,10 +64,8 @@ class Presence:
     def others_on(self, timeline: TimelineId) -> set[Mark]:
         """Return the live marks of other uploaders on a timeline."""
         with self._lock:
-            marks = self._repository.marks()
-            return {
-                mark for mark in marks if mark.is_live and mark.timeline == timeline and mark != self._mark
-            }
+            live = {mark for mark in self._repository.marks() if mark.is_live and mark.timeline == timeline}
+            return live - {self._mark}
 
     def leave(self) -> None:
         """Record that the uploader has stopped for good."""
@@ -82,10 +80,8 @@ class Presence:
         self._repository.put_mark(mark)
         self._mark = mark
         for other in marks:
-            is_outdated = (
-                other.timeline == mark.timeline and not other.is_live and other.revision <= mark.revision
-            )
-            if other == old or is_outdated:
+            has_stopped = other.timeline == mark.timeline and not other.is_live
+            if other == old or (has_stopped and other.revision <= mark.revision):
                 self._repository.storage.delete(other.name)
 
     def _retire(self, mark: Mark, revision: int) -> None:

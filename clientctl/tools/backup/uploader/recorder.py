@@ -39,7 +39,7 @@ class Recorder:
         self._context = context
         self._source = source
         self._client = source.client
-        self._health = context.health
+        self._status = context.status
         self._clock = context.clock.now_ms
         self._period_s = context.policy.interval_s * config.SEGMENT_SHARE
         self._start = start
@@ -137,9 +137,9 @@ class Recorder:
                 members = await read_members(self._client)
                 await self._source.revision()  # they must not be another cluster's
                 self._leases, self.auth, self._context.presence.members = leases, auth, members
-                self._health.succeeded("polling the cluster")
+                self._status.succeeded("polling the cluster")
             except KeyValueError as error:
-                self._health.failed("polling the cluster", error)
+                self._status.failed("polling the cluster", error)
             except Diverged as error:
                 if not isinstance(error, Replaced):
                     self._batches = []  # they may be of the other lineage
@@ -156,7 +156,7 @@ class Recorder:
             try:
                 theirs = await self._audit_chain()
                 marks = await in_thread(self._context.repository.marks)
-                self._health.succeeded(activity)
+                self._status.succeeded(activity)
                 if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
                     return self._stop(Diverged(f"timeline {max(twins).number} may be of this cluster too"))
                 compared = [entry for entry in compared if entry in theirs]
@@ -166,7 +166,7 @@ class Recorder:
                             await self._compare(entry)
                             compared.append(entry)
             except StorageError as error:
-                self._health.failed(activity, error)
+                self._status.failed(activity, error)
             except Lost as error:
                 return self._lose(error)
             except Diverged:
@@ -202,7 +202,7 @@ class Recorder:
             raise Diverged(f"the cluster has another HashKV than {entry.name}")
 
     def _lose(self, error: Lost) -> None:
-        self._health.lost()
+        self._status.lost()
         self._stop(error)
 
     async def _store(self) -> None:
@@ -219,7 +219,7 @@ class Recorder:
                     pending = None
                 return await self._report(complete_ms)
             except StorageError as error:
-                await trio.sleep(self._health.failed("storing changes", error, blocks_backup=True))
+                await trio.sleep(self._status.failed("storing changes", error, blocks_backup=True))
             except Lost as error:
                 return self._lose(error)
 
@@ -266,6 +266,5 @@ class Recorder:
         has_failed = self.chain.has_failed or isinstance(self._end, Lost)
         # A restore fails while the timeline lacks revisions that it has had.
         if not has_failed and chain.base == self.chain.base and chain.revision >= reached:
-            self._health.stored(tip.revision, complete_ms)
-        self._health.space.is_paused = False
-        self._health.succeeded("storing changes")
+            self._status.stored(tip.revision, complete_ms)
+        self._status.succeeded("storing changes", resumes_backup=True)

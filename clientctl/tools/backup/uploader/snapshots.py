@@ -59,21 +59,19 @@ async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snap
 async def store_snapshot(
     context: Context, timeline: TimelineId, snapshot: Snapshot, predecessors: Iterable[Entry]
 ) -> Entry:
-    """Store a snapshot that a restore prefers to those among `predecessors`, and delete its file. Raises
+    """Store a snapshot that a restore prefers to the snapshots `predecessors`, and delete its file. Raises
     NotDone, StorageError or OSError."""
     time_ms, revision = snapshot.time_ms, snapshot.revision
     for predecessor in predecessors:
-        if predecessor.kind == SNAPSHOT and predecessor.revision > revision:
+        if predecessor.revision > revision:
             raise NotDone(errors.UNAVAILABLE, "the member that gave its snapshot is behind the backup")
-        if predecessor.kind == SNAPSHOT and predecessor.revision == revision:
-            time_ms = max(
-                time_ms, predecessor.end_ms + 1
-            )  # only their times order the objects of one revision
+        if predecessor.revision == revision:  # only their times order the objects of one revision
+            time_ms = max(time_ms, predecessor.end_ms + 1)
     entry = Entry(timeline, SNAPSHOT, time_ms, time_ms, revision, revision, snapshot.auth)
     if context.volume:
         context.volume.snapshot_bytes = await run_sync(os.path.getsize, snapshot.path)
     entry = await in_thread(partial(context.repository.put_file, deletes=True), entry, snapshot.path)
-    context.health.say(f"stored a snapshot of revision {revision}")
+    context.status.say(f"stored a snapshot of revision {revision}")
     return entry
 
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from clientctl.tools.backup.objects import MARKS
-from clientctl.tools.backup.volume import CAPACITY_FILE, LIMIT_FILE
+from clientctl.tools.backup.volume import LIMIT_FILE
 from clientctl.tools.machines.system_python import claim, removal
 
 
@@ -14,7 +14,7 @@ def test_the_inventory_has_all_records_of_the_cluster_and_its_backup(tmp_path, m
     records = [
         tmp_path / "delivered" / Path(path).name for path in (claim.EDITION_FILE, claim.LAST_SEEN_PATH)
     ]
-    backup = [tmp_path / "backup" / name for name in (MARKS, CAPACITY_FILE, LIMIT_FILE)]
+    backup = [tmp_path / "backup" / name for name in (MARKS, "capacity", LIMIT_FILE)]
     for path in (*records, *backup, tmp_path / "backup/notes"):
         path.parent.mkdir(exist_ok=True)
         path.touch()

@@ -71,17 +71,19 @@ class SizeLimit:
             try:
                 plan, left = await in_thread(self._delete, own, context.clock.now_ms())
             except (StorageError, OSError) as error:
-                context.health.failed(activity, error)
+                context.status.failed(activity, error)
                 return
             self._record, self._is_outgrown = plan.record, plan.has_outgrown_limit
             self._objects = sum(len(timeline.entries) for timeline in left)
-            context.health.listed(left, is_complete=True)
+            # An earlier timeline keeps its end, but that does not bridge what has been deleted after it.
+            reached = [timeline for timeline in left if timeline.last_ms >= plan.record.deleted_until_ms]
+            context.status.listed(reached, is_complete=True)
             self._report(plan)
             for timeline in left:
                 if context.volume and timeline.id == own:
                     with suppress(StorageError, OSError):
                         await self._warn(context.volume, timeline, plan)
-            context.health.succeeded(activity)
+            context.status.succeeded(activity)
 
     def _delete(self, own: TimelineId, now_ms: int) -> tuple[Plan, list[Timeline]]:
         """Return the plan that was carried out, and what is left. Blocks."""
@@ -93,43 +95,48 @@ class SizeLimit:
             record = max(record, volume.read_record(), key=lambda it: it.default_limit_bytes or 0)
         timelines = repository.timelines()
         plan = plan_deletions(usage, record, timelines, own, self._context.policy, now_ms)
-        names = [entry.name for entry in plan.deletions]
-        for count, name in enumerate(names):
-            repository.progress("Deleting the oldest restore points", count, len(names))
-            repository.storage.delete(name)
+        repository.delete(names := [entry.name for entry in plan.deletions])
         if volume:
             volume.write_record(plan.record)
         return plan, [timeline.without(set(names)) for timeline in timelines]
 
     def _report(self, plan: Plan) -> None:
-        context, health = self._context, self._context.health
+        context, status = self._context, self._context.status
         limit = f"its size limit of {format_size(plan.limit_bytes or 0)}"
         if plan.deletions:
-            health.say(f"to stay within {limit}, the backup now begins at {format_time(health.oldest_ms)}")
-        elif plan.limit_bytes and not health.space.limit_bytes:
-            health.say(f"the backup takes {format_size(plan.size_bytes)} of {limit}")
-        health.space.size_bytes, health.space.limit_bytes = plan.size_bytes, plan.limit_bytes or 0
+            status.say(f"to stay within {limit}, the backup now begins at {format_time(status.oldest_ms)}")
+        elif plan.limit_bytes and not status.space.limit_bytes:
+            status.say(f"the backup takes {format_size(plan.size_bytes)} of {limit}")
         retained_since_ms = max(0, context.clock.now_ms() - context.policy.retention_s * 1000)
-        health.space.is_shortened = plan.record.deleted_until_ms > retained_since_ms
+        is_shortened = plan.record.deleted_until_ms > retained_since_ms
+        status.measured(plan.size_bytes, plan.limit_bytes or 0, is_shortened=is_shortened)
 
     async def _warn(self, volume: Volume, timeline: Timeline, plan: Plan) -> None:
-        """Report the space that a restore would lack, and a limit that would free it."""
-        health, work_bytes = self._context.health, await in_thread(volume.work_bytes, timeline)
+        """Report the space that a restore would lack, and a limit that suits the volume if ours does not."""
+        status, work_bytes = self._context.status, await in_thread(volume.work_bytes, timeline)
         if not (usage := await in_thread(volume.usage)):
             return
         reserve_bytes = min(config.RESERVE_BYTES_MAX, usage.total_bytes // config.RESERVE_DIVISOR)
         # A verification or a restore may be using the space for the other copies just now.
         is_short = usage.free_bytes < reserve_bytes + work_bytes // config.REPLAY_COPIES
         missing_bytes = reserve_bytes + work_bytes - usage.free_bytes if is_short else 0
-        if missing_bytes and not health.missing_bytes:
-            health.say(
+        if missing_bytes and not status.missing_bytes:
+            status.say(
                 f"{volume.path} needs {format_size(missing_bytes)} more of free space to leave room for a "
                 "restore: enlarge its volume, or delete other files there"
             )
-        health.missing_bytes = missing_bytes
         limit_bytes = plan.limit_that_frees(missing_bytes)
-        if limit_bytes is None and health.space.is_paused:  # resuming needs no reserve
-            limit_bytes = plan.limit_that_frees(
-                missing_bytes - reserve_bytes + floor_bytes(usage.total_bytes)
-            )
-        health.space.fitting_limit_bytes = limit_bytes or 0
+        if limit_bytes is None and status.space.is_paused:  # resuming needs no reserve
+            wanted_bytes = missing_bytes - reserve_bytes + floor_bytes(usage.total_bytes)
+            limit_bytes = plan.limit_that_frees(wanted_bytes)
+        # The default limit is nobody's mistake, so it is too high only if it would fill the whole volume.
+        growth_bytes = usage.free_bytes - (reserve_bytes if self._context.policy.max_size_bytes else 0)
+        is_too_high = (plan.limit_bytes or 0) > plan.size_bytes + growth_bytes
+        if is_too_high and not (missing_bytes or status.space.is_paused):
+            limit_bytes = plan.size_bytes + (usage.free_bytes - reserve_bytes) // 2
+            if not status.space.fitting_limit_bytes:
+                status.say(
+                    f"{volume.path} cannot hold the backup's size limit: enlarge its volume, or set a lower "
+                    f"limit, such as {format_size(limit_bytes)}"
+                )
+        status.estimated(missing_bytes, limit_bytes or 0)

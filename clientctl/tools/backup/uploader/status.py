@@ -1,4 +1,4 @@
-"""The uploader's successes and failures: its log lines, its metrics, and the pauses between retries."""
+"""What an uploader reports in its log, its metrics and to `doctor`, and the pauses between its retries."""
 
 from collections.abc import Callable, Iterator, Sequence
 
@@ -7,13 +7,15 @@ from prometheus_client import Metric
 
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import PAUSE_MAX_S, PAUSE_MIN_S
-from clientctl.tools.backup.errors import StorageError, is_lack_of_space
+from clientctl.tools.backup.errors import Lost, StorageError, is_lack_of_space
 from clientctl.tools.backup.objects import TimelineId
 from raftd.shared.pb.table_pb2 import BackupSpace
 from raftd.shared.process.metrics import counter, gauge
 
 
-class Health:
+class Status:
+    """Other classes read its fields, and change them only through its methods."""
+
     def __init__(self, say: Callable[[str], None]) -> None:
         self.say = say
         self.revision = 0
@@ -32,7 +34,7 @@ class Health:
         self.failures = 0
         self.storage_failures = 0
         self.changed = trio.Event()
-        """Set and replaced by `notify`."""
+        """Set and replaced after each success and each failure."""
         self._pauses_s: dict[str, float] = {}
 
     @property
@@ -46,7 +48,7 @@ class Health:
         self._oldest_ms = found if is_complete else self._oldest_ms | found
         self.newest_ms = max((timeline.last_ms for timeline in timelines), default=0)
 
-    def notify(self) -> None:
+    def _notify(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
 
@@ -54,11 +56,27 @@ class Health:
         """Record that a restore now gives this revision or a later one."""
         self.revision, self.complete_ms, self.is_lost = revision, complete_ms or self.complete_ms, False
 
+    def verified(self, time_ms: int) -> None:
+        self.verified_ms = time_ms
+
+    def measured(self, size_bytes: int, limit_bytes: int, *, is_shortened: bool) -> None:
+        self.space.size_bytes, self.space.limit_bytes = size_bytes, limit_bytes
+        self.space.is_shortened = is_shortened
+
+    def estimated(self, missing_bytes: int, fitting_limit_bytes: int) -> None:
+        """The limit frees the missing space or, if none is missing, replaces one that is too high."""
+        self.missing_bytes, self.space.fitting_limit_bytes = missing_bytes, fitting_limit_bytes
+
+    def ended(self, reason: Exception) -> None:
+        """Report why a recording has ended."""
+        self.failures += isinstance(reason, Lost)
+        self.say(str(reason))
+
     def lost(self) -> None:
         """Retract all that has been reported."""
         self.revision = self.complete_ms = self.verified_ms = 0
         self.is_lost = True
-        self.notify()
+        self._notify()
 
     def failed(
         self,
@@ -79,13 +97,14 @@ class Health:
         if activity not in self._pauses_s:
             self.say(f"{activity} fails, trying again: {error}")
         self._pauses_s[activity] = min(2 * self._pauses_s.get(activity, PAUSE_MIN_S / 2), pause_max_s)
-        self.notify()
+        self._notify()
         return self._pauses_s[activity]
 
-    def succeeded(self, activity: str) -> None:
+    def succeeded(self, activity: str, *, resumes_backup: bool = False) -> None:
+        self.space.is_paused &= not resumes_backup
         if self._pauses_s.pop(activity, None):
             self.say(f"{activity} works again")
-        self.notify()
+        self._notify()
 
     def metrics(self) -> Iterator[Metric]:
         about = "Every write before this time is in the backup, in seconds since 1970."
@@ -103,3 +122,6 @@ class Health:
         yield gauge("raftd_backup_revision", "The newest revision in the backup.", self.revision)
         about = "Failed attempts to reach the cluster, to store or to verify."
         yield counter("raftd_backup_failures_total", about, self.failures)
+
+
+Health = Status  # its former name

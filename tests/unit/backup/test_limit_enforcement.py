@@ -12,8 +12,8 @@ import trio
 
 from clientctl.tools.backup.config import BLOCK_BYTES, Policy
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
-from clientctl.tools.backup.size_limit import Usage
-from clientctl.tools.backup.uploader import space
+from clientctl.tools.backup.size_limit import Record, Usage
+from clientctl.tools.backup.uploader import limit_enforcement
 from clientctl.tools.backup.uploader.context import Context
 from clientctl.tools.backup.volume import Volume
 from raftd.shared.lineage import Lineage
@@ -34,8 +34,8 @@ def backup(tmp_path):
 
 
 def limit_of(backup, policy=TINY, volume=None, now_ms=5):
-    context = Context(backup.repository, policy, backup.health, Mock(now_ms=lambda: now_ms), None, 0, volume)
-    return space.SizeLimit(context, Mock(timeline=OWN))
+    context = Context(backup.repository, policy, backup.status, Mock(now_ms=lambda: now_ms), None, 0, volume)
+    return limit_enforcement.SizeLimit(context, Mock(timeline=OWN))
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def limit_of(backup, policy=TINY, volume=None, now_ms=5):
 async def test_at_the_start_only_this_clusters_backup_shrinks(
     backup, monkeypatch, lineage, live_members, deletes
 ):
-    monkeypatch.setattr(space, "read_members", AsyncMock(return_value="aa"))
+    monkeypatch.setattr(limit_enforcement, "read_members", AsyncMock(return_value="aa"))
     for members in live_members:
         backup.repository.put_mark(Mark(OWN, 1, 1, 4, "0" * 8 + members))
     source = SimpleNamespace(cluster_id=lineage.id if lineage else 2, lineage=lineage, client=None)
@@ -71,13 +71,13 @@ async def test_a_copy_that_has_a_timeline_leaves_the_originals_alone(backup):
 
 @pytest.mark.parametrize(("now_ms", "is_shortened"), [(1002, True), (1003, False)])
 async def test_the_limit_is_applied_regularly_and_reported(backup, now_ms, is_shortened):
-    policy, health = replace(TINY, keep_s=1, keep_daily=0, keep_weekly=0), backup.health
+    policy, status = replace(TINY, keep_s=1, keep_daily=0, keep_weekly=0), backup.status
     async with trio.open_nursery() as nursery:
         nursery.start_soon(limit_of(backup, policy, now_ms=now_ms).run)
-        await until_reported(health, lambda: health.space.limit_bytes)
+        await until_reported(status, lambda: status.space.limit_bytes)
         nursery.cancel_scope.cancel()
-    assert (health.oldest_ms, health.space.size_bytes) == (4, 10 * BLOCK_BYTES)
-    assert health.space.is_shortened == is_shortened
+    assert (status.oldest_ms, status.space.size_bytes) == (4, 10 * BLOCK_BYTES)
+    assert status.space.is_shortened == is_shortened
     assert "the backup now begins at" in backup.said[0]
 
 
@@ -87,18 +87,18 @@ async def test_the_limit_is_applied_regularly_and_reported(backup, now_ms, is_sh
 )
 async def test_a_shortage_is_reported_with_a_limit_that_cures_it(backup, free, is_paused, missing, fitting):
     """All in blocks. The reserve is 32, the floor 2, and a restore needs 9."""
-    volume, health = Volume(backup.storage), backup.health
+    volume, status = Volume(backup.storage), backup.status
     volume.usage = lambda: Usage(256 * BLOCK_BYTES, free * BLOCK_BYTES, 0)
     volume.work_bytes = lambda _: 9 * BLOCK_BYTES
-    health.space.is_paused = is_paused
+    status.space.is_paused = is_paused
     for _ in range(2):
         await limit_of(backup, Policy(), volume).apply(OWN)
-    assert (health.missing_bytes, health.space.fitting_limit_bytes) == (
+    assert (status.missing_bytes, status.space.fitting_limit_bytes) == (
         missing * BLOCK_BYTES,
         fitting * BLOCK_BYTES,
     )
     assert (len(backup.said), len(backup.timeline().snapshots)) == (1 + bool(missing), 4)
-    assert volume.read_record().default_limit_bytes == health.space.limit_bytes
+    assert volume.read_record().default_limit_bytes == status.space.limit_bytes
 
 
 @pytest.mark.parametrize(("is_shared", "fetched", "wanted"), [(False, 0, 2), (True, 0, 91), (True, 25, 106)])
@@ -112,3 +112,27 @@ def test_a_restore_needs_room_for_three_unpacked_copies(tmp_path, monkeypatch, i
     volume = Volume(backup.storage)
     volume.snapshot_bytes = fetched * BLOCK_BYTES
     assert math.ceil(volume.work_bytes(backup.timeline()) / BLOCK_BYTES) == wanted
+
+
+@pytest.mark.parametrize(
+    ("chosen", "default", "fitting"), [(108, 0, 0), (109, 0, 74), (0, 140, 0), (0, 141, 74), (108, 141, 0)]
+)
+async def test_a_limit_that_the_volume_cannot_hold_is_reported_once(backup, chosen, default, fitting):
+    """All in blocks. The backup takes 40, 100 are free, and the reserve is 32."""
+    volume = Volume(backup.storage)
+    volume.usage = lambda: Usage(256 * BLOCK_BYTES, 100 * BLOCK_BYTES, 0)
+    volume.work_bytes = lambda _: 0
+    volume.write_record(Record(default * BLOCK_BYTES, BLOCK_BYTES))
+    for _ in range(2):
+        await limit_of(backup, Policy(max_size_bytes=chosen * BLOCK_BYTES or None), volume).apply(OWN)
+    assert backup.status.space.fitting_limit_bytes == fitting * BLOCK_BYTES
+    assert sum("cannot hold" in line for line in backup.said) == bool(fitting)
+
+
+async def test_the_reach_does_not_count_what_is_left_of_an_earlier_timeline(backup):
+    later = TimelineId(2, 1)
+    for at, kind in product((10, 11), (SNAPSHOT, VERIFIED)):
+        backup.storage.write(Entry(later, kind, at, at, at, at, 0, "0" * 32).name, io.BytesIO(b"x"))
+    await limit_of(backup, now_ms=12).apply(later)
+    assert [it.snapshots[0].end_ms for it in backup.repository.timelines()] == [4, 11]
+    assert backup.status.oldest_ms == 11
