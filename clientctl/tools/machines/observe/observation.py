@@ -19,6 +19,7 @@ from clientctl.tools.machines.observe.software import Choice, Offer, offer_for
 from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
 from clientctl.tools.machines.raftd_python.receiver import Request
+from clientctl.tools.machines.raftd_python.retention import Settings, retention_in
 from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import restorer
@@ -47,6 +48,8 @@ class Observation:
     revoked_elsewhere: Sequence[str] = ()
     """The listed holders that another copy of the directory has revoked."""
     stray_files: Sequence[str] = ()
+    retention: Mapping[str, Mapping[str, Settings]] = field(default_factory=dict)
+    """The result of `retention_in` for each folder."""
     renewal_digest: str = ""
     """Of the files that the renewing machine should have."""
     software: Offer = field(default_factory=Offer)
@@ -122,6 +125,10 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         stray_files=[
             str(path) for machine in in_service.machines for path in stray_files(directory / machine.name)
         ],
+        retention={
+            machine.name: retention_in(read_folder(directory / machine.name))
+            for machine in in_service.machines
+        },
         renewal_digest=digest_of(files_to_renew(in_service, directory, found.facts)),
         software=offer_for(choice, found.facts, directory),
         inspection=found,

@@ -12,6 +12,7 @@ from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.observe.preflight import expected_units, server_unit, shared_destinations
 from clientctl.tools.machines.observe.software import Choice
+from clientctl.tools.machines.plan.deletions import deletions
 from clientctl.tools.machines.plan.installation import lacks_software, obstacles
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.steps import Plan, Step
@@ -368,6 +369,8 @@ class _Planner:
             yield Step(Phase.INSTALL_FOLDERS, name, "adapt its settings to that release")
         elif Edition.parse(claim["edition"]).id != self._edition.id:
             yield Step(Phase.INSTALL_FOLDERS, name, "record the description")
+        for text in deletions(self._seen, name):
+            yield Step(Phase.INSTALL_FOLDERS, name, text, is_final=True)
         if preview and BACKUP_UNIT in preview.surplus:
             yield Step(Phase.INSTALL_FOLDERS, name, f"stop {BACKUP_UNIT}", is_final=True)
 

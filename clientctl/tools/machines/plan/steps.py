@@ -14,7 +14,7 @@ class Step(NamedTuple):
     """That of a machine, or `CLUSTER`."""
     text: str
     is_final: bool = False
-    """Whether it removes, revokes or stops something for good."""
+    """Whether it removes, revokes, stops or deletes something for good."""
 
 
 @dataclass(frozen=True)

@@ -39,6 +39,7 @@ from clientctl.tools.machines.raftd_python.nginx import (
     sends_headers,
     unit_settings,
 )
+from clientctl.tools.machines.raftd_python.retention import Settings, retention_in
 from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
     adds_members,
@@ -178,6 +179,7 @@ class Receiver:
         stale = {*self._stale(), *(unit for edit in edits for unit in edit.outdates)}
         if self._must_reload_later(stale):
             stale.add(self._layout.unit)
+        present, coming = self._retention(edits)
         return {
             "error": error,
             "node": self._node_state(),
@@ -189,6 +191,8 @@ class Receiver:
                 unit for unit in units if not (systemd.is_running(unit) and systemd.is_enabled(unit))
             ],
             "surplus": [*self._surplus_proxies().values(), *([BACKUP_UNIT] if self._ends_backup() else [])],
+            "retention": present,
+            "coming_retention": coming,
         }
 
     def install(self, *, updates: bool, takes_over: bool = False) -> None:
@@ -375,6 +379,17 @@ class Receiver:
             yield _Edit(self._delivered / name, wanted, 0o600, report)
         if name == PROXY_FILE and self._instances:
             yield from self._edits_for_nginx(text)
+
+    def _retention(self, edits: Iterable[_Edit]) -> tuple[dict[str, Settings], dict[str, Settings]]:
+        """Return how much the services keep now, and after these edits."""
+        paths = [self._configuration / name for name in (BACKUP_FILE, f"{self._data.name}.toml")]
+        installed = {path.name: text for path in paths if (text := read_text(path)) is not None}
+        coming = installed | {edit.path.name: edit.text for edit in edits if edit.path in paths}
+        if not ((self._delivered / BACKUP_FILE).exists() or self._systemd.is_enabled(BACKUP_UNIT)):
+            installed.pop(BACKUP_FILE, None)  # it is left over from a backup that has moved
+        if BACKUP_FILE not in self._files:
+            coming.pop(BACKUP_FILE, None)
+        return retention_in(installed, self._root), retention_in(coming, self._root)
 
     def _edits_for_nginx(self, settings: str) -> Iterator[_Edit]:
         count, total_mib = len(self._instances), memory_mib(root=self._root)

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from clientctl.tools.machines.raftd_python.receiver import Request
+from clientctl.tools.machines.raftd_python.retention import Settings
 from clientctl.tools.machines.ssh.connection import REQUEST_TIMEOUT_S, Connection, loader_of
 from clientctl.tools.machines.system_python import session
 from clientctl.tools.machines.system_python.host import Refused
@@ -14,10 +15,8 @@ START_TIMEOUT_S: Final = 15 * 60
 SENT: Final = (
     "certificates/revocation_lists",
     *(f"machines/system_python/{name}" for name in ("host", "systemd")),
-    *(
-        f"machines/raftd_python/{name}"
-        for name in ("toml_text", "settings_files", "certificate_files", "nginx", "folder", "receiver")
-    ),
+    *(f"machines/raftd_python/{name}" for name in ("toml_text", "settings_files", "certificate_files")),
+    *(f"machines/raftd_python/{name}" for name in ("nginx", "folder", "retention", "receiver")),
 )
 """The modules that travel with each request, in the order of their imports."""
 _STARTING: Final = (Request.START, Request.RESTART, Request.RECONNECT, Request.JOIN)
@@ -43,6 +42,10 @@ class Reply(NamedTuple):
     """The folder's services that are not running, or not enabled."""
     surplus: Sequence[str] = ()
     """The services that the folder no longer has."""
+    retention: Mapping[str, Settings] = {}
+    """The result of `retention_in` for its services as they are."""
+    coming_retention: Mapping[str, Settings] = {}
+    """The same after the installation, which keeps the edits that were made there."""
 
 
 def ask(connection: Connection, action: Request, identity: str, files: Mapping[str, str]) -> Reply:

@@ -1,0 +1,91 @@
+"""Finds the changes of settings with which a delivery will delete data. This module does no I/O."""
+
+import math
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, NamedTuple
+
+from clientctl.tools.backup.config import Policy, parse_max_size
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.raftd_python.retention import BACKUP, DEFAULT_LIMIT, HISTORY, Settings
+from raftd.shared.settings.units import format_duration, format_size, parse_duration, parse_size
+
+
+class _Bound(NamedTuple):
+    """How much a setting keeps. Without a `unit`, the amount compares with any other."""
+
+    text: str
+    amount: float = math.inf
+    unit: str = ""
+
+    def is_below(self, other: "_Bound") -> bool:
+        """True if it keeps less, or may."""
+        return self.amount < other.amount or len({self.unit, other.unit} - {""}) > 1
+
+
+def deletions(seen: Observation, name: str) -> Iterator[str]:
+    """Describe each setting that will keep less on this machine. One that is new to the backup, or a new
+    node, is compared with the others: it takes over their files, or compacts for all when it leads."""
+    preview = seen.previews.get(name)
+    present = preview.retention if preview else {}
+    coming = (preview.coming_retention if preview else {}) or seen.retention.get(name, {})
+    for subject, settings in coming.items():
+        others = [other.retention[subject] for other in seen.previews.values() if subject in other.retention]
+        earlier = [present[subject]] if subject in present else others
+        for title, bound_of in _BOUNDS[subject].items():
+            try:
+                new, olds = bound_of(settings), list(map(bound_of, earlier))
+            except ValueError:
+                continue  # no service starts with such a value
+            if olds and all(map(new.is_below, olds)):
+                old = min(olds, key=lambda bound: bound.amount)
+                yield f"change {title} from {old.text} to {new.text}, which deletes {_LOSSES[subject]}"
+
+
+def _size_limit(settings: Settings) -> _Bound:
+    if text := settings.get("max-size"):
+        return _Bound(text, parse_max_size(text))
+    if default := settings.get(DEFAULT_LIMIT):
+        return _Bound(f"its default of {format_size(int(default))}", int(default))
+    return _Bound("none")
+
+
+def _keep(settings: Settings) -> _Bound:
+    text = settings.get("keep", format_duration(Policy().keep_s))
+    return _Bound(text, parse_duration(text))
+
+
+def _count(flag: str, default: int, settings: Settings) -> _Bound:
+    text = settings.get(flag, str(default))
+    return _Bound(text, int(text))
+
+
+def _history(settings: Settings) -> _Bound:
+    text = settings.get("auto-compaction-retention")
+    if text is None:
+        return _Bound("as much as fits", 2**64)  # more than any retention, and less than everything
+    if settings.get("auto-compaction-mode") == "revision":
+        bound = _Bound(f"{text} revisions", int(text), "revisions")
+    else:
+        hours = parse_duration(text, "h")
+        bound = _Bound(format_duration(hours * 3600) if text[-1].isdigit() else text, hours, "hours")
+    return bound if bound.amount else _Bound("everything")
+
+
+def _quota(settings: Settings) -> _Bound:
+    """Only a node without a retention compacts to stay within its quota."""
+    text = settings.get("quota-backend-bytes", "0")
+    is_in_force = "auto-compaction-retention" not in settings and parse_size(text) > 0
+    return _Bound(text, parse_size(text)) if is_in_force else _Bound("none")
+
+
+_BOUNDS: Final[dict[str, dict[str, Callable[[Settings], _Bound]]]] = {
+    BACKUP: {
+        "the backup's size limit": _size_limit,
+        "the backup's --keep": _keep,
+        "the backup's --keep-daily": partial(_count, "keep-daily", Policy().keep_daily),
+        "the backup's --keep-weekly": partial(_count, "keep-weekly", Policy().keep_weekly),
+    },
+    HISTORY: {"the retention of history": _history, "the quota at which history is compacted": _quota},
+}
+_LOSSES: Final = {BACKUP: "the restore points beyond that", HISTORY: "the old versions of keys beyond that"}

@@ -1,0 +1,124 @@
+"""A delivery marks each change of a setting that will delete data."""
+
+from dataclasses import replace
+
+import pytest
+
+from clientctl.tools.machines.raftd_python.receiver import Receiver
+from clientctl.tools.machines.raftd_python.retention import retention_in
+from clientctl.tools.machines.ssh.remote import Reply
+from tests.unit.clientctl.machines.observations import observed, plan
+
+URL = "BACKUP_URL=/backup\n"
+LIMIT, FLAGS, HISTORY = "BACKUP_MAX_SIZE=", "BACKUP_FLAGS=", "auto-compaction-retention = "
+REVISIONS = '\nauto-compaction-mode = "revision"'
+
+
+def marked(seen):
+    steps = plan(seen).steps
+    return [f"{step.name}: {step.text.partition(', which')[0]}" for step in steps if step.is_final]
+
+
+@pytest.fixture
+def change(tmp_path):
+    """Returns what is marked if a machine has got the first text, and is to get the second."""
+
+    def change(name, file, old, new, local=""):
+        if old is not None:
+            Receiver({file: old}, str(tmp_path)).install(updates=True)
+            with (tmp_path / "etc/raftd" / file).open("a") as installed:
+                installed.write(local)
+        seen = observed()
+        preview = Reply(**Receiver({file: new}, str(tmp_path)).preview())
+        seen.previews[name] = preview._replace(node=seen.previews[name].node)
+        return "; ".join(marked(seen))
+
+    return change
+
+
+@pytest.mark.parametrize(
+    ("more", "less", "words"),
+    [
+        (f"{LIMIT}20GB", f"{LIMIT}20MB", "size limit from 20GB to 20MB"),
+        (f"{LIMIT}20GiB", f'{LIMIT}"20 GB"', "size limit from 20GiB to 20 GB"),
+        ("", f"{LIMIT}20MB", "size limit from its default of 2.0 GB to 20MB"),
+        (f"{LIMIT}20GB", "", "size limit from 20GB to its default of 2.0 GB"),
+        (f"{LIMIT}9GB", f"{LIMIT}9GB\n{FLAGS}--max-size 8GB", "size limit from 9GB to 8GB"),
+        ("", f"{FLAGS}--new-timeline --keep=3h", "--keep from 3d to 3h"),
+        (f"{FLAGS}'--keep 1h --keep 30d'", "", "--keep from 30d to 3d"),
+        ("", "CLIENTCTL_BACKUP_RUN_KEEP_S=1d", "--keep from 3d to 1d"),
+        ("", f"{FLAGS}--keep-daily 0", "--keep-daily from 14 to 0"),
+        (f"{FLAGS}--keep-weekly=52", f"{FLAGS}--keep-weekly=9", "--keep-weekly from 52 to 9"),
+    ],
+)
+def test_a_backup_that_keeps_less(change, tmp_path, more, less, words):
+    (tmp_path / "backup").mkdir()
+    (tmp_path / "backup/size-limit").write_text("00000000002000000000 4096 0\n")
+    more, less = (f"{URL}{text}\n" for text in (more, less))
+    assert change("p1", "backup.env", None, less) == ""
+    assert change("p1", "backup.env", more, less) == f"p1: change the backup's {words}"
+    assert change("p1", "backup.env", less, more) == change("p1", "backup.env", less, less) == ""
+
+
+def test_a_bucket_has_no_default_limit(change):
+    url = "BACKUP_URL=s3://bucket\n"
+    assert change("p1", "backup.env", url, f"{url}{LIMIT}1TB\n").endswith("from none to 1TB")
+    assert change("p1", "backup.env", f"{url}{LIMIT}1TB\n", url) == ""
+
+
+@pytest.mark.parametrize(
+    ("more", "less", "words"),
+    [
+        (f'{HISTORY}"24h"', f'{HISTORY}"24m"', "from 24h to 24m"),
+        ('auto_compaction_retention = "7d"', 'auto_compaction_retention = "1d"', "from 7d to 1d"),
+        (f"{HISTORY}24", f"{HISTORY}7", "from 1d to 7h"),
+        (f'{HISTORY}"0"', f'{HISTORY}"7d"', "from everything to 7d"),
+        (f'{HISTORY}"0"', "", "from everything to as much as fits"),
+        ("", f'{HISTORY}"7d"', "from as much as fits to 7d"),
+        (f"{HISTORY}900{REVISIONS}", f"{HISTORY}90{REVISIONS}", "from 900 revisions to 90 revisions"),
+        ('quota-backend-bytes = "8GB"', 'quota-backend-bytes = "8MB"', "compacted from 8GB to 8MB"),
+    ],
+)
+def test_a_node_that_keeps_less(change, more, less, words):
+    assert change("n1", "n1.toml", None, less) == ""
+    assert change("n1", "n1.toml", more, less).endswith(words)
+    assert change("n1", "n1.toml", less, more) == change("n1", "n1.toml", less, less) == ""
+
+
+def test_hours_and_revisions_cannot_be_compared(change):
+    texts = f"{HISTORY}24", f"{HISTORY}1000{REVISIONS}"
+    assert change("n1", "n1.toml", *texts).endswith("from 1d to 1000 revisions")
+    assert change("n1", "n1.toml", *reversed(texts)).endswith("from 1000 revisions to 1d")
+
+
+@pytest.mark.parametrize("new", [f'{HISTORY}"soon"', f'{HISTORY}"1d"\nquota-backend-bytes = 1', HISTORY])
+def test_a_setting_that_deletes_nothing(change, new):
+    assert change("n1", "n1.toml", f'{HISTORY}"1d"', new) == ""
+
+
+def test_what_was_typed_on_the_machine_counts(change):
+    old, local = f"{URL}{LIMIT}1GB\n", f"{LIMIT}9GB\n"
+    assert change("p1", "backup.env", old, f"{old}AWS_PROFILE=ours\n", local) == ""
+    assert change("p1", "backup.env", old, f"{URL}{LIMIT}2GB\n").endswith("from 9GB to 2GB")
+
+
+@pytest.mark.parametrize(
+    ("file", "texts", "marks"),
+    [
+        ("n3.toml", [f'{HISTORY}"7d"', f'{HISTORY}"9d"', f'{HISTORY}"24h"'], ["from 7d to 24h"]),
+        ("n3.toml", [f'{HISTORY}"7d"', f'{HISTORY}"1h"', f'{HISTORY}"24h"'], []),
+        ("backup.env", [f"{FLAGS}--keep=9d", ""], ["from 9d to 3d"]),
+    ],
+)
+def test_a_new_machine_is_compared_with_the_others(file, texts, marks):
+    *others, own = (retention_in({file: text}) for text in texts)
+    seen = replace(observed(), retention={"n3": own})
+    del seen.previews["n3"]
+    for name, retention in zip(("n1", "n2"), others, strict=False):
+        seen.previews[name] = seen.previews[name]._replace(retention=retention)
+    assert [text[text.index("from") :] for text in marked(seen)] == marks
+
+
+def test_no_secret_leaves_the_machine():
+    text = f"AWS_SECRET_ACCESS_KEY=secret\n{FLAGS}--password secret --keep 1d\n"
+    assert retention_in({"backup.env": text}) == {"backup": {"keep": "1d"}}
