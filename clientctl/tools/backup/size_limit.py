@@ -101,12 +101,12 @@ def oldest_restore_points(timelines: Iterable[Timeline]) -> Iterator[list[Entry]
     """Yield each sound snapshot before its timeline's last verified one, oldest first, with the objects up to
     the next."""
     for timeline in timelines:
-        sound, verified = timeline.sound_snapshots(), timeline.last_verified()
+        sound, verified = set(timeline.sound_snapshots()), timeline.last_verified()
         if not verified:
             continue
         group: list[Entry] = []
         for entry in sorted(timeline.entries, key=lambda it: (it.anchor, it.kind != SNAPSHOT)):
-            if group and entry.kind == SNAPSHOT and entry in sound:
+            if group and entry in sound:
                 yield group
                 group = []
             if entry.anchor >= verified.position:

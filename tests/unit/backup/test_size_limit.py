@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import BLOCK_BYTES, Policy, parse_max_size
 from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
+from clientctl.tools.backup.retention import expired
 from clientctl.tools.backup.size_limit import Record, Usage, plan_deletions, size_on_disk
 
 PASSED, UNCHECKED, BAD, GONE_BAD, GONE_GOOD = CHECKS = (
@@ -172,3 +173,28 @@ def test_a_backup_that_just_fits_has_not_outgrown_its_limit():
     own = timeline(1, PASSED)
     plans = [planned([own], Policy(max_size_bytes=size_on_disk(own.entries) - less)) for less in (0, 1)]
     assert [plan.has_outgrown_limit for plan in plans] == [False, True]
+
+
+@pytest.mark.parametrize("spare_bytes", [0, 1])
+def test_within_the_limit_even_expired_objects_are_left_to_the_retention(spare_bytes):
+    own = timeline(1, *[PASSED] * 4)
+    policy = Policy(keep_s=0.001, max_size_bytes=size_on_disk(own.entries) + spare_bytes)
+    assert expired(own, policy, 13)
+    assert not planned([own], policy, now_ms=13).deletions
+
+
+def test_the_record_has_the_time_of_the_newest_deleted_object():
+    own = timeline(1, PASSED, PASSED, begin=10)
+    late = Entry(own.id, SEGMENT, 10, 17, 105, 106)
+    assert planned([Timeline(own.id, [*own.entries, late])]).record.deleted_until_ms == late.end_ms
+
+
+def test_a_chosen_limit_does_not_become_the_default():
+    own, full = timeline(1, PASSED), Usage(1 << 30, 0, 0)
+    record = planned([own], Policy(max_size_bytes=1 << 30), full).record
+    assert record.default_limit_bytes == size_on_disk(own.entries)
+
+
+def test_a_predecessor_may_end_at_the_instant_at_which_ours_begins():
+    timelines = [timeline(1, PASSED, PASSED), timeline(2, PASSED, begin=11)]
+    assert deleted_snapshots(planned(timelines)) == [10]

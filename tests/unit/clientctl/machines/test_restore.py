@@ -333,3 +333,57 @@ def test_an_undo_goes_back_over_no_restore_that_was_finished_or_that_one_node_ha
     nodes.restore("--rev=4", "fourth")
     nodes.restore("--undo")
     assert nodes.data("n1") == {"written"}
+
+
+def interrupt(nodes, command, text, switched=(), moved=()):
+    """Leave a restore with these nodes switched, and with these files of n1 set aside."""
+    seen = nodes.seen()
+    record, made = nodes.plan(seen, command)
+    steps = [step for step in made.steps if step.phase is not Phase.SWITCH_DATA or step.name in switched]
+    nodes.apply(seen, record, replace(made, steps=steps), text)
+    if moved:
+        restorer._save("n1", nodes.seen().volumes["n1"]["records"][-1], restorer.EMPTYING)
+        (aside := Path(f"{nodes.root}{restorer.earlier_data('n1', record['id'])}")).mkdir()
+        for file in moved:
+            (nodes.root / "var/lib/raftd/n1" / file).rename(aside / file)
+
+
+def test_a_restore_that_only_some_nodes_have_switched_to_has_not_served(nodes):
+    """Even if their data does not tell."""
+    nodes.cluster_id = {"old": 1, "first": None, "second": 3}.get
+    interrupt(nodes, "", "first", switched=["n1"])
+    nodes.restore("--rev=3", "second")
+    nodes.restore("--undo")
+    assert nodes.data() == {"old"}
+
+
+def test_data_that_is_half_set_aside_still_shows_that_it_has_not_served(nodes):
+    nodes.restore("", "first", finishes=False)
+    interrupt(nodes, "--rev=3", "second", moved=["log.mdb"])
+    nodes.restore("--undo")
+    assert nodes.data() == {"old"}
+
+
+@pytest.mark.parametrize("members", [NODES, NODES[:2]])
+@pytest.mark.parametrize("unknown", ["the earlier cluster's id", "its own"])
+def test_without_cluster_ids_the_members_tell_whether_a_node_has_stayed_out(nodes, unknown, members):
+    nodes.restore("", "written", dead=["n3"])
+    if unknown == "its own":
+        nodes.fill("/var/lib/raftd/n3", "never founded")
+    else:
+        for log in nodes.root.glob("var/lib/raftd/*.before-1/log.mdb"):
+            log.unlink()
+        nodes.fill("/var/lib/raftd/n3", "old")
+    nodes.members = members
+    seen = nodes.seen()
+    undoing = seen.last_restore | {"id": 2, "command": "--undo"}
+    assert (planning.incoming_of(seen, undoing, "n3") == "") == ("n3" not in members)
+
+
+@pytest.mark.parametrize("has_tables", [True, False])
+def test_earlier_data_counts_towards_the_quorum_if_any_of_its_halves_has_the_tables(nodes, has_tables):
+    shutil.rmtree(nodes.root / "var/lib/raftd/n2")
+    interrupt(nodes, "", "first", moved=["log.mdb"])
+    if not has_tables:
+        (nodes.root / "var/lib/raftd/n1/data.mdb").unlink()
+    assert ("only on n3" in str(nodes.plan(nodes.seen(), "--undo")[1].warnings)) != has_tables
