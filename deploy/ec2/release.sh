@@ -73,7 +73,7 @@ publish_certificates() {
         [[ $name != authorities ]] || continue
         [[ $name != root || ! -e $folder/clientctl.toml ]] || continue
         tar --create --gzip --file "$scratch/folder.tar.gz" --directory "$folder" \
-            --exclude={'*.toml',backup.env,ssh-destination} .
+            --exclude={'*.toml','backup.env*',ssh-destination} .
         write_secret "$2/$name" "$scratch/folder.tar.gz"
         echo "release.sh: stored $folder as secret $2/$name"
     done

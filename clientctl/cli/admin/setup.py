@@ -125,8 +125,7 @@ def _setup(
             write_line(f"{directory / machine.name}")
         if is_new:
             say(f"Wrote {file.path}. Keep {directory} secret, and back it up.")
-        else:
-            print_changes(changes)
+        print_changes(changes, only_warnings=is_new)
         is_chosen_now = renew_on is not None or lifetime is not None
         if is_new or is_chosen_now:
             say(_cost_of_renewal(description, granted_days))

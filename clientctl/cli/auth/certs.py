@@ -3,7 +3,7 @@
 They need no server, and run on the machine that holds the certificate authorities' keys.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from datetime import datetime
 from pathlib import Path
@@ -259,13 +259,15 @@ def _row(name: str, kind: str, identity: object, expires: datetime, state: str) 
     return [name, kind, str(identity), expires.strftime("%Y-%m-%dT%H:%M:%SZ"), state]
 
 
-def print_changes(changes: "Iterable[Change]") -> None:
-    """Say what has changed, in one line for each folder."""
+def print_changes(changes: "Sequence[Change]", *, only_warnings: bool = False) -> None:
+    """Say what has changed, in one line for each folder, and what has become of the operator's own lines."""
     by_name: dict[str, list[str]] = {}
-    for change in changes:
+    for change in () if only_warnings else changes:
         by_name.setdefault(change.name, []).append(change.text)
     for name, texts in by_name.items():
         say(f"{name}: {'; '.join(texts)}")
+    for warning in filter(None, (change.warning for change in changes)):
+        say(f"Warning: {warning}.")
 
 
 def _print_folders(directory: Path, names: Iterable[str]) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
 from clientctl.tools.machines.describe.description import HOST_KEYS_FILE, DescriptionFile, ssh_destination
-from clientctl.tools.machines.describe.editions import BACKUP, RENEWAL, Edition
+from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.renewal_files import OTHER_HOLDERS
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
@@ -75,9 +75,9 @@ def _fetch_authorities(
         edition = Edition.parse(made.to(source).call(claim.read, name="")["edition"])
     except Refused as refused:
         raise InvalidSetup(f"{source.name}: {refused}") from None
-    if REGISTER_FILE not in files or RENEWAL not in edition.described:
-        where = edition.described.get(RENEWAL)
-        remedy = f"they are {where}" if where else "only the machine of --renew-on does"
+    where = edition.settings.get("renew-on")
+    if REGISTER_FILE not in files or not where:
+        remedy = f"they are on {where}" if where else "only the machine of --renew-on does"
         raise InvalidSetup(f"{source.name} does not have the authorities' keys and the description; {remedy}")
     try:
         register = json.loads(files[REGISTER_FILE])
@@ -102,26 +102,13 @@ def _fetch_authorities(
 
 
 def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:
-    """Fill in a description from the words of `editions.of_directory`, which all releases have recorded."""
-    for name, text in edition.described.items():
-        match text.split():
-            case ["a", "person", role]:
-                file.add(Holder(name, Role(role.strip("()"))))
-            case ["a", role, "at", hosts, *without_ssh]:
-                file.add(Holder(name, Role(role), tuple(hosts.split(","))), "" if without_ssh else None)
-            case [url, "on", machine] if name == BACKUP:
-                file.set("backup", url)
-                file.set("backup-on", machine)
-            case ["at", "most", size]:
-                file.set("backup-max-size", size)
-            case ["on", machine]:
-                file.set("renew-on", machine)
-            case [days, "days"]:
-                file.set("lifetime", f"{days}d")
-            case [*_, count, "proxyd"]:
-                file.set("nginx", int(count))
-            case _:
-                raise InvalidSetup(f"this clientctl does not understand that {name} is {text}; update it")
+    """Fill in a description from an edition."""
+    for name, listed in edition.holders.items():
+        file.add(
+            Holder(name, Role(listed["role"]), tuple(listed["hosts"])), None if listed["has_ssh"] else ""
+        )
+    for key, value in edition.settings.items():
+        file.set(key, value)
     return file
 
 

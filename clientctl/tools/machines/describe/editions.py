@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from enum import Enum
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
 
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
@@ -30,6 +30,14 @@ RENEWAL: Final = "the renewal"
 """Keys of `Edition.described`."""
 
 
+class Listed(TypedDict):
+    """A machine, or a person, who has no hosts."""
+
+    role: str
+    hosts: list[str]
+    has_ssh: bool
+
+
 @dataclass(frozen=True)
 class Edition:
     authorities: str = ""
@@ -42,6 +50,10 @@ class Edition:
     """The ids of its predecessors, and last its own."""
     author: str = ""
     """On a machine: who has delivered it, and when."""
+    holders: Mapping[str, Listed] = field(default_factory=dict, compare=False)
+    """This and `settings` say for programs what `described` says for people."""
+    settings: Mapping[str, str | int] = field(default_factory=dict, compare=False)
+    """By their keys in cluster.toml."""
 
     @classmethod
     def parse(cls, text: str) -> "Edition":
@@ -49,7 +61,11 @@ class Edition:
         with suppress(ValueError, TypeError, KeyError):
             record = json.loads(text)
             content = str(record["authorities"]), dict(record["described"]), dict(record["digests"])
-            return cls(*content, tuple(map(str, record["history"])), str(record["author"]))
+            if "settings" in record:
+                holders, settings = dict(record["holders"]), dict(record["settings"])
+            else:
+                holders, settings = _fields_of_older(content[1])
+            return cls(*content, tuple(map(str, record["history"])), str(record["author"]), holders, settings)
         return cls()
 
     @property
@@ -92,9 +108,7 @@ def of_directory(certificates: CertificateDirectory, description: Description) -
         described[machine.name] = f"a {machine.role} at {hosts}{'' if machine.ssh else ' without SSH'}"
         files = read_folder(certificates.directory / machine.name)
         for name in (file for file in files if file.endswith((".toml", ".env"))):
-            # Any user of a machine can read the digests, and must not be able to guess a password by them.
-            salt = files.get("server.key", "") if name == BACKUP_FILE else ""
-            digests[f"{machine.name}/{name}"] = _digest([*salt.split(), *files[name].strip().splitlines()])
+            digests[f"{machine.name}/{name}"] = _digest_of_file(files, name)
     settings = {
         BACKUP: description.backup and f"{description.backup} on {description.backup_on}",
         "the backup's size": description.backup_max_size and f"at most {description.backup_max_size}",
@@ -103,8 +117,20 @@ def of_directory(certificates: CertificateDirectory, description: Description) -
         "the NGINX": description.nginx and f"in front of {description.nginx} proxyd",
     }
     described |= {name: str(value) for name, value in settings.items() if value}
-    saved = Edition.parse(read_text(certificates.directory / EDITION_FILE) or "")
-    return Edition(certificates.fingerprint(), described, digests).following([saved])
+    edition = Edition(certificates.fingerprint(), described, digests)
+    edition = replace(edition, holders=_holders_of(description), settings=_settings_of(description))
+    return edition.following([saved(certificates.directory)])
+
+
+def saved(directory: Path) -> Edition:
+    """Return the directory's edition as of the last `setup` or `deliver`."""
+    return Edition.parse(read_text(directory / EDITION_FILE) or "")
+
+
+def is_edited(path: Path, edition: Edition) -> bool:
+    """True if a machine's file of settings differs from the one in this edition."""
+    files, known = read_folder(path.parent), edition.digests.get(f"{path.parent.name}/{path.name}")
+    return path.name not in files or _digest_of_file(files, path.name) != known
 
 
 def save(directory: Path, edition: Edition) -> None:
@@ -149,8 +175,56 @@ def explain_conflicts(claims: Mapping[str, Claim], own: Edition, authorities: st
     return "; ".join([f"{text}, delivered by {theirs.author}", *differences])
 
 
+def _holders_of(description: Description) -> dict[str, Listed]:
+    with_ssh = {machine.name for machine in description.machines if machine.ssh}
+    return {
+        holder.name: Listed(role=str(holder.role), hosts=list(holder.hosts), has_ssh=holder.name in with_ssh)
+        for holder in description.holders
+    }
+
+
+def _settings_of(description: Description) -> dict[str, str | int]:
+    settings: dict[str, str | int] = {
+        "backup": description.backup,
+        "backup-on": description.backup and description.backup_on,
+        "backup-max-size": description.backup_max_size,
+        "renew-on": description.renew_on,
+        "lifetime": f"{description.lifetime_days:g}d" if description.lifetime_days else "",
+        "nginx": description.nginx,
+    }
+    return {key: value for key, value in settings.items() if value}
+
+
+def _fields_of_older(described: Mapping[str, str]) -> tuple[dict[str, Listed], dict[str, str | int]]:
+    """Return `holders` and `settings` for the record of an earlier release, which has only the words."""
+    holders, settings = dict[str, Listed](), dict[str, str | int]()
+    for name, text in described.items():
+        match str(text).split():
+            case ["a", "person", role]:
+                holders[name] = Listed(role=role.strip("()"), hosts=[], has_ssh=False)
+            case ["a", role, "at", hosts, *without_ssh]:
+                holders[name] = Listed(role=role, hosts=hosts.split(","), has_ssh=not without_ssh)
+            case [url, "on", machine]:
+                settings |= {"backup": url, "backup-on": machine}
+            case ["at", "most", size]:
+                settings["backup-max-size"] = size
+            case ["on", machine]:
+                settings["renew-on"] = machine
+            case [days, "days"]:
+                settings["lifetime"] = f"{days}d"
+            case [*_, count, "proxyd"]:
+                settings["nginx"] = int(count)
+    return holders, settings
+
+
 def _differing(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
     return [name for name in {**first, **second} if first.get(name) != second.get(name)]
+
+
+def _digest_of_file(files: Mapping[str, str], name: str) -> str:
+    # Any user of a machine can read the digests, and must not be able to guess a password by them.
+    salt = files.get("server.key", "") if name == BACKUP_FILE else ""
+    return _digest([*salt.split(), *files[name].strip().splitlines()])
 
 
 def _digest(value: object) -> str:

@@ -6,6 +6,7 @@ Besides its certificates, a machine's folder has:
     clientctl.toml             the settings of `clientctl` on that machine
     operator/                  on servers: an administrator's certificate that only this machine has
     backup.env                 on the machine that runs the continuous backup
+    backup.env.unused          the operator's lines of a backup.env that no service reads
     proxyd-count               on proxies with NGINX: how many proxyd run behind it
     known-host-keys            its SSH host keys, as of the last delivery
     founded                    on nodes: the cluster exists, so `configure.sh` lets this node found none
@@ -48,6 +49,7 @@ from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
     backup_url,
+    differences,
     with_backup_url,
     with_variable,
 )
@@ -59,6 +61,8 @@ from raftd.shared.presence import is_present
 from raftd.shared.tls.identity import Role
 
 SSH_FILE: Final = "ssh-destination"
+_PLACES: Final = {"BACKUP_URL": "backup", MAX_SIZE_VARIABLE: "backup-max-size"}
+"""The keys of cluster.toml from which these variables follow."""
 _SERVERS: Final = (Role.NODE, Role.PROXY)
 
 
@@ -68,6 +72,8 @@ class Change(NamedTuple):
     name: str
     text: str
     make: Callable[[], object]
+    warning: str = ""
+    """What happens to the operator's own lines, if the change touches any."""
 
 
 class MachineFolders:
@@ -234,6 +240,7 @@ class MachineFolders:
     def _files(self) -> Iterator[Change]:
         description = self.in_service()
         own = self._directory.resolve() / OPERATOR
+        last = editions.saved(self._directory)
         wanted: dict[Path, str | None] = {}
         settings = {self._directory / OPERATOR / "clientctl.toml": operator_settings(description, str(own))}
         for machine in description.machines:
@@ -244,12 +251,8 @@ class MachineFolders:
             wanted[folder / SSH_FILE] = f"{machine.ssh}\n" if machine.ssh else None
             has_nginx = description.nginx and machine.role is Role.PROXY
             wanted[folder / COUNT_FILE] = f"{description.nginx}\n" if has_nginx else None
-            wanted[folder / BACKUP_FILE] = None
             if description.backup and machine.name == description.backup_on:
-                text = with_backup_url(_read(folder / BACKUP_FILE) or "", description.backup)
-                wanted[folder / BACKUP_FILE] = with_variable(
-                    text, MAX_SIZE_VARIABLE, description.backup_max_size
-                )
+                wanted[folder / BACKUP_FILE] = self._backup_settings(last)
         wanted |= {path: _with_settings(path, content) for path, content in settings.items()}
         for path, content in wanted.items():
             if content is None and is_present(path):
@@ -257,7 +260,38 @@ class MachineFolders:
             elif content is not None and content != _read(path):
                 mode = 0o600 if path.name == BACKUP_FILE else 0o644
                 write = partial(write_output, path, content.encode(), mode)
-                yield Change(path.parent.name, f"wrote {path.name}", write)
+                yield Change(path.parent.name, f"wrote {path.name}", write, _overwritten(path, content, last))
+        for path in (self._directory / machine.name / BACKUP_FILE for machine in description.machines):
+            if path not in wanted and is_present(path):
+                yield self._removal_of_backup(path, wanted)
+
+    def _backup_settings(self, last: editions.Edition) -> str:
+        """Return the text of backup.env. The operator's lines follow the backup to another machine."""
+        description = self.description
+        names = (description.backup_on, str(last.settings.get("backup-on", description.backup_on)))
+        text = next(filter(None, (_read(self._directory / name / BACKUP_FILE) for name in names)), "")
+        text = with_backup_url(text, description.backup)
+        written = with_variable(text, MAX_SIZE_VARIABLE, str(last.settings.get("backup-max-size", "")))
+        if text != written and not description.backup_max_size:
+            return text  # the limit is the operator's own
+        return with_variable(text, MAX_SIZE_VARIABLE, description.backup_max_size)
+
+    def _removal_of_backup(self, path: Path, wanted: Mapping[Path, str | None]) -> Change:
+        """Remove a backup.env that no service reads, or set it aside if the operator has lines in it."""
+        text, place = _read(path) or "", self._directory / self.description.backup_on / BACKUP_FILE
+        limit = editions.saved(self._directory).settings.get("backup-max-size")
+        kept = {"", f"{MAX_SIZE_VARIABLE}={limit}", *(wanted.get(place) or "").splitlines()}
+        if kept.issuperset(with_variable(text, "BACKUP_URL", "").splitlines()):
+            return Change(path.parent.name, f"removed {path.name}", path.unlink)
+        aside = path.with_name(f"{BACKUP_FILE}.unused")
+
+        def set_aside() -> None:
+            write_output(aside, "\n".join(filter(None, (_read(aside), text))).encode(), 0o600)
+            path.unlink()
+
+        where = f"its lines belong in {place}" if place in wanted else "cluster.toml has no backup"
+        warning = f"moved {path} to {aside.name}, because {where}"
+        return Change(path.parent.name, f"removed {path.name}", set_aside, warning)
 
 
 def set_up(certificates: CertificateDirectory, file: DescriptionFile, days: float) -> list[Change]:
@@ -293,6 +327,24 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
             file.set("backup", url)
             file.set("backup-on", holder.name)
     return file
+
+
+def _overwritten(path: Path, content: str, last: editions.Edition) -> str:
+    """Say which settings of an edited file the content replaces, and where to change them instead."""
+    if path.suffix not in (".toml", ".env") or path.parent.name == OPERATOR or not (text := _read(path)):
+        return ""
+    keys = differences(path.name, content, text)
+    if path.name == BACKUP_FILE:
+        written = "".join(f"{key}={last.settings.get(place)}\n" for key, place in _PLACES.items())
+        keys = [key for key in keys if key in differences(path.name, written, text)]
+    elif not editions.is_edited(path, last):
+        return ""
+    if not keys:
+        return ""
+    places = dict.fromkeys(_PLACES.get(key, "the machines' addresses") for key in keys)
+    return (
+        f"replaced {', '.join(keys)} in {path}; to change that, edit {' and '.join(places)} in cluster.toml"
+    )
 
 
 def _has_keys(folder: Path, *kinds: str) -> bool:

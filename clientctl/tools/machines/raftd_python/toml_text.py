@@ -4,6 +4,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 
@@ -36,7 +37,8 @@ def with_value(text: str, path: tuple[str, ...], value: object) -> str:
     statements = list(_statements(text if text.endswith("\n") or not text else text + newline))
     texts = ["" if statement.path[: len(path)] == path else statement.text for statement in statements]
     if value is not None:
-        line = _assignment(path[-1], value) + newline
+        comments = (_comment_of(statement.text) for statement in statements if statement.path == path)
+        line = _assignment(path[-1], value) + "".join(comments) + newline
         siblings = [
             at for at, statement in enumerate(statements) if statement.table == path[:-1] and statement.path
         ]
@@ -71,6 +73,15 @@ def _statements(text: str) -> Iterator[_Statement]:
         else:
             yield _Statement(lines, table, table + keys if keys else ())
         lines = ""
+
+
+def _comment_of(statement: str) -> str:
+    """Return the comment after an assignment, with the space before it."""
+    for found in re.finditer(r"[ \t]*#", statement):
+        with suppress(tomllib.TOMLDecodeError):  # the # is within the value
+            tomllib.loads(statement[: found.start()])
+            return statement[found.start() :].rstrip("\r\n")
+    return ""
 
 
 def _pruned(table: Mapping[str, Any]) -> dict[str, Any]:

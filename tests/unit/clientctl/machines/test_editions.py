@@ -131,3 +131,15 @@ def test_a_silent_holder_loses_its_lock_and_then_changes_nothing(connection, tmp
         with pytest.raises(Refused, match="the lock expired"):
             connection.call(claim.record, edition="late")
         assert second.call(claim.read, name="n1")["edition"] == ""
+
+
+def test_the_record_of_an_earlier_release_gives_the_same_fields_as_ours(made):
+    file = made / "cluster.toml"
+    file.write_text(f'backup-max-size = "2GB"\n{file.read_text()}[clients.x]\nhosts = "10.0.0.9"\nssh = ""\n')
+    flags = ("--admin=ann", "--renew-on=p1", "--lifetime=90", "--nginx=3")
+    assert run(["setup", f"--dir={made}", *flags]) == 0
+    record = json.loads((made / "edition.json").read_text())
+    holders, settings = record.pop("holders"), record.pop("settings")
+    older = editions.Edition.parse(json.dumps(record))
+    assert (older.holders, older.settings, len(holders), len(settings)) == (holders, settings, 7, 6)
+    assert older == editions.Edition.parse((made / "edition.json").read_text())

@@ -1,6 +1,7 @@
 """`clientctl setup`: the folders follow the description, the first time and every later one."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -29,7 +30,8 @@ def test_setup_accepts_the_example(tmp_path):
     assert holders >= {"p1", "app", "batch", "alice", "bob"}
     assert (directory / "n3/ssh-destination").read_text() == "ubuntu@n3.mgmt.example.org\n"
     assert not (directory / "batch/ssh-destination").exists()
-    assert (directory / "p1/backup.env").exists()
+    # A default limit suits any volume.
+    assert (directory / "p1/backup.env").read_text() == "BACKUP_URL=/var/lib/raftd-backup\n"
 
 
 @pytest.mark.parametrize("days", ["7", "9999"])
@@ -372,3 +374,85 @@ def test_a_lifetime_holds_for_old_and_new_holders(made, capsys, days):
     for path in ("n1/peer.crt", "n4/server.crt", "p1/operator/client.crt", "root/client.crt"):
         found = certificate(made / path)
         assert (found.not_valid_after_utc - found.not_valid_before_utc).days == min(days, 1825)
+
+
+def append(path, text):
+    with path.open("a") as file:
+        file.write(text)
+
+
+def describe(made, line):
+    lines = [it for it in (made / "cluster.toml").read_text().splitlines() if "backup-max-size" not in it]
+    (made / "cluster.toml").write_text("\n".join([line, *lines, ""]))
+
+
+def test_a_limit_in_backup_env_stays_until_the_description_has_one(made, capsys):
+    file = made / "p1/backup.env"
+    append(file, "BACKUP_MAX_SIZE=80GiB\n")
+    for line, limit, warns in (
+        ("", "80GiB", False),
+        ('backup-max-size = "2GB"', "2GB", True),
+        ('backup-max-size = "3GB"', "3GB", False),
+        ("", "", False),
+    ):
+        describe(made, line)
+        capsys.readouterr()
+        assert setup(made) == 0
+        assert "".join(re.findall("BACKUP_MAX_SIZE=(.*)", file.read_text())) == limit
+        assert ("Warning" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(
+    ("file", "old", "new", "words"),
+    [
+        (
+            "p1/backup.env",
+            "bucket/one",
+            "bucket/two",
+            "replaced BACKUP_URL in .* edit backup in cluster.toml",
+        ),
+        ("p1/backup.env", "=2GB", "=80GB", "replaced BACKUP_MAX_SIZE in .* edit backup-max-size in"),
+        ("n1/n1.toml", ':2379"', ':2379,http://127.0.0.1:2379"', "replaced listen-client-urls, .* addresses"),
+        ("p1/proxyd.toml", ":5379", ":6000", "replaced listen-addr in"),
+        ("app/clientctl.toml", ":5379", ":6000", "replaced endpoints in"),
+    ],
+)
+def test_a_replaced_line_is_named_with_the_place_where_it_belongs(made, capsys, file, old, new, words):
+    describe(made, 'backup-max-size = "2GB"')
+    assert setup(made, "--node=n4=10.0.0.14", "--backup=s3://bucket/one/") == 0
+    assert "Warning" not in capsys.readouterr().err
+    (made / file).write_text((made / file).read_text().replace(old, new))
+    assert setup(made) == 0
+    assert re.search(f"Warning: {words}", capsys.readouterr().err)
+
+
+@pytest.mark.parametrize("way", ["backup-on", "--remove"])
+def test_the_operators_lines_follow_the_backup_to_another_machine(made, way):
+    append(made / "p1/backup.env", "# ours\nBACKUP_FLAGS=--keep 30d\n")
+    text = (made / "p1/backup.env").read_text()
+    if way == "backup-on":
+        (made / "cluster.toml").write_text((made / "cluster.toml").read_text().replace('"p1"', '"n1"'))
+    assert setup(made, *["--remove=p1"] * (way == "--remove")) == 0
+    assert ((made / "n1/backup.env").read_text(), list(made.glob("*/*.unused"))) == (text, [])
+    assert (made / "p1/backup.env").exists() == (way == "--remove")
+
+
+@pytest.mark.parametrize(
+    ("folder", "flags", "words"),
+    [("p1", ["--backup="], "cluster.toml has no backup"), ("n2", [], "p1/backup.env.")],
+)
+def test_a_backup_env_that_no_service_reads_is_set_aside(made, capsys, folder, flags, words):
+    for line in ("AWS_PROFILE=first\n", "AWS_PROFILE=second\n"):
+        append(made / folder / "backup.env", line)
+        assert setup(made, *flags) == 0
+        assert words in capsys.readouterr().err
+    aside = made / folder / "backup.env.unused"
+    assert re.findall("AWS_PROFILE=(.*)", aside.read_text()) == ["first", "second"]
+    assert (aside.stat().st_mode & 0o077, (made / folder / "backup.env").exists()) == (0, False)
+
+
+def test_a_changed_value_keeps_its_comment(made):
+    text = (made / "cluster.toml").read_text()
+    (made / "cluster.toml").write_text(text.replace('"10.0.0.1"', '"10.0.0.1"  # rack #4'))
+    assert setup(made, "--node=n1=10.0.0.7") == 0
+    assert 'n1 = "10.0.0.7"  # rack #4\n' in (made / "cluster.toml").read_text()
