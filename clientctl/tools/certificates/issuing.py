@@ -143,6 +143,7 @@ class CertificateDirectory:
         period = Period.from_now(authority_days)
         Period.from_now(days)  # validates `days` before any file is created
         _private_directory(self.directory)
+        self.hide_from_git()
         _private_directory(self.directory / "authorities")
         for name in AUTHORITIES:
             # The kind comes first, because a long common name is truncated.
@@ -154,6 +155,12 @@ class CertificateDirectory:
         self._save({"cluster": cluster, "holders": {}, "revoked": {name: [] for name in REVOCABLE}})
         for holder in holders:
             self.issue(holder, days)
+
+    def hide_from_git(self) -> None:
+        """Keep the keys out of any repository around the directory, unless the operator has put a .gitignore
+        or a repository into it."""
+        if not any(is_present(self.directory / name) for name in (".gitignore", ".git")):
+            write_output(self.directory / ".gitignore", b"# This directory has private keys.\n*\n", 0o644)
 
     def issue(self, holder: Holder, days: float) -> None:
         """Write all files that `holder` needs to its folder, replacing any existing ones."""
@@ -528,6 +535,7 @@ class CertificateDirectory:
         return register
 
     def _save(self, register: dict[str, Any]) -> None:
+        self.hide_from_git()  # earlier releases did not
         write_output(self._register, (json.dumps(register, indent=2) + "\n").encode(), 0o600)
 
 

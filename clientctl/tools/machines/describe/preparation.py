@@ -90,6 +90,7 @@ class MachineFolders:
         if not self.certificates.exists:
             self.certificates.init(self.description.cluster, (), self._days)
         changes = self.changes()
+        self.certificates.hide_from_git()
         for change in changes:
             change.make()
         if self.is_founded:

@@ -456,3 +456,22 @@ def test_a_changed_value_keeps_its_comment(made):
     (made / "cluster.toml").write_text(text.replace('"10.0.0.1"', '"10.0.0.1"  # rack #4'))
     assert setup(made, "--node=n1=10.0.0.7") == 0
     assert 'n1 = "10.0.0.7"  # rack #4\n' in (made / "cluster.toml").read_text()
+
+
+@pytest.mark.parametrize("command", ["setup", "certs init", "setup again", "certs renew n1"])
+def test_a_directory_with_keys_ignores_itself_in_git(tmp_path, command):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    directory = tmp_path / "NEW"
+    is_first = command in ("setup", "certs init")
+    assert run([*(command.split() if is_first else ["setup"]), f"--dir={directory}", *NODES]) == 0
+    if not is_first:
+        (directory / ".gitignore").unlink()  # as an earlier release has left it
+        assert run([*command.removesuffix("again").split(), f"--dir={directory}"]) == 0
+    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
+
+
+@pytest.mark.parametrize("own", [".gitignore", ".git"])
+def test_the_operators_own_arrangement_with_git_stays(tmp_path, own):
+    (tmp_path / own).write_text("ours")
+    assert setup(tmp_path, *NODES) == 0
+    assert {path.name: path.read_text() for path in tmp_path.glob(".git*")} == {own: "ours"}
