@@ -429,6 +429,8 @@ class Delivery:
         verification.check_backup(
             self._directory / machine.name, connection, since, self._wait_s, self._progress
         )
+        with suppress(Blocked):  # the backup itself works
+            trio.run(verification.until_backup_is_reported, self._client())
 
     def _conclude(self) -> None:
         """Report what is left to do."""

@@ -151,7 +151,10 @@ class Site:
         """Launch the five machines, and follow the install guide."""
         self.launch(FIVE)
         self.trust_host_keys()
-        self.follow(INSTALL["Five machines"])
+        for step in INSTALL["Five machines"]:
+            self.follow([step])
+            if step.command.startswith("clientctl deliver"):
+                self.laptop.shell("clientctl doctor")  # at once, as the delivery advises
 
     def check_that_all_is_well(self, voters=3):
         self.follow(

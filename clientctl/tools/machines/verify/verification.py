@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
+from clientctl.tools.backup.config import AGE_REPORT_S_MAX
 from clientctl.tools.machines.describe.configuration import proxy_url
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.ssh.connection import Connection
@@ -28,6 +29,7 @@ CALL_TIMEOUT_MAX_S: Final = 30
 check has taken, so that a slow path passes too."""
 BACKUP_AGE_MAX_S: Final = 300
 """As for `doctor`."""
+BACKUP_REPORTED_S: Final = 3 * AGE_REPORT_S_MAX
 UPLOADER_RESTARTS_MAX: Final = 2
 """An uploader may fail once because it has started before the cluster."""
 
@@ -101,6 +103,18 @@ def check_backup(
     problem = "does not work" if is_failing else f"is not current after {wait_s:g} s"
     patience = "" if is_failing else "a large database may need a longer --wait; otherwise "
     raise Refused(f"the backup {problem} ({said}); {patience}see `sudo journalctl -u raftd-backup` there")
+
+
+async def until_backup_is_reported(client: Administration, wait_s: float = BACKUP_REPORTED_S) -> None:
+    """Wait until the servers know of a current backup, because `doctor` asks them and not the uploader. That
+    takes a few seconds. It is no failure if they never do: earlier releases cannot tell."""
+    deadline = trio.current_time() + wait_s
+    while trio.current_time() < deadline:
+        reports = (report for _, report in (await survey(client)).servers())
+        ages_ms = (report.backup_age_ms for report in reports if report.HasField("backup_age_ms"))
+        if min(ages_ms, default=math.inf) <= BACKUP_AGE_MAX_S * 1000:
+            return
+        await trio.sleep(POLL_S)
 
 
 def list_problems(server: Machine, found: Survey, versions: Sequence[ListVersion]) -> Iterator[str]:

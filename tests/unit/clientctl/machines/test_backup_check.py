@@ -9,6 +9,7 @@ import pytest
 from clientctl.tools.machines.system_python import uploader
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.verify import verification
+from raftd.shared.pb.table_pb2 import ServerReport
 from tests.support.waiting import BOUND_S
 
 STARTING = {"age_s": None, "has_own_interval": False, "restarts": 0, "has_stopped": False}
@@ -32,3 +33,19 @@ def test_the_backup_must_be_current_and_newer_than_the_cluster():
     for age_s, cluster_age_s in ((3000, 10**6), (299, 0)):
         with pytest.raises(Refused, match=r"is not current.*disk full"):
             check({"age_s": age_s}, said="disk full", wait_s=0, cluster_age_s=cluster_age_s)
+
+
+@pytest.mark.parametrize(("ages_ms", "surveys"), [([None, 10**12, 4000], 3), ([0], 1), ([None], 5)])
+async def test_a_delivery_ends_once_doctor_would_find_the_backup(
+    autojump_clock, monkeypatch, ages_ms, surveys
+):
+    """The last report is repeated. Servers that never report do not hold the delivery up for long."""
+    asked = []
+
+    async def survey(client):
+        asked.append(ages_ms[min(len(asked), len(ages_ms) - 1)])
+        return SimpleNamespace(servers=lambda: [("p1", ServerReport(backup_age_ms=asked[-1]))])
+
+    monkeypatch.setattr(verification, "survey", survey)
+    await verification.until_backup_is_reported(None, 4.5 * verification.POLL_S)
+    assert len(asked) == surveys
