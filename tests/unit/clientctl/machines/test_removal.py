@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from clientctl.tools.backup.objects import MARKS
 from clientctl.tools.backup.volume import LIMIT_FILE
 from clientctl.tools.machines.system_python import claim, removal
@@ -21,3 +23,11 @@ def test_the_inventory_has_all_records_of_the_cluster_and_its_backup(tmp_path, m
     found = removal.inventory("p1", str(tmp_path / "backup"))
     assert set(map(Path, found["claim"])) == set(records)
     assert set(map(Path, found["backup"])) == set(backup)
+
+
+@pytest.mark.parametrize("state", ["masked", "disabled"])
+def test_the_mask_on_nginx_is_among_the_leftovers(tmp_path, monkeypatch, state):
+    for name in ("_DATA", "_CONFIGURATION", "_UNITS", "_BACKUP", "CURRENT_RELEASE"):
+        monkeypatch.setattr(removal, name, tmp_path / name)
+    monkeypatch.setattr(removal.Systemd, "show", lambda *_: state)
+    assert ("systemctl unmask nginx" in str(removal.leftovers(""))) == (state == "masked")
