@@ -86,6 +86,9 @@ packages() {
         needed=(e2fsprogs diffutils)
         [[ $role != proxy ]] || needed+=(nginx nginx-mod-stream)
         rpm --query --quiet "${needed[@]}" || retry dnf install --quiet --assumeyes "${needed[@]}"
+        if [[ $role == proxy && $(getenforce 2>/dev/null) == Enforcing ]]; then
+            echo 'setup.sh: SELinux is enforcing, and may deny NGINX its ports; use Amazon Linux 2023, or see docs/guides/proxy.md' >&2
+        fi
     else
         needed=(python3-venv e2fsprogs curl)
         [[ $role != proxy ]] || needed+=(nginx-light libnginx-mod-stream)

@@ -60,6 +60,14 @@ def test_the_upgrade_masks_the_web_server_unless_it_runs(site, tmp_path):
     site.check_that_all_is_well()
 
 
+def test_doctor_leaves_an_edited_default_site_alone(site):
+    file = "/etc/nginx/sites-available/default"
+    site["p2"].shell(f"cp {file} /root/site && echo 'server {{ listen 80; root /srv; }}' >{file}")
+    site["p2"].shell("systemctl unmask nginx && systemctl start nginx")
+    site.check_that_all_is_well()
+    site["p2"].shell(f"systemctl mask --now nginx && cp /root/site {file}")
+
+
 def test_an_update_opens_no_port(site, tmp_path):
     with no_call_fails(site, tmp_path, "busy_writer.py"):
         for name in PROXIES:

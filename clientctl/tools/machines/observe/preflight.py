@@ -24,6 +24,8 @@ CLOCK_SKEW_MAX_S: Final = 120
 """Well within the five minutes by which certificates are backdated."""
 MEMORY_MIN_MIB: Final = 400
 """What the kernel leaves of 512 MiB."""
+MEMORY_FOR_UPDATES_MIB: Final = 850
+"""What the kernel leaves of 1 GiB, at least. With less, the updates of all but Debian may exhaust it."""
 DISK_MIN_MIB: Final = 500
 SYSTEMD_MIN: Final = 250
 PYTHON_MINORS: Final = range(11, 16)
@@ -131,6 +133,13 @@ def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator
     if facts["disk_mib"] < DISK_MIN_MIB:
         problem = f"it has {facts['disk_mib']} MiB free for /opt and /var, and needs {DISK_MIN_MIB}"
         yield Problem(name, problem, "delete files, or enlarge the volume")
+
+
+def lacks_memory_for_updates(facts: Facts) -> bool:
+    """True if an update of the system may run out of memory. raftd itself fits, so that is no reason
+    to refuse the machine."""
+    is_small = facts["memory_mib"] + facts["swap_mib"] < MEMORY_FOR_UPDATES_MIB
+    return is_small and not facts["system"].startswith("debian")
 
 
 def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:

@@ -10,7 +10,12 @@ from clientctl.tools.machines.describe.editions import Edition, explain_conflict
 from clientctl.tools.machines.describe.last_seen import is_open
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
-from clientctl.tools.machines.observe.preflight import expected_units, server_unit, shared_destinations
+from clientctl.tools.machines.observe.preflight import (
+    expected_units,
+    lacks_memory_for_updates,
+    server_unit,
+    shared_destinations,
+)
 from clientctl.tools.machines.observe.software import Choice
 from clientctl.tools.machines.plan.deletions import deletions
 from clientctl.tools.machines.plan.installation import lacks_software, obstacles
@@ -281,6 +286,12 @@ class _Planner:
                     f"`semanage port --add --type http_port_t --proto tcp {PROXY_PORT}`, "
                     "`setsebool -P httpd_can_network_connect on`"
                 )
+        servers = (machine.name for machine in self._gets_software if machine.role is not Role.CLIENT)
+        if small := [name for name in servers if lacks_memory_for_updates(self._facts[name])]:
+            yield (
+                f"on {', '.join(small)}, an update of the system may run out of memory, and kill raftd's "
+                "services; give each 1 GiB of memory, or add 512 MiB of swap"
+            )
         software = self._seen.software.software
         if software and self._gets_software and not self._options.software.upgrades:
             sources = {name: facts["source"] for name, facts in self._facts.items() if facts["is_installed"]}

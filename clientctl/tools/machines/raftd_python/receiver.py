@@ -593,7 +593,7 @@ class Receiver:
         """After a rollback, have the newer release finish what its node has left undone. Return False if that
         release is gone."""
         for release in sorted(Path(f"{self._root}/opt/raftd/releases").glob("*"), key=os.path.getmtime)[::-1]:
-            if any(release.glob("lib/*/site-packages/raftd/lifecycle/rollback.py")):
+            if any(release.glob("lib*/*/site-packages/raftd/lifecycle/rollback.py")):
                 run(str(release / "bin/python"), "-I", "-m", "raftd.lifecycle.rollback", str(self._data))
                 self.changes.append("prepared its data for the earlier release")
                 return True

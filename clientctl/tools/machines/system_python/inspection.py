@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import glob
+import hashlib
 import os
 import platform
 import re
@@ -24,11 +25,16 @@ from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
 SOURCE_FILE: Final = "delivered-from"
 """In a release's directory: the digest of the software from which `deliver` has installed it."""
+SOFTWARE_FILE: Final = "delivered-software"
+"""Beside it: that software, for `setup --rebuild-from`."""
 RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
 """The unit writes it, because systemd forgets its result at a reboot."""
 NGINX: Final = "/usr/sbin/nginx"
 DEFAULT_SITE: Final = "/etc/nginx/sites-enabled/default"
+DEFAULT_SITE_PORT: Final = 80
+LISTENING, ENABLED = "listening", "enabled"
+"""The states of that site: its port is open, or a reboot would open it."""
 PROBE_TIMEOUT_S: Final = 4.0
 SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
@@ -69,6 +75,7 @@ class Facts(TypedDict):
     python: str
     """The version of the newest Python 3 that it has, or that its package manager is known to offer."""
     memory_mib: int
+    swap_mib: int
     available_mib: int
     disk_mib: int
     """The free space for programs."""
@@ -90,8 +97,8 @@ class Facts(TypedDict):
     """With its stream module."""
     update_starts_nginx: bool
     """The distribution's service is off, but the package's next update would turn it on."""
-    serves_default_site: bool
-    """That service runs, or will after a reboot, with the package's site on port 80."""
+    default_site: str
+    """`LISTENING` or `ENABLED` if that service has the package's site, unedited; otherwise empty."""
     enforces_selinux: bool
     running: list[str]
     """All of raftd's services that run, whether or not they are among `units`."""
@@ -109,6 +116,7 @@ def facts(units: list[str]) -> Facts:
         systemd=int([*re.findall(r"\d+", systemd.control("--version")), "0"][0]),
         python=_newest_python(),
         memory_mib=memory_mib(),
+        swap_mib=memory_mib("SwapTotal"),
         available_mib=memory_mib("MemAvailable"),
         disk_mib=min(shutil.disk_usage(path).free for path in ("/opt", "/var") if os.path.isdir(path))
         // _MIB,
@@ -119,23 +127,27 @@ def facts(units: list[str]) -> Facts:
         is_installed=(CURRENT_RELEASE / "bin/python").exists() and not lost,
         lost_python=lost,
         is_packaged=os.path.exists("/opt/raftd/packaged"),
-        is_compiled=any(CURRENT_RELEASE.glob("lib/*/site-packages/raftd/shared/http2/frames.*.so")),
+        is_compiled=is_compiled(CURRENT_RELEASE),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
         source=read_text(CURRENT_RELEASE / SOURCE_FILE) or "",
         units=states_of(units),
         running=systemd.services("active"),
         has_nginx=has_nginx(),
         update_starts_nginx=_update_starts_nginx(systemd),
-        serves_default_site=os.path.exists(DEFAULT_SITE)
-        and (systemd.is_running("nginx") or systemd.is_enabled("nginx")),
+        default_site=default_site(systemd),
         enforces_selinux=read_text(Path("/sys/fs/selinux/enforce")) == "1",
         renewal=renewal(),
     )
 
 
+def is_compiled(release: Path) -> bool:
+    # Fedora and Amazon Linux put compiled packages into lib64, which is no link to lib since Python 3.15.
+    return any(release.glob("lib*/*/site-packages/raftd/shared/http2/frames.*.so"))
+
+
 def lost_python(release: Path) -> str:
     """Return the version of Python that a release needs, if its interpreter is gone or has become another."""
-    needed = [path.parent.name.removeprefix("python") for path in release.glob("lib/python3*/site-packages")]
+    needed = [path.parent.name.removeprefix("python") for path in release.glob("lib*/python3*/site-packages")]
     with suppress(OSError, Refused):
         if ".".join(re.findall(r"\d+", run(str(release / "bin/python"), "--version"))[:2]) in needed:
             return ""
@@ -147,6 +159,17 @@ def has_nginx() -> bool:
         return False
     built_in = subprocess.run([NGINX, "-V"], capture_output=True, check=False).stderr.split()
     return b"--with-stream" in built_in or any(map(glob.glob, STREAM_MODULES))
+
+
+def default_site(systemd: Systemd) -> str:
+    """Return `Facts.default_site`."""
+    with suppress(OSError, Refused):  # the site is off, or this is not Debian's package
+        digest = hashlib.md5(Path(DEFAULT_SITE).read_bytes(), usedforsecurity=False).hexdigest()
+        if digest in run("dpkg-query", "--show", "--showformat=${Conffiles}", "nginx-common").split():
+            if not systemd.is_running("nginx"):
+                return ENABLED if systemd.is_enabled("nginx") else ""
+            return "" if _probe("127.0.0.1", DEFAULT_SITE_PORT)["error"] else LISTENING
+    return ""
 
 
 def _update_starts_nginx(systemd: Systemd) -> bool:

@@ -130,12 +130,8 @@ def _of_machines(
             yield Problem(name, "has not been set up", _DELIVER)
             continue
         yield from _of_units(name, facts["units"])
-        if facts["serves_default_site"] and any(proxy.name == name for proxy in description.of(Role.PROXY)):
-            remedy = (
-                "run `sudo systemctl mask --now nginx` there or, if you use that site, "
-                f"rename {inspection.DEFAULT_SITE}"
-            )
-            yield Problem(name, "NGINX's default site is on, at port 80, which raftd does not need", remedy)
+        if facts["default_site"] and any(proxy.name == name for proxy in description.of(Role.PROXY)):
+            yield _of_default_site(name, facts["default_site"])
         if name == description.renew_on and facts["renewal"]["directory"] != str(renewer.DIRECTORY):
             yield Problem(name, "does not renew the certificates", _DELIVER)
         else:
@@ -148,6 +144,15 @@ def _of_machines(
         yield from _of_renewal(THIS_COMPUTER, own)
     elif not any(facts["renewal"]["directory"] for facts in found.facts.values()):
         yield from _of_lifetimes(description, certificates)
+
+
+def _of_default_site(name: str, state: str) -> Problem:
+    does = "listens on port 80" if state == inspection.LISTENING else "will open port 80 at the next reboot"
+    remedy = (
+        "run `sudo systemctl mask --now nginx` there or, if you use that site, rename "
+        f"{inspection.DEFAULT_SITE}"
+    )
+    return Problem(name, f"NGINX's default site {does}, which raftd does not need", remedy)
 
 
 def _not_renewed(description: Description, found: Inspection) -> Iterator[Problem]:

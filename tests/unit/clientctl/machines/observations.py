@@ -22,7 +22,14 @@ MACHINES = {name: Machine(name, role, (name,), name) for name, role in ROLES.ite
 DESCRIPTION = Description("test", list(MACHINES.values()), [], "/backup", "p1")
 EDITION = Edition("ours", {"alice": "a person"}).following([])
 FACTS = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "python": "3.11", "source": "old"}
-FACTS |= {"memory_mib": 430, "available_mib": 300, "disk_mib": 5000, "is_packaged": False, "has_nginx": False}
+FACTS |= {
+    "memory_mib": 430,
+    "swap_mib": 0,
+    "available_mib": 300,
+    "disk_mib": 5000,
+    "is_packaged": False,
+    "has_nginx": False,
+}
 FACTS |= {"is_installed": True, "is_configured": True, "is_compiled": False, "may_read_keys": True}
 FACTS |= {"enforces_selinux": False, "update_starts_nginx": False}
 NEWER = Offer(Software(Path(), False, b"", "new"), "the checkout")

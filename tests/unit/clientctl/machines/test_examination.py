@@ -1,13 +1,17 @@
 """What `doctor --dir` says about machines that it cannot reach, and the commands that it suggests."""
 
+import hashlib
+import socket
 import ssl
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.admin.remedies import place_beside
 from clientctl.errors import NotDone
+from clientctl.tools.machines.system_python import inspection
 from clientctl.tools.machines.system_python.inspection import lost_python
 from clientctl.tools.machines.verify.doctor import examine
 from clientctl.tools.members.survey import Survey
@@ -63,3 +67,38 @@ def test_the_only_remedy_for_expired_certificates_is_their_renewal():
     failure.details = details_of(error)
     (problem,) = diagnose(Survey(failures={"https://n1:2379": failure})).problems
     assert problem.remedy.startswith("renew")
+
+
+@pytest.mark.parametrize("folder", ["lib", "lib64"])
+def test_a_compiled_release_is_recognized_in_either_folder(tmp_path, folder):
+    (package := tmp_path / folder / "python3.15/site-packages/raftd/shared/http2").mkdir(parents=True)
+    assert not inspection.is_compiled(tmp_path)
+    (package / "frames.cpython-315-x86_64-linux-gnu.so").touch()
+    assert (inspection.is_compiled(tmp_path), lost_python(tmp_path)) == (True, "3.15")
+
+
+@pytest.mark.parametrize(
+    ("site", "service", "listens", "state"),
+    [
+        ("as shipped", "running", True, inspection.LISTENING),
+        ("as shipped", "running", False, ""),
+        ("as shipped", "enabled", False, inspection.ENABLED),
+        ("as shipped", "off", True, ""),
+        ("edited", "running", True, ""),
+        ("edited", "enabled", False, ""),
+        (None, "running", True, ""),
+    ],
+)
+def test_only_the_packages_own_site_is_reported(tmp_path, monkeypatch, site, service, listens, state):
+    if site:
+        (tmp_path / "default").write_text(site)
+    shipped = f" /etc/nginx/sites-available/default {hashlib.md5(b'as shipped').hexdigest()}"
+    systemd = Mock(is_running=lambda _: service == "running", is_enabled=lambda _: service != "off")
+    with socket.socket() as port:
+        port.bind(("127.0.0.1", 0))
+        if listens:
+            port.listen()
+        monkeypatch.setattr(inspection, "DEFAULT_SITE", tmp_path / "default")
+        monkeypatch.setattr(inspection, "DEFAULT_SITE_PORT", port.getsockname()[1])
+        monkeypatch.setattr(inspection, "run", lambda *_: shipped)
+        assert inspection.default_site(systemd) == state

@@ -167,3 +167,29 @@ def test_neither_of_two_equal_clusters_is_called_the_foreign_one():
     problem = dict(plan(seen).problems)[CLUSTER]
     assert "n1 and n2 lead different clusters" in problem
     assert "`clientctl deliver --replace NAME`" in problem
+
+
+@pytest.mark.parametrize(
+    ("changes", "warns"),
+    [
+        ({}, False),
+        ({"system": "ubuntu 24.04"}, True),
+        ({"system": "amzn 2023"}, True),
+        ({"system": "ubuntu 24.04", "swap_mib": 511}, False),
+        ({"system": "ubuntu 24.04", "memory_mib": 904}, False),
+    ],
+)
+def test_servers_whose_updates_may_exhaust_the_memory_get_one_warning_and_raftd(changes, warns):
+    seen = observed(software=NEWER)
+    for facts in seen.inspection.facts.values():
+        facts.update(changes)
+    made = plan(seen, software=Choice(upgrades=True))
+    assert [it.partition(", an update")[0] for it in made.warnings] == ["on n1, n2, n3, p1"] * warns
+    assert made.names_in(Phase.INSTALL_SOFTWARE) == list(MACHINES)
+
+
+@pytest.mark.parametrize(("nginx", "warns"), [(2, True), (0, False)])
+def test_enforcing_selinux_gets_a_warning_before_nginx_starts(nginx, warns):
+    seen = observed(description=replace(DESCRIPTION, nginx=nginx))
+    seen.inspection.facts["p1"]["enforces_selinux"] = True
+    assert ("p1 enforces SELinux" in str(plan(seen).warnings), plan(seen).problems) == (warns, [])
