@@ -73,9 +73,9 @@ def _deliver(
 ) -> int:
     """Install, change or upgrade the cluster of DIR/cluster.toml, over SSH.
 
-    This checks the machines, and shows its plan. On a terminal, it asks before it removes, revokes or stops
-    anything for good. It installs raftd where it is missing, adds and removes members one at a time, and
-    restarts nodes in turn. It prints what it did on each machine, and exits with 3 if one failed, if a
+    This checks the machines, and shows its plan. On a terminal, it asks before it removes, revokes, stops or
+    deletes anything for good. It installs raftd where it is missing, adds and removes members one at a time,
+    and restarts nodes in turn. It prints what it did on each machine, and exits with 3 if one failed, if a
     client machine does not reach the cluster, or if the backup does not work. Run it again to resume. The
     variable RAFTD_SSH replaces the command ssh.
     """
@@ -105,7 +105,8 @@ def _deliver(
                 delivery.apply()
         failed.extend(plans.report(delivery.outcomes, only_failures=dry_run))
         if is_first and not (failed or dry_run):
-            say("\n".join(_next_commands(folders.description, made.ssh, given, has_users=enable_auth)))
+            has_users = enable_auth or bool(folders.last_seen(()).requires_auth)
+            say("\n".join(_next_commands(folders.description, made.ssh, given, has_users=has_users)))
 
     status = run_in_directory(plans.find_directory(given), deliver)
     if failed:

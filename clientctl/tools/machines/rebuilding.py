@@ -1,22 +1,27 @@
 """Rebuilds a lost directory of `setup` from the machine that renews the certificates. No machine changes."""
 
+import base64
 import json
 import re
+import zlib
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from tarfile import TarError
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
+from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
 from clientctl.tools.machines.describe.description import HOST_KEYS_FILE, DescriptionFile, ssh_destination
 from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.renewal_files import OTHER_HOLDERS
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe import software
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.ssh.logins import Logins, logins
-from clientctl.tools.machines.system_python import claim, renewer
+from clientctl.tools.machines.system_python import claim, installer, renewer
 from clientctl.tools.machines.system_python.host import Refused, entries_of
 from raftd.shared.tls.identity import Role
 
@@ -45,6 +50,7 @@ def rebuild(
     with logins(key, say) as made, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
         (draft := Path(scratch, "certs")).mkdir(mode=0o700)
         file = _fetch_authorities(source, made, draft, say)
+        _fetch_software(source, made, draft, say)
         file.set("ssh-user", user or None)
         file.set("ssh-key", key or None)
         for name, destination in {file.description().renew_on: host, **destinations}.items():
@@ -99,6 +105,22 @@ def _fetch_authorities(
             "so only replacing the authorities revokes those."
         )
     return file
+
+
+def _fetch_software(source: Machine, made: Logins, draft: Path, say: Callable[[str], None]) -> None:
+    """Let later deliveries install what the machines have, in the same way."""
+    try:
+        installed = made.to(source).call(installer.installed_software, timeout_s=STEP_TIMEOUT_S)
+        if installed["is_pure"]:
+            (draft / software.PURE_FILE).touch()
+        if not installed["content"]:
+            raise Refused("it has kept no copy")
+        software.keep(draft, base64.b64decode(installed["content"]))
+    except (Refused, TarError, EOFError, zlib.error) as error:
+        say(
+            f"Warning: cannot fetch the installed release from {source.name} ({error}). Give `deliver` that "
+            "release with --software when you add a machine."
+        )
 
 
 def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:

@@ -87,6 +87,17 @@ def test_the_plan_changes_nothing_and_is_what_runs(site):
     site.follow([deliver])
 
 
+def test_a_lower_limit_of_the_backup_is_asked_about(site):
+    site["p1"].wait_for("ls /var/lib/raftd-backup", "size-limit")
+    site.laptop.shell("""cp -a certs lower && sed -i '1i backup-max-size = "20kB"' lower/cluster.toml""")
+    before = state(site)
+    status, shown = site.in_terminal(
+        f"clientctl setup --dir lower && {DELIVER} --dir lower", {"Continue?": "n\n"}
+    )
+    assert (status, state(site)) == (3, before), shown
+    assert re.search(r"! p1: change the backup's size limit from its default of .* to 20kB", shown), shown
+
+
 def test_a_second_setup_changes_nothing(site):
     said = refusal(site, f"mkdir -p ~/second && cd ~/second && {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
     assert "has other authorities" in said
@@ -217,10 +228,12 @@ def test_the_authorities_are_replaced_as_the_guide_says(site):
     assert len(steps) == 3
     site["app"].shell("cp -a /etc/raftd/tls /root/stolen")
     site.laptop.shell(f"clientctl setup --renew-on '' && {DELIVER}")
-    site.laptop.shell("mkdir NEW && cp certs/cluster.toml NEW && clientctl setup --dir NEW")
+    site.laptop.shell(re.search(r"(?m)^    mkdir .*", guide)[0].replace("OLD", "certs"))
+    assert site.laptop.shell("ls NEW/.software") == site.laptop.shell("ls certs/.software")
     for command, directory in steps:
         line = f"{command} && {DELIVER} --dir {directory} && sleep 10"
-        site.laptop.shell(f"{function}\n{line.replace('OLD', 'certs')}")
+        said = site.laptop.shell(f"exec 2>&1; {function}\n{line.replace('OLD', 'certs')}")
+        assert "--enable-auth" not in said
         site.load.check()
     site.laptop.shell(f"rm -r certs && mv NEW certs && clientctl setup --renew-on p1 && {DELIVER}")
     site.check_that_all_is_well()
@@ -228,6 +241,14 @@ def test_the_authorities_are_replaced_as_the_guide_says(site):
     put = "clientctl --cert {0}/client.crt --key {0}/client.key put app/key value"
     site["app"].shell(put.format("/etc/raftd/tls"))
     assert "certificate" in site["app"].attempt(put.format("/root/stolen")).stderr
+
+
+def test_a_rebuilt_directory_has_the_release_of_the_machines(site):
+    page = (DOCS / "guides/install.md").read_text()
+    command = re.search(r"(?ms)^clientctl setup --rebuild-from.*?[^\\]$", page)[0]
+    assert "Warning" not in site.laptop.shell(f"{command} --dir rebuilt 2>&1")
+    assert site.laptop.shell("ls rebuilt/.software").strip() == release_of(site["p1"])
+    site.laptop.shell("test -e rebuilt/.pure && rm -r rebuilt")
 
 
 def test_a_new_directory_takes_over_on_request(site):

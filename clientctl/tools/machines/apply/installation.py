@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.software import (
+    ARCHIVE,
     SOFTWARE,
     Choice,
     Software,
@@ -62,7 +63,7 @@ class Installation:
 
     def run(self, machines: Sequence[Machine], outcomes: Outcomes) -> None:
         """Install on these machines. Running services keep their release."""
-        name = self._software.path.name if self._software.is_package else "source.tar.gz"
+        name = self._software.path.name if self._software.is_package else ARCHIVE
         self._keep(self._sources, self._sources / self._software.digest / name, self._software.content)
         content = base64.b64encode(self._software.content).decode()
         alike: defaultdict[tuple[str, str], list[Machine]] = defaultdict(list)

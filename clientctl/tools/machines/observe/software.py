@@ -24,6 +24,8 @@ SOURCES: Final = (
 """What `install.sh` takes from a checkout."""
 SOFTWARE: Final = ".software"
 """In the certificates' directory: the installed software, so that a later machine gets the same release."""
+ARCHIVE: Final = "source.tar.gz"
+"""The name under which a checkout is kept there."""
 PURE_FILE: Final = ".pure"
 """In that directory, from a delivery with --pure until one with --no-pure."""
 BYTES_MAX: Final = 256 * 1024 * 1024
@@ -99,6 +101,25 @@ def read_kept(path: Path, digest: str) -> Software:
     return Software(path, content.startswith(_DEBIAN_PACKAGE), content, digest)
 
 
+def keep(directory: Path, content: bytes) -> None:
+    """Keep the `content` of some software in a new certificates' directory. Its digest is computed here, so
+    `offer_for` takes it only if it is what most machines run. Raises OSError, EOFError or TarError."""
+    name, digest = "raftd.deb", hashlib.sha256(content)
+    if not content.startswith(_DEBIAN_PACKAGE):
+        name, digest = ARCHIVE, hashlib.sha256()
+        with tarfile.open(fileobj=io.BytesIO(content), mode="r:gz") as archive:
+            for member in archive:
+                if not member.isfile() or not (file := archive.extractfile(member)):
+                    raise tarfile.TarError(f"{member.name} is no file")
+                digest.update(_hashed(member, file.read()))
+    (folder := directory / SOFTWARE / digest.hexdigest()).mkdir(parents=True)
+    (folder / name).write_bytes(content)
+
+
+def _hashed(member: tarfile.TarInfo, content: bytes) -> bytes:
+    return f"{member.name}\0{member.size}\0".encode() + content
+
+
 def _own_checkout() -> Path:
     candidates = [Path(__file__).resolve().parents[4]]
     with suppress(metadata.PackageNotFoundError, ValueError, KeyError):
@@ -126,7 +147,7 @@ def _packed(checkout: Path) -> Software:
             member = tarfile.TarInfo(path.relative_to(checkout).as_posix())
             member.size, member.mode = len(content), 0o755 if content.startswith(b"#!") else 0o644
             archive.addfile(member, io.BytesIO(content))
-            digest.update(f"{member.name}\0{member.size}\0".encode() + content)
+            digest.update(_hashed(member, content))
     return Software(checkout, False, packed.getvalue(), digest.hexdigest())
 
 

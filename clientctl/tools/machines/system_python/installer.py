@@ -17,11 +17,18 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
 
 from clientctl.tools.machines.system_python.host import Refused, run, write_text
-from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, NGINX, SOURCE_FILE, has_nginx
-from clientctl.tools.machines.system_python.session import at_hangup, hung_up, progress
+from clientctl.tools.machines.system_python.inspection import (
+    CURRENT_RELEASE,
+    NGINX,
+    SOFTWARE_FILE,
+    SOURCE_FILE,
+    has_nginx,
+    is_compiled,
+)
+from clientctl.tools.machines.system_python.session import at_hangup, hung_up, progress, root
 
 WORKSPACE: Final = Path("/var/cache/raftd-delivery")
 """Not in /tmp, which may be in memory, or forbid running programs."""
@@ -44,6 +51,13 @@ _APT_INSTALL: Final = (
 )
 _HAS_VENV: Final = "import sys, venv, ensurepip; assert (3, 11) <= sys.version_info[:2] <= (3, 15)"
 _HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include') + '/Python.h')"
+
+
+class InstalledSoftware(TypedDict):
+    content: str
+    """The archive or package, in Base64; empty unless a `deliver` that keeps it has installed it."""
+    is_pure: bool
+    """True for a checkout that runs as plain Python."""
 
 
 class _Busy(Refused):
@@ -89,7 +103,7 @@ def install_wheel(archive: str, python: str, name: str, content: str, source: st
         progress("installing raftd")
         (WORKSPACE / name).write_bytes(base64.b64decode(content))
         _run(_unpack(archive), "--wheel", name, "--python", python)
-        write_text(CURRENT_RELEASE / SOURCE_FILE, source)
+        _record(WORKSPACE / "source.tar.gz", source)
 
 
 def install_package(content: str, source: str) -> None:
@@ -98,7 +112,16 @@ def install_package(content: str, source: str) -> None:
         progress("installing the package")
         (package := WORKSPACE / "raftd.deb").write_bytes(base64.b64decode(content))
         _apt_install("--allow-downgrades", "--reinstall", str(package))
-        write_text(CURRENT_RELEASE / SOURCE_FILE, source)
+        _record(package, source)
+
+
+def installed_software() -> InstalledSoftware:
+    release = Path(root() + str(CURRENT_RELEASE))
+    kept, is_packaged = release / SOFTWARE_FILE, release.with_name("packaged").exists()
+    return InstalledSoftware(
+        content=base64.b64encode(kept.read_bytes()).decode() if kept.exists() else "",
+        is_pure=release.exists() and not (is_packaged or is_compiled(release)),
+    )
 
 
 def remove_package() -> None:
@@ -138,6 +161,11 @@ def _succeeds(*argv: str) -> bool:
     except (Refused, OSError):
         return False
     return True
+
+
+def _record(software: Path, source: str) -> None:
+    shutil.move(str(software), CURRENT_RELEASE / SOFTWARE_FILE)
+    write_text(CURRENT_RELEASE / SOURCE_FILE, source)
 
 
 def _install_packages(*names: str) -> None:

@@ -10,6 +10,8 @@ from clientctl.main import run
 from clientctl.tools.machines import delivery
 from clientctl.tools.machines.describe import renewal_files
 from clientctl.tools.machines.describe.description import DescriptionFile
+from clientctl.tools.machines.describe.last_seen import LastSeen
+from clientctl.tools.machines.observe import software
 from clientctl.tools.machines.raftd_python import receiver
 from clientctl.tools.machines.system_python.host import write_text
 from clientctl.tools.members.survey import Survey
@@ -159,12 +161,24 @@ def test_a_lost_directory_is_rebuilt_and_changes_no_machine(made, tmp_path, deli
         is_older = name == renewal_files.REGISTER_FILE and not knows_people
         kept = json.dumps(json.loads(text) | {renewal_files.OTHER_HOLDERS: {}}) if is_older else text
         write_text(tmp_path / "root@10.0.0.4/etc/raftd/renewal" / name, kept)
+    (checkout := tmp_path / "checkout/deploy").mkdir(parents=True)
+    (checkout / "install.sh").write_text("#!/bin/sh")
+    release = software.read_software(checkout.parent)
+    (installed := tmp_path / "root@10.0.0.4/opt/raftd/venv").mkdir(parents=True)
+    (installed / "delivered-software").write_bytes(release.content if knows_people else b"damaged")
     assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 3
     shutil.rmtree(made)
     assert run([*setup, "--rebuild-from=root@10.0.0.1"]) == 3
     assert "they are on p1" in capsys.readouterr().err
     assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 0
-    assert ("certificates of alice" in capsys.readouterr().err) != knows_people
+    said = capsys.readouterr().err
+    assert ("certificates of alice" in said) == ("with --software" in said) != knows_people
+    facts = {
+        "p1": {"is_installed": True, "source": release.digest},
+        "n4": {"is_installed": False, "source": ""},
+    }
+    offered = software.offer_for(software.Choice(), facts, made).software
+    assert (offered.content == release.content, (made / software.PURE_FILE).exists()) == (knows_people, True)
     assert DescriptionFile(made).description() == description
     status, said = deliver("--new-cluster")  # these nodes have no data
     assert (status, set(said.values())) == (0, {"up to date"})
@@ -184,3 +198,13 @@ def test_the_choice_not_to_compile_is_remembered(deliver, monkeypatch):
     for flags in "--pure", "--no-pure --dry-run", "", "--no-pure", "":
         deliver(*flags.split())
     assert chosen == [True, False, True, False, False]
+
+
+@pytest.mark.parametrize("has_auth", [True, False])
+def test_a_new_directory_advises_authentication_only_where_it_is_off(
+    made, deliver, monkeypatch, capsys, has_auth
+):
+    monkeypatch.setattr(delivery.Delivery, "apply", lambda self: self._folders.note_last_seen(seen))
+    seen = LastSeen()._replace(requires_auth=has_auth)
+    assert run(["deliver", f"--dir={made}"]) == 0
+    assert ("--enable-auth" in capsys.readouterr().err) != has_auth
