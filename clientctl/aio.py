@@ -16,8 +16,9 @@ election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 
 import asyncio
 import math
+import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from os import PathLike
 from types import TracebackType
@@ -42,13 +43,17 @@ from clientctl.config import (
 )
 from clientctl.connection.lifetime import AsyncOnly
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
+from clientctl.handles.blocks import Deferred, OpenBlocks
+from clientctl.handles.decorators import AsyncGuard, refuse_generator
 from clientctl.job_queue import Job
+from clientctl.lock import Lock as LockOnTrio
 from clientctl.recipes.callers import Caller
-from clientctl.recipes.leading import Term
+from clientctl.recipes.leading import Terms
 from clientctl.recipes.update import Update
 from clientctl.requests import Consistency, Data, to_bytes
 from clientctl.semaphore import BaseSemaphore
-from clientctl.threads.background_client import Background, documented_as, with_arguments
+from clientctl.threads import holds
+from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
 from clientctl.threads.promise import Promise
 from clientctl.threads.thread_safe_handles import (
     CacheHandle,
@@ -58,7 +63,6 @@ from clientctl.threads.thread_safe_handles import (
     Lock,
     MutexHandle,
     QueueHandle,
-    lease_on_trio,
 )
 from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle
 from clientctl.threads.trio_thread import FORKED_TEXT, HeldContext, TrioThread
@@ -174,55 +178,107 @@ async def _enter(context: HeldContext[_T]) -> _T:
         raise
 
 
-@asynccontextmanager
-async def _block_of(context: HeldContext[_T], lease: Lease | None = None) -> AsyncIterator[None]:
-    """Cancel the block if its counterpart on the client's thread is cancelled, and exit that afterwards."""
-    task, loop = asyncio.current_task(), asyncio.get_running_loop()
-    assert task is not None, "a coroutine is run by a task"
-    cancellations = task.cancelling()
-    is_in_block, is_lost = True, False
-    timer: asyncio.TimerHandle | None = None
+class _Body:
+    """The body of a block, in the current task. It is cancelled if its counterpart on the client's thread is
+    cancelled, or if `lease` is lost."""
 
-    def cancel_block() -> None:
-        nonlocal is_lost
-        if is_in_block and not is_lost and not context.is_left:
-            is_lost = True
-            task.cancel()
+    def __init__(self, context: HeldContext[Any], lease: Lease | None = None) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine is run by a task"
+        self._context = context
+        self._task, self._cancellations = task, task.cancelling()
+        self._is_running, self._is_lost = True, False
+        self._timer: asyncio.TimerHandle | None = None
+        _when_set(context.ending, self._cancel)
+        if lease is not None:
+            self._set_timer(lease)
 
-    def watch_clock(lease: Lease) -> None:
+    def _cancel(self) -> None:
+        # If the handle was dropped, no block would turn the cancellation into `LeaseLost`.
+        if self._is_running and not (self._is_lost or self._context.is_left or self._context.orphan):
+            self._is_lost = True
+            self._task.cancel()
+
+    def _set_timer(self, lease: Lease) -> None:
+        self._timer = asyncio.get_running_loop().call_later(lease.on_trio.remaining_s, self._on_timer, lease)
+
+    def _on_timer(self, lease: Lease) -> None:
         """After a pause of the process, this loop may run before the client's thread does."""
-        nonlocal timer
         if not lease.on_trio.remaining_s and lease.on_trio.lost:
-            cancel_block()
+            self._cancel()
         else:
-            timer = loop.call_later(lease.on_trio.remaining_s, watch_clock, lease)
+            self._set_timer(lease)
 
-    _when_set(context.ending, cancel_block)
-    if lease is not None:
-        timer = loop.call_later(lease.on_trio.remaining_s, watch_clock, lease)
-    try:
-        yield
-    except BaseException as error:
-        is_in_block = False
-        is_ours = is_lost and task.uncancel() <= cancellations and isinstance(error, asyncio.CancelledError)
-        if not is_ours:
-            with suppress(KeyValueError, ClientClosed):
-                await _result(context.leave())
+    async def end(self, error: BaseException | None) -> bool:
+        """Exit the counterpart. Return True if `error`, with which the body has ended, is a cancellation by
+        this object. Any other error takes precedence over that of the counterpart."""
+        self._is_running = False
+        if self._timer is not None:
+            self._timer.cancel()
+        is_only_ours = self._is_lost and self._task.uncancel() <= self._cancellations
+        is_ours = is_only_ours and isinstance(error, asyncio.CancelledError)
+        try:
+            await _result(self._context.leave())
+        except (KeyValueError, ClientClosed):
+            if error is None or is_ours:
+                raise
+        return is_ours
+
+
+class _Block(Deferred[holds.Hold[_T]], AsyncGuard):
+    """Holds a lease, a leadership or a job while its block runs."""
+
+    async def __aenter__(self) -> _T:
+        self._begin()
+        try:
+            context = self._source.new_context()
+            self._value, lease = self._source.value_of(await _enter(context), context)
+        except BaseException:
+            self._end()
             raise
-    else:
-        if is_lost:  # the block has swallowed its cancellation
-            task.uncancel()
-    finally:
-        is_in_block = False
-        if timer is not None:
-            timer.cancel()
-    await _result(context.leave())
+        context.outlive(self, self._source.what)
+        self._body = _Body(context, lease)
+        return self._value
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        try:
+            if error is None:
+                self._source.on_success(self._value)
+            return await self._body.end(error)
+        finally:
+            self._end()
+
+
+class _CacheBlock(Deferred[Callable[[], HeldContext[cache.Cache]]], AsyncGuard):
+    """Keeps a cache current while its block runs."""
+
+    async def __aenter__(self) -> "Cache":
+        self._begin()
+        try:
+            context = self._source()
+            self._cache = Cache(context.thread, await _enter(context))
+        except BaseException:
+            self._end()
+            raise
+        context.abandon_with(self._cache)
+        self._body = _Body(context)
+        return self._cache
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        try:
+            return await self._body.end(error)
+        finally:
+            self._end()
 
 
 class Client(AsyncOnly):
     """An asyncio client for proxyd, raftd nodes or etcd. Use it in an `async with` block, or `close` it. Any
-    number of tasks may share it. A forked child reconnects automatically, but does not inherit the parent's
-    leases, locks and watches."""
+    number of tasks may share it. The last of their blocks closes it, and a later block opens it again. A
+    forked child reconnects automatically, but does not inherit the parent's leases, locks and watches."""
 
     def __init__(
         self,
@@ -248,13 +304,19 @@ class Client(AsyncOnly):
         )
         self._background: Background | None = None
         self._is_closed = False
+        self._blocks = OpenBlocks()
+        self._opening = PerProcess(threading.RLock)
+        """Guards these three, because the event loops of several threads may share the client."""
 
     def _require_background(self) -> Background:
-        if self._background is None:
-            if self._is_closed:
-                raise ClientClosed("this client is closed")
-            self._background = Background(self, self._make)
-        return self._background
+        if (background := self._background) is not None:
+            return background
+        with self._opening.get():
+            if self._background is None:
+                if self._is_closed:
+                    raise ClientClosed("this client is closed")
+                self._background = Background(self, self._make)
+            return self._background
 
     def __repr__(self) -> str:
         return f"clientctl.aio.Client({list(self.endpoints)})"
@@ -294,24 +356,38 @@ class Client(AsyncOnly):
         return self._require_background().client
 
     async def __aenter__(self) -> Self:
-        if self._is_closed:
-            self._background, self._is_closed = None, False
-        background = self._require_background()
+        with self._opening.get():
+            if self._is_closed:
+                self._background, self._is_closed = None, False
+            background = self._require_background()
+            self._blocks.begin()
         try:
             await _result(background.opened)
+            background.check_open()
         except BaseException:
-            await self.close()
+            await self.__aexit__()
             raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        with self._opening.get():
+            closing = self._begin_closing() if self._blocks.end() else []
+        for promise in closing:
+            await _result(promise)
 
     async def close(self) -> None:
-        """Close the client, failing any operations that other tasks are waiting for. Idempotent."""
-        self._is_closed = True
-        if self._background is not None:
-            await asyncio.shield(asyncio.to_thread(self._background.close))
+        """Close the client, failing any operations that other tasks are waiting for. Idempotent.
+
+        A lock that is still held is not released, because its holder may be working: it is `lost` at once,
+        and expires after its `ttl`.
+        """
+        for promise in self._begin_closing():
+            await _result(promise)
+
+    def _begin_closing(self) -> list[Promise[None]]:
+        with self._opening.get():
+            self._is_closed = True
+            return [] if self._background is None else self._background.begin_closing()
 
     put = _wrap_call(trio_client.Client.put)
     get = _wrap_call(trio_client.Client.get)
@@ -353,15 +429,9 @@ class Client(AsyncOnly):
     lease_time_to_live = _wrap_call(trio_client.Client.lease_time_to_live)
     leases = _wrap_call(trio_client.Client.leases)
 
-    @asynccontextmanager
-    async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
+    def lease(self, ttl: Duration, *, lease_id: int = 0) -> _Block[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
-        context = HeldContext(
-            self.thread, partial(self.on_trio.lease, ttl, lease_id=lease_id), waits_for_leave=True
-        )
-        lease = Lease(await _enter(context), context)
-        async with _block_of(context, lease):
-            yield lease
+        return _Block("lease", holds.of_lease(self, ttl, lease_id))
 
     @documented_as(trio_client.Client.lock, returns="Mutex")
     def lock(
@@ -401,29 +471,31 @@ class Client(AsyncOnly):
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
-        election, task = self.election(name, ttl=ttl), asyncio.current_task()
+        refuse_generator(function)
+        election, terms, task = self.election(name, ttl=ttl), Terms(name), asyncio.current_task()
         assert task is not None
         cancellations = task.cancelling()
         while True:
-            with Term(name):
+            with terms:
                 async with election.campaign(value) as leadership:
+                    terms.on_elected()
                     return await function(leadership)
             if task.cancelling() > cancellations:  # an error in the function's cleanup has replaced it
                 raise asyncio.CancelledError
             await asyncio.sleep(LeaseLimits().renewal_pause_min_s)
 
-    @asynccontextmanager
-    async def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> AsyncIterator["Cache"]:
+    def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> _CacheBlock:
         """Cache the keys under `prefix` in a read-only mapping while the block runs.
 
         It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
-        thread = self.thread
-        context = HeldContext(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after))
-        opened = await _enter(context)
-        async with _block_of(context):
-            yield Cache(thread, opened)
+
+        def new_context() -> HeldContext[cache.Cache]:
+            make = partial(self.on_trio.cache, prefix, stale_after=stale_after)
+            return HeldContext(self.thread, make, client=self)
+
+        return _CacheBlock("cache", new_context)
 
     def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> "Election":
         """Return the election `name`: `async with client.election("name").campaign("me"):`."""
@@ -459,23 +531,27 @@ class Client(AsyncOnly):
 Client.__doc__ = with_arguments(Client.__doc__)
 
 
-class Mutex(MutexHandle, AsyncContextDecorator):
+class Mutex(MutexHandle, AsyncGuard):
     """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
     times. Tasks that share it exclude each other. It is not reentrant."""
 
-    _block: AbstractAsyncContextManager[None]
+    _body: _Body
 
     async def __aenter__(self) -> Lock:
         context = self._new_context(self._timeout_s)
-        lock = self._record_acquisition(context, await _enter(context))
-        self._block = _block_of(context, lock.lease)
-        await self._block.__aenter__()
+        lock = await self._take(context)
+        self._body = _Body(context, lock.lease)
         return lock
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._block.__aexit__(kind, error, traceback)
+        await self._body.end(error)
+
+    async def _take(self, context: HeldContext[LockOnTrio]) -> Lock:
+        lock = self._record_acquisition(context, await _enter(context))
+        context.outlive(self, self._description)
+        return lock
 
     # These two note their caller at once, because `asyncio.wait_for` and `asyncio.shield` may run the
     # coroutine in another task.
@@ -487,7 +563,7 @@ class Mutex(MutexHandle, AsyncContextDecorator):
         async def acquire(caller: Caller | None) -> bool:
             context = self._new_context(self._wait_s(blocking, timeout))
             with suppress(WaitTimeout), self._noting_outcome(caller):
-                self._record_acquisition(context, await _enter(context))
+                await self._take(context)
                 return True
             return False
 
@@ -504,7 +580,7 @@ class Mutex(MutexHandle, AsyncContextDecorator):
         return release(self._caller(_current_task()))
 
 
-class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
+class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
     """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks that
     share it should each call `new_permit`; otherwise it infers from the call stack whose permit is meant."""
 
@@ -559,42 +635,43 @@ class Queue(QueueHandle):
         return await _wait(self._client.thread, partial(self._queue.length, timeout=timeout))
 
     @documented_as(job_queue.Queue.take)
-    @asynccontextmanager
-    async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Job]:
-        context = HeldContext(self._client.thread, partial(self._queue.claim, timeout), waits_for_leave=True)
-        job = await _enter(context)
-        async with _block_of(context, Lease(job.lease, context)):
-            yield job
-            job.is_done = True
+    def take(self, *, timeout: Duration | None = None) -> _Block[Job]:
+        return _Block("take", holds.of_job(self, timeout))
 
 
 class Watch(WatchHandle):
     """An iterator over events. As a context manager, it waits until a server has created the watch.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
-    stops when another task closes the watch.
+    stops when the watch is closed, or when its client is closed during the loop.
     """
 
     async def __aenter__(self) -> Self:
+        self._begin_block()
         try:
             await _wait(self._thread, self._open)
         except BaseException:
-            self.close()
+            self._end_block()
             raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self.close()
+        self._end_block()
 
     def __aiter__(self) -> Self:
+        self._begin_loop()
         return self
 
     async def __anext__(self) -> Event:
+        if not self._has_loop:
+            self._begin_loop()
         while not self._has_event():
             try:
-                await _wait(self._thread, self._fill)
+                await _wait(self._thread, partial(self._fill, takes_events=True))
             except (trio.ClosedResourceError, ClientClosed):
-                raise StopAsyncIteration from None
+                if self._has_ended_on_purpose:
+                    raise StopAsyncIteration from None
+                raise
         return self._events.popleft()
 
     async def receive(self, *, timeout: Duration | None = None) -> WatchResponse:
@@ -636,20 +713,14 @@ class Cache(CacheHandle):
 class Election(ElectionHandle):
     """A named election. Candidates lead one at a time, in order of arrival."""
 
-    @asynccontextmanager
-    async def campaign(
+    def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
-    ) -> AsyncIterator["Leadership"]:
+    ) -> _Block["Leadership"]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
-        campaign = partial(self._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
-        context = HeldContext(self._thread, campaign, waits_for_leave=True)
-        leadership = await _enter(context)
-        held_by = Lease(leadership.lease, context)
-        async with _block_of(context, held_by):
-            yield Leadership(self._thread, leadership, held_by)
+        return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
     async def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""

@@ -7,7 +7,7 @@ idle watch is silent, so the cache also checks periodically that it has missed n
 import math
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, Mapping, Sequence, ValuesView
-from typing import Self, TypeVar, overload
+from typing import Final, Self, TypeVar, overload
 
 import trio
 
@@ -15,7 +15,11 @@ from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import CACHE_RETRY_S
 from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
+from clientctl.handles.blocks import OpenBlocks
+from clientctl.handles.dropping import close_when_dropped
+from clientctl.handles.failures import Attempts, FailureLog
 from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.outages import is_outage
 from clientctl.requests import Data, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.lineage import differ
@@ -23,6 +27,7 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 __all__ = ["Cache", "Snapshot"]
 
+CLOSED_TEXT: Final = "this cache is closed"
 
 _Default = TypeVar("_Default")
 
@@ -142,13 +147,70 @@ class Cache(CacheView):
     ) -> None:
         if not (stale_after := seconds_of(stale_after, "stale_after")) > 0:
             raise ValueError(f"stale_after must be above 0, not {stale_after}")
-        self.error: KeyValueError | None = None
-        """Why the last attempt to reach a server failed; None after a success."""
         self.fallback: Snapshot | None = None
         """Stale contents to start from if no server answers when the cache is entered."""
-        self._client = client
-        self._seen = seen or Seen()
         self._nursery = nursery
+        self._follower = _Follower(client, prefix, stale_after, seen or Seen())
+        self._blocks = OpenBlocks()
+        self._starting = trio.Lock()
+        self._finalizer = close_when_dropped(self, self._follower.close)
+
+    def __repr__(self) -> str:
+        return repr(self._follower)
+
+    async def __aenter__(self) -> Self:
+        if self._follower.is_closed:
+            raise ClientClosed(CLOSED_TEXT)
+        self._blocks.begin()
+        try:
+            async with self._starting:
+                if not self._follower.is_started:
+                    await self._follower.start(self._nursery, self.fallback)
+        except BaseException:
+            if self._follower.is_started:
+                await self.__aexit__()
+            else:
+                self._blocks.end()  # entering may be tried again
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._blocks.end():
+            self._follower.close()
+            self._finalizer.detach()
+
+    def snapshot(self) -> Snapshot:
+        return self._follower.snapshot()
+
+    @property
+    def is_stale(self) -> bool:
+        """False only if the cache is known to reflect every change older than `stale_after` seconds."""
+        return self._follower.is_stale
+
+    @property
+    def error(self) -> KeyValueError | None:
+        """Why the last attempt to reach a server failed; None after a success."""
+        return self._follower.error
+
+    async def wait(self, revision: int, *, timeout: Duration | None = None) -> Snapshot:
+        """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
+        to any key.
+
+        Raises `WaitTimeout` after `timeout` seconds, and `InvalidRequest` if the user may no longer read the
+        prefix.
+        """
+        return await self._follower.wait(revision, timeout)
+
+
+class _Follower:
+    """Keeps the contents of a `Cache` current. Its task does not refer to the `Cache`, so a cache that its
+    program has dropped is garbage collected, and then ends."""
+
+    def __init__(self, client: RecipeClient, prefix: bytes, stale_after: float, seen: Seen) -> None:
+        self.error: KeyValueError | None = None
+        self.is_started = self.is_closed = False
+        self._client = client
+        self._seen = seen
         self._prefix = prefix
         self._stale_after = stale_after
         self._now = trio.lowlevel.current_clock().current_time  # callable from other threads
@@ -158,9 +220,12 @@ class Cache(CacheView):
         is confirmed as of that time."""
         self._snapshot: Snapshot | None = None
         self._changed = trio.Event()
-        self._is_closed = False
         self._running = trio.CancelScope()
         self._watching = trio.CancelScope()
+        name = f"the cache {quoted(prefix)}"
+        refusals = FailureLog(f"{name} is no longer updated", f"{name} is updated again")
+        self._follow_attempts, self._confirm_attempts = Attempts(refusals), Attempts(refusals)
+        self._outage = Attempts(client.outages.failures)
 
     def __repr__(self) -> str:
         if (snapshot := self._snapshot) is None:
@@ -168,20 +233,22 @@ class Cache(CacheView):
         contents = f"{len(snapshot)} keys at revision {snapshot.revision}"
         return f"<Cache {quoted(self._prefix)}, {contents}{', stale' if self.is_stale else ''}>"
 
-    async def __aenter__(self) -> Self:
-        if self.fallback is None:
+    async def start(self, nursery: trio.Nursery, fallback: Snapshot | None) -> None:
+        """Load the prefix, or take the `fallback` if no server answers. Then follow it in `nursery`."""
+        if fallback is None:
             await self._client.outages.outlast(self._load)
         else:
             try:
                 await self._load()
             except NotDone as error:
-                self._snapshot, self.error = self.fallback, error
-        self._nursery.start_soon(self._run)
-        return self
+                self._snapshot, self.error = fallback, error
+        nursery.start_soon(self._run, self._snapshot is not fallback)
+        self.is_started = True
 
-    async def __aexit__(self, *_: object) -> None:
-        self._is_closed = True
+    def close(self) -> None:
+        self.is_closed = True
         self._running.cancel()
+        self._outage.abandoned()
 
     def snapshot(self) -> Snapshot:
         if self._snapshot is None:
@@ -192,42 +259,40 @@ class Cache(CacheView):
 
     @property
     def is_stale(self) -> bool:
-        """False only if the cache is known to reflect every change older than `stale_after` seconds."""
-        return self._is_closed or self._is_forked or self._now() - self._confirmed_at > self._stale_after
+        return self.is_closed or self._is_forked or self._now() - self._confirmed_at > self._stale_after
 
     @property
     def _is_forked(self) -> bool:
         """True if the client has seen that the cluster no longer has the snapshot's lineage."""
         return self._snapshot is not None and differ(self._snapshot.cluster_id, self._seen.cluster_id)
 
-    async def wait(self, revision: int, *, timeout: Duration | None = None) -> Snapshot:
-        """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
-        to any key.
-
-        Raises `WaitTimeout` after `timeout` seconds, and `InvalidRequest` if the user may no longer read the
-        prefix.
-        """
+    async def wait(self, revision: int, timeout: Duration | None) -> Snapshot:
         with trio.move_on_after(timeout_of(timeout)):
-            while self.revision < revision or self._is_forked:
-                if self._is_closed:
-                    raise ClientClosed("this cache is closed")
+            while self.snapshot().revision < revision or self._is_forked:
+                if self.is_closed:
+                    raise ClientClosed(CLOSED_TEXT)
                 with trio.move_on_after(CACHE_RETRY_S):
                     await self._changed.wait()
                     continue
                 await self._confirm()  # the write may have been outside the prefix
                 if isinstance(self.error, InvalidRequest) and not isinstance(self.error, Compacted):
                     raise self.error
-        if self.revision < revision or self._is_forked:
+        if self.snapshot().revision < revision or self._is_forked:
             raise WaitTimeout.of(f"revision {revision}", timeout_of(timeout))
         return self.snapshot()
 
-    async def _run(self) -> None:
-        with self._running:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._follow)
-                while True:
-                    await trio.sleep(self._stale_after / 3)
-                    await self._confirm()
+    async def _run(self, is_loaded: bool) -> None:
+        try:
+            with self._running:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._follow, is_loaded)
+                    while True:
+                        await trio.sleep(self._stale_after / 3)
+                        await self._confirm()
+        except* trio.ClosedResourceError:
+            pass  # the client has closed first
+        finally:
+            self.close()
 
     async def _load(self) -> None:
         requested_at = self._now()
@@ -235,10 +300,10 @@ class Cache(CacheView):
         values = {kv.key: kv.value for page in pages for kv in page.kvs}
         self._publish(Snapshot(values, pages[0].header.revision, pages[0].header.cluster_id))
         self._confirmed_at, self.error = requested_at, None
+        self._outage.succeeded()
 
-    async def _follow(self) -> None:
+    async def _follow(self, is_loaded: bool) -> None:
         """Apply watch events. Reload if events were compacted or the cluster has another lineage."""
-        is_loaded = self._snapshot is not self.fallback
         while True:
             try:
                 if not is_loaded:
@@ -248,16 +313,17 @@ class Cache(CacheView):
                     await self._watch()
                 is_loaded = False
             except KeyValueError as error:
-                self.error = error
+                self._on_failed(self._follow_attempts, error)
                 is_loaded = is_loaded and not isinstance(error, Compacted)
                 await trio.sleep(CACHE_RETRY_S)
 
     async def _watch(self) -> None:
         """Apply events, until they are of another lineage."""
         cluster_id = self.snapshot().cluster_id
-        watch = self._client.watch(self._prefix, prefix=True, start_revision=self.revision + 1)
+        watch = self._client.watch(self._prefix, prefix=True, start_revision=self.snapshot().revision + 1)
         watch.position.cluster_id = cluster_id
         async with watch:
+            self._follow_attempts.succeeded()
             while True:
                 responses = await watch.receive_all()
                 if differ(cluster_id, responses[-1].header.cluster_id):
@@ -273,8 +339,10 @@ class Cache(CacheView):
                 self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
             )
         except KeyValueError as error:
-            self.error = error
+            self._on_failed(self._confirm_attempts, error)
             return
+        self._outage.succeeded()
+        self._confirm_attempts.succeeded()
         self.error, revision = None, changed.header.revision
         if snapshot.cluster_id != self.snapshot().cluster_id:
             return  # it has been reloaded meanwhile
@@ -284,7 +352,14 @@ class Cache(CacheView):
         # `count` ignores the filter, so it reveals deletions.
         is_unchanged = not changed.kvs and changed.count == len(snapshot)
         self._pending_confirmation = revision, requested_at
-        self._publish(snapshot.at(revision) if is_unchanged and self.revision < revision else self.snapshot())
+        current = self.snapshot()
+        self._publish(snapshot.at(revision) if is_unchanged and current.revision < revision else current)
+
+    def _on_failed(self, attempts: Attempts, error: KeyValueError) -> None:
+        """An outage is logged once for the whole client. Any other failure concerns this cache."""
+        self.error = error
+        if not self.is_closed:
+            (self._outage if is_outage(error) else attempts).failed(error.text)
 
     def _publish(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

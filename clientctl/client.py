@@ -46,12 +46,15 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election, Leadership
 from clientctl.errors import NotDone, OutcomeUnknown
+from clientctl.handles.blocks import TrioBlock, trio_block
+from clientctl.handles.decorators import refuse_generator
+from clientctl.handles.failures import cluster_failures
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.recipes.job_dispatcher import JobDispatchers
 from clientctl.recipes.job_markers import MarkerLeases
-from clientctl.recipes.leading import Term
+from clientctl.recipes.leading import Terms
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.revocations import Revocations
 from clientctl.recipes.update import Update
@@ -178,8 +181,9 @@ class Client(Administration, Keys, AsyncOnly):
         # Watches have their own connection, so that a failed call does not interrupt them.
         self._watch_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
         self._side_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
-        self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits(), self._seen)
-        self._keeper = LeaseKeeper(self._side_link, self._lease_limits)
+        failures = cluster_failures()
+        self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits(), self._seen, failures)
+        self._keeper = LeaseKeeper(self._side_link, self._lease_limits, failures)
         self._operations = Operations(
             self._pipeline, self._session, self._driver, self._side_link, self._limits, self._seen
         )
@@ -188,8 +192,10 @@ class Client(Administration, Keys, AsyncOnly):
         self.queue_entries = QueueEntries(self._open_nursery)
         self.job_dispatchers = JobDispatchers(self, self._open_nursery)
         self.marker_leases = MarkerLeases(self)
-        self.outages = Outages(self._is_worth_waiting, self._lease_limits)
-        self.revocations = Revocations(self.lease_revoke, self._open_nursery, self._lease_limits)
+        self.outages = Outages(self._is_worth_waiting, self._lease_limits, failures)
+        self.revocations = Revocations(
+            self.lease_revoke, self._open_nursery, self._lease_limits, self.outages
+        )
 
     def __repr__(self) -> str:
         return f"clientctl.Client({list(self.endpoints)})"
@@ -480,8 +486,8 @@ class Client(Administration, Keys, AsyncOnly):
         self._lifetime.check()
         watch = self._watches.make(request, timeout_of(timeout, self._timeout))
         if timeout is None:
-            watch.keeps_waiting = self._is_worth_waiting
-        self._watches.start(watch)
+            watch.subscription.keeps_waiting = self._is_worth_waiting
+        self._watches.start(watch.subscription)
         return watch
 
     def watch_request(self, request: WatchCreateRequest) -> Watch:
@@ -547,7 +553,7 @@ class Client(Administration, Keys, AsyncOnly):
             LeaseLeasesRequest(), LeaseLeasesResponse(), self._deadline(timeout)
         )
 
-    @asynccontextmanager
+    @trio_block
     async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards.
 
@@ -610,7 +616,7 @@ class Client(Administration, Keys, AsyncOnly):
         """
         self._lifetime.check()
         at = trio.current_time() if granted_at is None else granted_at
-        return self._keeper.kept(lease_id, ttl_of(ttl), at)
+        return TrioBlock("keep_lease", partial(self._keeper.kept, lease_id, ttl_of(ttl), at))
 
     # Coordination
 
@@ -676,12 +682,14 @@ class Client(Administration, Keys, AsyncOnly):
         If the leadership is lost, an asynchronous function is cancelled; a blocking one must return once
         `leadership.lost` is true. The client then campaigns again, as it does if the function fails for lack
         of a server or of space. If the function returns while it leads, or raises anything else, the client
-        resigns and passes that on.
+        resigns and passes that on. A generator function raises TypeError, because it would run too late.
         """
-        election = self.election(name, ttl=ttl)
+        refuse_generator(function)
+        election, terms = self.election(name, ttl=ttl), Terms(name)
         while True:
-            with Term(name):
+            with terms:
                 async with election.campaign(value) as leadership:
+                    terms.on_elected()
                     return await function(leadership)
             await trio.sleep(self._lease_limits.renewal_pause_min_s)
 

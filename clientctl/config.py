@@ -59,6 +59,13 @@ class LeaseLimits:
     release_timeout_s: float = 2.0
 
 
+FAILURE_LOGGED_S: Final = 4.0
+"""Background work logs a warning once it has failed for this long. A failover is shorter, and a call with the
+default timeout is longer."""
+
+FAILURE_FORGOTTEN_S: Final = 60.0
+"""If all failing work was given up this long ago, the next failure gets a warning of its own."""
+
 LEASE_MARGIN_S: Final = 0.05
 """A holder gives up an unrenewed lease this much before its TTL ends, to cancel its block in time."""
 

@@ -3,15 +3,16 @@ key's value."""
 
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Self
+
+import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
+from clientctl.handles.blocks import OpenBlocks, trio_block
 from clientctl.leases import Lease
 from clientctl.lock import describe_holder
-from clientctl.recipes.outages import retry
 from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
@@ -48,7 +49,7 @@ class Leadership:
         """Publish a new value to observers. Raises `LeaseLost` if this client no longer leads."""
         request = txn_request([self.held], [put_request(self.key, value, lease=self.lease.id)])
         with self.lease.guard():
-            reply = await retry(lambda: self._client.execute_txn(request), self._limits)
+            reply = await self._client.outages.retry(lambda: self._client.execute_txn(request))
         if not reply.succeeded:
             raise LeaseLost(errors.NOT_FOUND, "no longer the leader of the election")
         return reply
@@ -71,7 +72,7 @@ class Election:
     def __repr__(self) -> str:
         return f"<Election {quoted(self.name)}, ttl {self.ttl} s>"
 
-    @asynccontextmanager
+    @trio_block
     async def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
     ) -> AsyncIterator[Leadership]:
@@ -97,7 +98,7 @@ class Election:
         """Return an async iterator over the key and value of each leader, starting with the current one.
 
         It yields every value that a leader proclaims, but may miss a leader that resigns immediately. It
-        never ends on its own: `close` it, or use it as a context manager.
+        ends when it is closed or garbage collected, or its `with` block ends.
         """
         return Observation(self._client, self, self._queue.prefix, self._limits)
 
@@ -114,15 +115,19 @@ class Observation:
         # True while there is no leader. The watch then covers the whole queue instead of the leader's key.
         self._is_vacant = False
         self._replies: deque[RangeResponse] = deque()
+        self._reading = trio.Lock()
+        self._blocks = OpenBlocks()
 
     def __repr__(self) -> str:
         return f"<Observation of the election {quoted(self._election.name)}>"
 
     def __enter__(self) -> Self:
+        self._blocks.begin()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        if self._blocks.end():
+            self.close()
 
     def __aiter__(self) -> Self:
         return self
@@ -132,12 +137,13 @@ class Observation:
 
     async def receive(self) -> RangeResponse:
         """Return the next leader or proclaimed value, with the header of the server's response."""
-        while not self._replies:
-            if self._watch is None:
-                await self._find_leader()
-            else:
-                await self._follow(self._watch)
-        return self._replies.popleft()
+        async with self._reading:
+            while not self._replies:
+                if self._watch is None:
+                    await self._find_leader()
+                else:
+                    await self._follow(self._watch)
+            return self._replies.popleft()
 
     def close(self) -> None:
         """Stop observing."""
@@ -147,7 +153,7 @@ class Observation:
 
     async def _find_leader(self) -> None:
         """Read the current leader and watch its key, or watch the whole queue if there is no leader."""
-        reply = await retry(self._election.first, self._limits)
+        reply = await self._client.outages.retry(self._election.first)
         start = reply.header.revision + 1
         self._is_vacant = not reply.kvs
         if reply.kvs:

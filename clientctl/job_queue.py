@@ -11,6 +11,7 @@ import trio
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
 from clientctl.errors import KeyValueError
+from clientctl.handles.blocks import trio_block
 from clientctl.leases import Lease, lease_lost
 from clientctl.recipes.job_dispatcher import WorkerClient, now_ms
 from clientctl.recipes.job_keys import Attempts, JobKeys, is_held
@@ -177,7 +178,7 @@ class Queue:
         request = range_request(self._keys.jobs, prefix=True, count_only=True)
         return (await self._client.execute_range(request, timeout=timeout)).count
 
-    @asynccontextmanager
+    @trio_block
     async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Job]:
         """Wait for a free job, and claim it while the block runs. Raises `WaitTimeout` if there is none after
         `timeout`.

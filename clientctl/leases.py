@@ -15,6 +15,7 @@ from clientctl.config import CLOCK_DRIFT_MAX, LEASE_MARGIN_S, LeaseLimits
 from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_HEALTH, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import LeaseLost, not_done
+from clientctl.handles.failures import Attempts, FailureLog, cluster_failures
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
@@ -136,8 +137,10 @@ def lease_lost(lease_id: int) -> LeaseLost:
 class LeaseKeeper:
     """Renews all leases of a client from one task, `run`. Lease holders use `kept`."""
 
-    def __init__(self, link: SharedLink, limits: LeaseLimits) -> None:
+    def __init__(self, link: SharedLink, limits: LeaseLimits, failures: FailureLog | None = None) -> None:
         self._link = link
+        self._attempts = Attempts(failures or cluster_failures())
+        link.on_failed = self._on_failed
         self._limits = limits
         self._leases: dict[int, Lease] = {}
         # A heap of (due time, tie-breaker, lease). An entry is stale, and ignored, if its time differs from
@@ -168,6 +171,8 @@ class LeaseKeeper:
             finally:
                 del self._leases[lease_id]
                 self._due.on_cancelled()
+                if not self._is_renewal_due:
+                    self._attempts.abandoned()
                 was_lost = not lease.remaining_s
                 lease.refused()  # locks in other tasks must end before the lease is revoked
         if was_lost:
@@ -196,6 +201,17 @@ class LeaseKeeper:
                     lease.refused()
                 # Let the holders exit first, so that no more renewals are sent for these leases.
                 await trio.lowlevel.checkpoint()
+
+    @property
+    def _is_renewal_due(self) -> bool:
+        if not self._leases:
+            return False
+        return bool(self._unanswered) or (bool(self._due) and self._due.peek()[0] <= trio.current_time())
+
+    def _on_failed(self, error: Status) -> None:
+        # Without a renewal to send, no reply would show that the next connection works.
+        if self._is_renewal_due:
+            self._attempts.failed(error.text)
 
     def _refused_by(self, error: Status) -> list[Lease]:
         """Return the leases that a refusal applies to. Servers respond in order, and stop at the first lease
@@ -264,6 +280,7 @@ class LeaseKeeper:
             while True:
                 for response in await stream.receive_all():
                     self._link.served()
+                    self._attempts.succeeded()
                     if (lease := self._unanswered.pop(response.ID, None)) is not None:
                         lease.renewed(response, self._limits.renewal_pause_min_s)
                         self._schedule(lease)

@@ -5,7 +5,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
-    AsyncContextDecorator,
     asynccontextmanager,
     contextmanager,
     suppress,
@@ -18,7 +17,10 @@ import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import LOCK_FAILURES_KEPT, LeaseLimits
-from clientctl.errors import WaitTimeout
+from clientctl.errors import KeyValueError, WaitTimeout
+from clientctl.handles.decorators import AsyncGuard
+from clientctl.handles.dropping import unreleasable, warn_of_drop, when_dropped
+from clientctl.handles.failures import log
 from clientctl.leases import Lease
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
@@ -116,6 +118,10 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         state = "not acquired" if not self.locked() else "lost" if self.lost else "held"
         return f"<Mutex {quoted(self.name)}, {state}>"
 
+    @property
+    def _description(self) -> str:
+        return f"{'a permit of' if self._has_one_user else 'the lock'} {quoted(self.name)}"
+
     @abstractmethod
     def _current(self) -> Held[_Lease_co] | None:
         """Return the lock that this object has acquired and not yet released."""
@@ -191,7 +197,7 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         return seconds_of(timeout)
 
 
-class Mutex(BaseMutex[Lease], AsyncContextDecorator):
+class Mutex(BaseMutex[Lease], AsyncGuard):
     """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
     times. Tasks that share it exclude each other. It is not reentrant."""
 
@@ -251,6 +257,7 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
                 self._end_turn()
                 raise
             self._keeper = keeper
+            keeper.outlive(self, self._description)
             return True
         return False
 
@@ -290,6 +297,17 @@ class _Keeper:
         self._block = block
         self._stopping, self._stopped = trio.Event(), trio.Event()
         self._error: Exception | None = None
+        self._orphan = ""
+        """What is held, once nobody can release it."""
+
+    def outlive(self, mutex: Mutex, what: str) -> None:
+        """Warn if `mutex` is garbage collected before `stop`. The lock stays held."""
+        self._finalizer = when_dropped(mutex, partial(self._on_dropped, what))
+
+    def _on_dropped(self, what: str) -> None:
+        self._orphan = what
+        if not self._stopped.is_set():
+            warn_of_drop(unreleasable(what))
 
     async def run(self, task_status: trio.TaskStatus[Lock]) -> None:
         is_started = False
@@ -302,11 +320,14 @@ class _Keeper:
             if not is_started:
                 raise
             self._error = error
+            if self._orphan and isinstance(error, KeyValueError):
+                log.warning("%s is lost: %s", self._orphan, error)
         finally:
             self._stopped.set()
 
     async def stop(self) -> None:
         self._stopping.set()
+        self._finalizer.detach()
         with trio.CancelScope(shield=True):  # bounded by `LeaseLimits.release_timeout_s`
             await self._stopped.wait()
         if self._error is not None:

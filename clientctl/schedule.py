@@ -19,10 +19,10 @@ import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown
+from clientctl.handles.failures import log
 from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.due_times import Times as Times
-from clientctl.recipes.outages import log, retry
 from clientctl.requests import compare, put_request
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.lineage import differ
@@ -109,7 +109,7 @@ class Schedule:
         while True:
             claim = self._interrupted.popleft() if self._interrupted else await self._next_claim()
             try:
-                revision = await retry(partial(self._attempt, claim), self._limits)
+                revision = await self._client.outages.retry(partial(self._attempt, claim))
             except (trio.Cancelled, KeyboardInterrupt):
                 claim.is_uncertain = True
                 self._interrupted.append(claim)
@@ -125,7 +125,7 @@ class Schedule:
     async def _next_claim(self) -> _Claim:
         """Wait until a tick is due."""
         while True:
-            last = await retry(self._read_or_reset, self._limits)
+            last = await self._client.outages.retry(self._read_or_reset)
             due = self._times.after(self._time_of(last))
             with skipped_time.until_a_skip():
                 if (wait_s := (due - self._now()).total_seconds()) > 0:

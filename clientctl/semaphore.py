@@ -1,13 +1,14 @@
 """Named semaphores. They use the queue of a lock, in which the oldest `limit` keys are the holders."""
 
 from collections.abc import Callable, Iterator
-from contextlib import AsyncContextDecorator, contextmanager
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import trio
 
 from clientctl.arguments.durations import Duration
+from clientctl.handles.decorators import AsyncGuard
 from clientctl.leases import Lease
 from clientctl.lock import NOT_ACQUIRED, NOT_THE_CALLERS, BaseMutex, Held, Lock, Mutex
 from clientctl.recipes.callers import Caller
@@ -100,7 +101,7 @@ def _current_task() -> object:
     return trio.lowlevel.current_task() if trio.lowlevel.in_trio_task() else None
 
 
-class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
+class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
     """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks that
     share it should each call `new_permit`; otherwise it infers from the call stack whose permit is meant."""
 

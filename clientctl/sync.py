@@ -15,12 +15,12 @@ Threads may share a client. Ctrl-C cancels the current operation. A lost lease c
 leaving the block raises `LeaseLost`, and `lost` can be polled before that.
 """
 
-import inspect
 import math
 import threading
 import time
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, ContextDecorator, contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from os import PathLike
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
@@ -42,12 +42,15 @@ from clientctl.config import (
     LeaseLimits,
 )
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
+from clientctl.handles.blocks import Deferred, OpenBlocks, is_with_statement
+from clientctl.handles.decorators import Guard, finished, refuse_async, refuse_generator
 from clientctl.job_queue import Job
 from clientctl.recipes.callers import Caller
-from clientctl.recipes.leading import Term
+from clientctl.recipes.leading import Terms
 from clientctl.recipes.update import Update
 from clientctl.requests import Consistency, Data, to_bytes
 from clientctl.semaphore import BaseSemaphore
+from clientctl.threads import holds
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
 from clientctl.threads.thread_safe_handles import (
     CacheHandle,
@@ -57,7 +60,6 @@ from clientctl.threads.thread_safe_handles import (
     Lock,
     MutexHandle,
     QueueHandle,
-    lease_on_trio,
 )
 from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle
 from clientctl.threads.trio_thread import HeldContext, TrioThread
@@ -125,7 +127,10 @@ class _Iterator(IteratorHandle[_R], Generator[_R, None, None]):
     def send(self, value: None) -> _R:
         while not self._is_closed:
             if self._items:
-                return self._items.popleft()
+                try:
+                    return self._items.popleft()
+                except IndexError:  # another thread was first
+                    continue
             try:
                 self._thread.wait(self._fill)
             except StopAsyncIteration:
@@ -146,23 +151,13 @@ def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
     return call
 
 
-@contextmanager
-def _enter_on_thread(
-    thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
-) -> Iterator[tuple[_T, HeldContext[_T]]]:
-    """Hold a lease, a leadership or a job of the Trio client for the block."""
-    context = HeldContext(thread, manager, waits_for_leave=True)
-    try:
-        value = context.enter().result()
-        try:
-            yield value, context
-        except BaseException:
-            _leave(context, has_failed=True)
-            raise
-        _leave(context)
-    except BaseException:
-        context.abandon()
-        raise
+def _enter(context: HeldContext[_T], handle: object, what: str, *, is_statement: bool) -> _T:
+    """Enter a context for `handle`, and return its value. The caller abandons it after an exception."""
+    context.abandon_with(handle)  # Ctrl-C can keep a `with` statement from calling `__exit__`
+    value = context.enter().result()
+    if not is_statement:
+        context.outlive(handle, what)
+    return value
 
 
 def _leave(context: HeldContext[_T], *, has_failed: bool = False) -> None:
@@ -177,10 +172,39 @@ def _leave(context: HeldContext[_T], *, has_failed: bool = False) -> None:
         raise
 
 
+class _Block(Deferred[holds.Hold[_T]], Guard):
+    """Holds a lease, a leadership or a job while its block runs."""
+
+    def __enter__(self) -> _T:
+        self._begin()
+        hold, context = self._source, None
+        try:
+            context = self._context = hold.new_context()
+            on_trio = _enter(context, self, hold.what, is_statement=is_with_statement())
+            self._value, _ = hold.value_of(on_trio, context)
+            return self._value
+        except BaseException:
+            if context is not None:
+                context.abandon()
+            self._end()
+            raise
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if kind is None:
+                self._source.on_success(self._value)
+            _leave(self._context, has_failed=kind is not None)
+        except BaseException:
+            self._context.abandon()
+            raise
+        finally:
+            self._end()
+
+
 class Client:
     """A blocking client for proxyd, raftd nodes or etcd. Use it in a `with` block, or `close` it. Any number
-    of threads may share it. A forked child reconnects automatically, but does not inherit the parent's
-    leases, locks and watches."""
+    of threads may share it, and the last of their blocks closes it. A forked child reconnects automatically,
+    but does not inherit the parent's leases, locks and watches."""
 
     def __init__(
         self,
@@ -203,6 +227,7 @@ class Client:
             password=password,
             plaintext_networks=plaintext_networks,
         )
+        self._blocks = OpenBlocks()
         self._background = Background(self, make)
         try:
             self.endpoints = self.on_trio.endpoints
@@ -248,14 +273,21 @@ class Client:
         return self._background.client
 
     def close(self) -> None:
-        """Close the client, failing any operations that other threads are waiting for. Idempotent."""
+        """Close the client, failing any operations that other threads are waiting for. Idempotent.
+
+        A lock that is still held is not released, because its holder may be working: it is `lost` at once,
+        and expires after its `ttl`.
+        """
         self._background.close()
 
     def __enter__(self) -> Self:
+        self._background.check_open()
+        self._blocks.begin()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        if self._blocks.end():
+            self.close()
 
     put = _wrap_call(trio_client.Client.put)
     get = _wrap_call(trio_client.Client.get)
@@ -297,12 +329,9 @@ class Client:
     lease_time_to_live = _wrap_call(trio_client.Client.lease_time_to_live)
     leases = _wrap_call(trio_client.Client.leases)
 
-    @contextmanager
-    def lease(self, ttl: Duration, *, lease_id: int = 0) -> Iterator[Lease]:
+    def lease(self, ttl: Duration, *, lease_id: int = 0) -> _Block[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
-        grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
-        with _enter_on_thread(self.thread, grant) as (lease, context):
-            yield Lease(lease, context)
+        return _Block("lease", holds.of_lease(self, ttl, lease_id))
 
     @documented_as(trio_client.Client.lock, returns="Mutex")
     def lock(
@@ -342,19 +371,19 @@ class Client:
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
-        if inspect.iscoroutinefunction(function):
-            raise TypeError("the blocking client cannot run an async function: use clientctl.aio")
-        election = self.election(name, ttl=ttl)
+        refuse_async(function)
+        refuse_generator(function)
+        election, terms = self.election(name, ttl=ttl), Terms(name)
         while True:
-            with Term(name):
-                with election.campaign(value) as leadership:
-                    return function(leadership)
+            with terms, election.campaign(value) as leadership:
+                terms.on_elected()
+                return finished(function, function(leadership))
             # Without a pause, a function that fails at once would campaign in a tight loop.
             time.sleep(LeaseLimits().renewal_pause_min_s)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> "Cache":
-        """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or its
-        `with` block ends.
+        """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or
+        garbage collected, or its `with` block ends.
 
         It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
@@ -395,15 +424,18 @@ class Client:
 Client.__doc__ = with_arguments(Client.__doc__)
 
 
-class Mutex(MutexHandle, ContextDecorator):
+class Mutex(MutexHandle, Guard):
     """Returned by `Client.lock`, and used like a `threading.Lock`: in `with`, or by `acquire` and `release`,
     any number of times. Threads that share it exclude each other. It is not reentrant."""
 
     def __enter__(self) -> Lock:
+        return self._begin_block(is_statement=is_with_statement())
+
+    def _begin_block(self, *, is_statement: bool) -> Lock:
         context = self._new_context(self._timeout_s)
         try:
-            context.abandon_with(self)  # Ctrl-C can keep `__exit__` from running
-            return self._record_acquisition(context, context.enter().result())
+            on_trio = _enter(context, self, self._description, is_statement=is_statement)
+            return self._record_acquisition(context, on_trio)
         except BaseException:
             context.abandon()
             raise
@@ -418,9 +450,12 @@ class Mutex(MutexHandle, ContextDecorator):
         context = self._new_context(self._wait_s(blocking, timeout))
         try:
             with self._noting_outcome(self._caller(threading.get_ident())):
-                self._record_acquisition(context, context.enter().result())
+                self._record_acquisition(
+                    context, _enter(context, self, self._description, is_statement=False)
+                )
             return True
         except WaitTimeout:
+            context.abandon()
             return False
         except BaseException:
             context.abandon()
@@ -433,13 +468,13 @@ class Mutex(MutexHandle, ContextDecorator):
         _leave(self._to_release())
 
 
-class Semaphore(BaseSemaphore[Lease, Mutex], ContextDecorator):
+class Semaphore(BaseSemaphore[Lease, Mutex], Guard):
     """Returned by `Client.semaphore`. Use it in `with`, or call `acquire` and `release`. Threads that share
     it should each call `new_permit`; otherwise it has to infer from the call stack whose permit is meant."""
 
     def __enter__(self) -> Lock:
         with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
-            return permit.__enter__()
+            return permit._begin_block(is_statement=is_with_statement())
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._to_release(Caller.of_method(self._runner()), has_block=True).__exit__(kind)
@@ -476,18 +511,15 @@ class Queue(QueueHandle):
         return self._client.thread.wait(partial(self._queue.length, timeout=timeout))
 
     @documented_as(job_queue.Queue.take)
-    @contextmanager
-    def take(self, *, timeout: Duration | None = None) -> Iterator[Job]:
-        with _enter_on_thread(self._client.thread, partial(self._queue.claim, timeout)) as (job, _):
-            yield job
-            job.is_done = True
+    def take(self, *, timeout: Duration | None = None) -> _Block[Job]:
+        return _Block("take", holds.of_job(self, timeout))
 
 
 class Watch(WatchHandle):
-    """An iterator over events. It runs until it is closed, or its `with` block ends.
+    """An iterator over events. It runs until it is closed or garbage collected, or its `with` block ends.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
-    stops when another thread closes the watch.
+    stops when the watch is closed, or when its client is closed during the loop.
     """
 
     def __init__(
@@ -501,40 +533,54 @@ class Watch(WatchHandle):
             raise
 
     async def _start(self) -> None:
-        watch = self._on_trio()  # bad arguments raise here
+        self._on_trio()  # bad arguments raise here
         with suppress(KeyValueError):  # entering or reading raises it again
-            await watch.__aenter__()
+            await self._open()
 
     def __enter__(self) -> Self:
+        self._begin_block()
         try:
             self._thread.wait(self._open)
             return self
         except BaseException:
-            self.close()
+            self._end_block()
             raise
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        self._end_block()
 
     def __iter__(self) -> Self:
+        self._begin_loop()
         return self
 
     def __next__(self) -> Event:
-        while not self._has_event():
+        if not self._has_loop:
+            self._begin_loop()
+        while True:
+            if self._has_event():
+                try:
+                    return self._events.popleft()
+                except IndexError:  # another thread was first
+                    continue
             try:
-                self._thread.wait(self._fill)
+                self._thread.wait(partial(self._fill, takes_events=True))
             except (trio.ClosedResourceError, ClientClosed):
-                raise StopIteration from None
-        return self._events.popleft()
+                if self._has_ended_on_purpose:
+                    raise StopIteration from None
+                raise
 
     def receive(self, *, timeout: Duration | None = None) -> WatchResponse:
         """Return the next response, which holds the events of one or more complete revisions.
 
         Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
-        while not self._has_response():
+        while True:
+            if self._has_response():
+                try:
+                    return self._responses.popleft()
+                except IndexError:  # another thread was first
+                    continue
             self._thread.wait(partial(self._fill, timeout))
-        return self._responses.popleft()
 
     def request_progress(self) -> None:
         """Request a progress notification: a response without events that carries the server's revision."""
@@ -550,30 +596,42 @@ class Cache(CacheHandle):
         self._latest: cache.Cache | None = None
         """In a forked child, this is the parent's cache until the child has created its own."""
         self._is_closed = False
+        self._blocks = OpenBlocks()
+        # A strong reference would be a cycle, and a dropped cache would run until the next collection.
+        self._context = PerProcess(partial(Cache._start, weakref.ref(self), prefix, stale_after))
 
-        def enter() -> HeldContext[cache.Cache]:
-            on_trio, inherited = client.on_trio, self._latest
+    @staticmethod
+    def _start(
+        reference: "weakref.ref[Cache]", prefix: Data, stale_after: Duration
+    ) -> HeldContext[cache.Cache]:
+        handle = reference()
+        assert handle is not None, "only its own methods call this"
+        on_trio, inherited = handle._client.on_trio, handle._latest
 
-            def make() -> cache.Cache:
-                made = on_trio.cache(prefix, stale_after=stale_after)
-                made.fallback = None if inherited is None else inherited.snapshot()
-                return made
+        def make() -> cache.Cache:
+            made = on_trio.cache(prefix, stale_after=stale_after)
+            made.fallback = None if inherited is None else inherited.snapshot()
+            return made
 
-            context = HeldContext(client.thread, make)
-            try:
-                self._latest = context.enter().result()
-            except BaseException:
-                context.abandon()
-                raise
-            return context
-
-        self._context = PerProcess(enter)
+        context = HeldContext(handle._client.thread, make)
+        try:
+            context.abandon_with(handle)
+            handle._latest = context.enter().result()
+        except BaseException:
+            context.abandon()
+            raise
+        return context
 
     def __enter__(self) -> Self:
+        if self._is_closed:
+            raise ClientClosed(cache.CLOSED_TEXT)
+        self._client.thread.check_open()
+        self._blocks.begin()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        if self._blocks.end():
+            self.close()
 
     @property
     def on_trio(self) -> cache.Cache:
@@ -591,7 +649,7 @@ class Cache(CacheHandle):
         return self._client.thread.wait(partial(self.on_trio.wait, revision, timeout=timeout))
 
     def close(self) -> None:
-        """Stop updating the cache. Leaving the `with` block does the same."""
+        """Stop updating the cache, which stays readable. Leaving the `with` block does the same."""
         self._is_closed = True
         if (context := self._context.peek()) is not None:
             with suppress(ClientClosed):
@@ -601,17 +659,14 @@ class Cache(CacheHandle):
 class Election(ElectionHandle):
     """A named election. Candidates lead one at a time, in order of arrival."""
 
-    @contextmanager
     def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
-    ) -> Iterator["Leadership"]:
+    ) -> _Block["Leadership"]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
-        campaign = partial(self._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
-        with _enter_on_thread(self._thread, campaign) as (leadership, context):
-            yield Leadership(self._thread, leadership, Lease(leadership.lease, context))
+        return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
     def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""

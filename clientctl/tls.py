@@ -100,7 +100,7 @@ class Credentials:
         # Imported lazily: it is slow to load, and --help does not need it.
         import trio
 
-        with suppress(ValueError):
+        with suppress(ValueError, RuntimeError):  # the latter if no thread can be started just now
             await trio.to_thread.run_sync(self._reload)
         return self._credentials
 

@@ -5,6 +5,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable
 from typing import Protocol, Self
 
+import trio
+
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.key_ranges import Data
 from clientctl.config import (
@@ -57,12 +59,17 @@ class Pages:
         self._revision = 0
         self._cluster_id = 0
         self._returned = 0
+        self._reading = trio.Lock()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> RangeResponse:
         """Return the next page. Raises `NotDone`."""
+        async with self._reading:  # tasks that share the iterator would request the same page
+            return await self._read_next()
+
+    async def _read_next(self) -> RangeResponse:
         while (request := self._next) is not None:
             reply = await self._read_page(request)
             if self._is_single_page:

@@ -50,6 +50,8 @@ class SharedLink:
         self.dial = dial
         self.on_dial_failed: Callable[[str], None] = lambda address: None
         """Called with the address of a failure that no caller sees, because no link came of it."""
+        self.on_failed: Callable[[Status], None] = lambda error: None
+        """Called with `last_error` after each failure to dial, and after each one that a caller reports."""
         self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
         self._race = race or EndpointRace(addresses, dial)
@@ -208,6 +210,7 @@ class SharedLink:
             self._leaderless = self.address
         elif self._leaderless == self.address:
             self._leaderless = None
+        self.on_failed(self.last_error or error)
         has_answered = names_no_leader(error) or errors.TIMEOUT_APPLIED_INDEX.matches(error)
         if error.known_outcome == Outcome.NOT_DONE and not has_answered:
             self._failing_since = min(self._failing_since, trio.current_time())

@@ -10,9 +10,11 @@ from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.lifetime import CLOSED
 from clientctl.connection.link import REFUSALS, REQUIRE_HEALTH, REQUIRE_LEADER, WATCH, Link
 from clientctl.connection.shared_link import DIAL_TIMED_OUT, SharedLink
+from clientctl.connection.subscription import Stage, Subscription
 from clientctl.connection.watch_position import ALL_WATCHES, WatchPosition
 from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done, not_done_error
-from clientctl.watch import Stage, Watch
+from clientctl.handles.failures import Attempts, FailureLog
+from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -29,29 +31,31 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
 class WatchStreams:
-    """Serves all watches from one task, `run`. `make` returns a watch, which then calls `add`, `resume`,
-    `drop` and `ask_progress`."""
+    """Serves all watches from one task, `run`. `make` returns a watch, whose subscription then calls
+    `add`, `resume`, `drop` and `ask_progress`."""
 
-    def __init__(self, link: SharedLink, limits: WatchLimits, seen: Seen) -> None:
+    def __init__(self, link: SharedLink, limits: WatchLimits, seen: Seen, failures: FailureLog) -> None:
         self._link = link
+        self._attempts = Attempts(failures)
+        link.on_failed = self._on_failed
         self._limits = limits
         self._seen = seen
         self._lineage = Lineage(0)
         """The last lineage that a server was asked for."""
         # All active watches; an ordered set.
-        self._watches: dict[Watch, None] = {}
+        self._watches: dict[Subscription, None] = {}
         # Send queues: the watches to create, and other requests.
-        self._to_create: dict[Watch, None] = {}
+        self._to_create: dict[Subscription, None] = {}
         self._requests: deque[WatchRequest] = deque()
         # Watches by their id on the stream. Ids are never reused, so late responses for an ended watch can be
         # recognized. Servers answer create requests in order.
-        self._creating: dict[int, Watch] = {}
-        self._live: dict[int, Watch] = {}
-        self.starting: dict[Watch, trio.Event] = {}
+        self._creating: dict[int, Subscription] = {}
+        self._live: dict[int, Subscription] = {}
+        self.starting: dict[Subscription, trio.Event] = {}
         """The watches that start at a server's current revision, until a server has created them."""
         # The member that has last sent the watches away, and those that it was serving then.
         self._moved_from = ""
-        self._moved: set[Watch] = set()
+        self._moved: set[Subscription] = set()
         self._last_id = 0
         self._progress_wanted = False
         self._closed = False
@@ -67,7 +71,7 @@ class WatchStreams:
             watch.position.cluster_id = self._seen.cluster_id
         return watch
 
-    def start(self, watch: Watch) -> None:
+    def start(self, watch: Subscription) -> None:
         """Start a watch, so that it sees every write that waits for `until_started` from now on."""
         watch.start()
         if watch in self._watches and not watch.position.next_revision:
@@ -110,9 +114,13 @@ class WatchStreams:
             for watch in [watch for watch in self._watches if not watch.created_revision]:
                 self._end(watch, not_done_error(failure))
 
+    def _on_failed(self, error: Status) -> None:
+        if self._to_create:
+            self._attempts.failed(error.text)
+
     # Called by watches
 
-    def add(self, watch: Watch) -> None:
+    def add(self, watch: Subscription) -> None:
         if self._closed:
             watch.end(trio.ClosedResourceError(CLOSED))
             return
@@ -122,15 +130,15 @@ class WatchStreams:
         self._watches[watch] = None
         self._queue_creation(watch)
 
-    def resume(self, watch: Watch) -> None:
+    def resume(self, watch: Subscription) -> None:
         self._queue_creation(watch)
 
-    def drop(self, watch: Watch) -> None:
+    def drop(self, watch: Subscription) -> None:
         self._forget(watch)
         if watch.stage is Stage.LIVE:
             self._send_cancel(watch)
 
-    def give_up(self, watch: Watch) -> None:
+    def give_up(self, watch: Subscription) -> None:
         timeout = Status(errors.UNAVAILABLE, "the watch could not be opened in time")
         self._end(watch, not_done_error(timeout.because(self._why_not_created())))
 
@@ -216,7 +224,7 @@ class WatchStreams:
         else:
             self._deliver(live, response)
 
-    def _deliver(self, watch: Watch, response: WatchResponse) -> None:
+    def _deliver(self, watch: Subscription, response: WatchResponse) -> None:
         if not watch.take(response):
             self._send_cancel(watch)
             watch.position.lost()
@@ -231,6 +239,7 @@ class WatchStreams:
             watch.id = response.watch_id
             self._live[watch.id] = watch
             self._link.reached()
+            self._attempts.succeeded()
             cluster_id = response.header.cluster_id
             self._seen.on_lineage(cluster_id)
             if watch not in self._watches:  # it was closed before the server had created it
@@ -270,7 +279,7 @@ class WatchStreams:
         is_known = self._lineage.id == cluster_id
         return is_known and position.next_revision - 1 <= self._lineage.shared_with(position.cluster_id)
 
-    def _canceled(self, watch: Watch, response: WatchResponse) -> None:
+    def _canceled(self, watch: Subscription, response: WatchResponse) -> None:
         """Recreate a watch that the server cancelled, or fail it if its history is compacted."""
         del self._live[watch.id]
         watch.cancellations += 1
@@ -283,7 +292,7 @@ class WatchStreams:
             watch.position.lost()
             self._queue_creation(watch)
 
-    def _on_compacted(self, watch: Watch, revision: int) -> None:
+    def _on_compacted(self, watch: Subscription, revision: int) -> None:
         """End the watch, unless the member that it has left may still have its history. Raises Status then,
         to take the stream back there."""
         if watch in self._moved and self._link.address != self._moved_from:
@@ -294,12 +303,12 @@ class WatchStreams:
 
     # Bookkeeping
 
-    def _queue_creation(self, watch: Watch) -> None:
+    def _queue_creation(self, watch: Subscription) -> None:
         watch.stage = Stage.WANTED
         self._to_create[watch] = None
         self._work.set()
 
-    def _send_cancel(self, watch: Watch) -> None:
+    def _send_cancel(self, watch: Subscription) -> None:
         """Cancel a watch on the server."""
         del self._live[watch.id]
         self._requests.append(WatchRequest(cancel_request=WatchCancelRequest(watch_id=watch.id)))
@@ -316,18 +325,22 @@ class WatchStreams:
             watch.position.lost()
             if watch.stage is not Stage.RESTING:
                 self._queue_creation(watch)
+        if not self._to_create:
+            self._attempts.abandoned()
 
-    def _end(self, watch: Watch, error: Exception) -> None:
+    def _end(self, watch: Subscription, error: Exception) -> None:
         self._forget(watch)
         watch.end(error)
 
-    def _forget(self, watch: Watch) -> None:
+    def _forget(self, watch: Subscription) -> None:
         self._watches.pop(watch, None)
         self._moved.discard(watch)
         self._to_create.pop(watch, None)
+        if not (self._to_create or self._creating):
+            self._attempts.abandoned()
         self._settle(watch)
 
-    def _settle(self, watch: Watch) -> None:
+    def _settle(self, watch: Subscription) -> None:
         if (is_settled := self.starting.pop(watch, None)) is not None:
             is_settled.set()
 

@@ -18,6 +18,7 @@ from clientctl.etcd3.members import Member
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions, request_of
 from clientctl.etcd3.utils import increment_last_byte, lease_to_id, to_bytes
 from clientctl.etcd3.watch import Callback, Watcher, WatchResponse
+from clientctl.handles.blocks import OpenBlocks
 from clientctl.requests import (
     Data,
     SortOrder,
@@ -98,6 +99,7 @@ class Etcd3Client:
         self.uses_secure_channel = ca_cert is not None
         self.timeout = timeout
         self.transactions = Transactions()
+        self._blocks = OpenBlocks()
         with translated():
             self._client = Client(
                 [f"{'https' if self.uses_secure_channel else 'http'}://{host}:{port}"],
@@ -118,10 +120,13 @@ class Etcd3Client:
         self._client.close()
 
     def __enter__(self) -> Self:
+        self._client.thread.check_open()
+        self._blocks.begin()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        if self._blocks.end():
+            self.close()
 
     # Reading
 

@@ -4,12 +4,15 @@ python-etcd3's own locks, but not with `Client.lock`."""
 import time
 import uuid
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Protocol, Self
 
 from clientctl.arguments.durations import Duration, seconds_of
 from clientctl.etcd3.exceptions import WatchTimedOut
 from clientctl.etcd3.leases import Lease
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions
+from clientctl.handles.dropping import Finalizer, unreleasable, warn_of_drop, when_dropped
+from clientctl.handles.failures import log
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, TxnResponse, WatchCreateRequest
 
 
@@ -38,6 +41,7 @@ class Lock:
         self.key = self.lock_prefix + self.name
         self.lease: Lease | None = None
         self.uuid = uuid.uuid1().bytes
+        self._finalizer: Finalizer | None = None
 
     def __repr__(self) -> str:
         return f"<Lock {self.name!r}>"
@@ -54,6 +58,7 @@ class Lock:
             )
             if reply.succeeded:
                 self.lease = lease
+                self._warn_if_dropped_within(lease.ttl)
                 return True
             lease.revoke()
             left_s = None if deadline is None else deadline - time.monotonic()
@@ -71,6 +76,7 @@ class Lock:
 
     def release(self) -> bool:
         """Release the lock. Return True if it was held."""
+        self._warn_if_dropped_within(0)
         parts = self.etcd_client.transactions
         is_ours = parts.value(self.key) == self.uuid
         return self.etcd_client.execute_transaction([is_ours], [parts.delete(self.key)]).succeeded
@@ -79,7 +85,16 @@ class Lock:
         """Renew the lock's lease."""
         if self.lease is None:
             raise ValueError("the lock has no lease: acquire it first")
-        return self.lease.refresh()
+        replies = self.lease.refresh()
+        if self._finalizer is not None:
+            self._warn_if_dropped_within(replies[0].TTL)
+        return replies
+
+    def _warn_if_dropped_within(self, held_s: float) -> None:
+        if self._finalizer is not None:
+            self._finalizer.detach()
+        warn = partial(_warn_if_held, self.name, time.monotonic() + held_s)
+        self._finalizer = when_dropped(self, warn) if held_s > 0 else None
 
     def is_acquired(self) -> bool:
         """True if this object holds the lock."""
@@ -90,4 +105,11 @@ class Lock:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        was_acquired = self._finalizer is not None
+        if not self.release() and was_acquired:  # python-etcd3 raises nothing here
+            log.warning("the lock %r has expired before the end of its block", self.name)
+
+
+def _warn_if_held(name: str, expires_at: float) -> None:
+    if time.monotonic() < expires_at:
+        warn_of_drop(unreleasable(f"the lock {name!r}"))

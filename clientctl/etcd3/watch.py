@@ -1,5 +1,6 @@
 """python-etcd3's watches: iterators, and callbacks that run on their own threads."""
 
+import itertools
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -41,6 +42,7 @@ class Watch:
     def __init__(self, client: Client, request: WatchCreateRequest, timeout: Duration | None) -> None:
         """Create the watch within `timeout` seconds, or raise WatchTimedOut."""
         self._client = client
+        self._is_closed = False
         self._thread, self._on_trio = client.thread, client.on_trio
         self._thread.wait(partial(self._begin, request, timeout_of(timeout)))
 
@@ -59,7 +61,9 @@ class Watch:
             with translated():
                 answer = self._thread.wait(partial(self._receive, timeout_of(timeout)))
         except (trio.ClosedResourceError, ClientClosed):
-            return None
+            if self._is_closed or self._thread.was_closed_on_purpose:
+                return None
+            raise
         return WatchResponse(answer.header, [new_event(event) for event in answer.events])
 
     async def _receive(self, timeout: float) -> Future:
@@ -68,6 +72,8 @@ class Watch:
         raise WatchTimedOut
 
     def __iter__(self) -> Iterator[WatchResponse]:
+        if not self._is_closed:
+            self._thread.check_open()  # only a loop that is running when the client closes ends quietly
         while (response := self.receive()) is not None:
             yield response
 
@@ -89,6 +95,7 @@ class Watch:
                 return
 
     def close(self) -> None:
+        self._is_closed = True
         self._thread.call_soon(self._watch.close)
 
 
@@ -99,7 +106,7 @@ class Watcher:
         self._client = client
         self._timeout = timeout
         self._watches: dict[int, Watch] = {}
-        self._last_id = 0
+        self._ids = itertools.count(1)
 
     def begin(
         self,
@@ -125,10 +132,21 @@ class Watcher:
         """Start a watch that calls `callback`, with the arguments of `begin`, and return its id. Raises
         WatchTimedOut."""
         watch = self.begin(key, **options)
-        self._last_id += 1
-        self._watches[self._last_id] = watch
-        threading.Thread(target=watch.call, args=(callback,), name="etcd3-watch", daemon=True).start()
-        return self._last_id
+        watch_id = next(self._ids)
+        self._watches[watch_id] = watch
+
+        def call() -> None:
+            try:
+                watch.call(callback)
+            finally:
+                self._watches.pop(watch_id, None)
+
+        try:
+            threading.Thread(target=call, name="etcd3-watch", daemon=True).start()
+        except RuntimeError:  # no thread can be started, so the caller gets no id to cancel
+            self.cancel(watch_id)
+            raise
+        return watch_id
 
     def cancel(self, watch_id: int) -> None:
         """Cancel a watch. Unknown ids are ignored."""

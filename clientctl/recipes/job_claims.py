@@ -10,10 +10,11 @@ import trio
 
 from clientctl.config import JOB_MOVED_BYTES_MAX, LeaseLimits
 from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
+from clientctl.handles import failures
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
-from clientctl.recipes.outages import is_loss, is_outage, is_temporary, retry
+from clientctl.recipes.outages import is_loss, is_outage, is_temporary, note_failure
 from clientctl.requests import Operation
 from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -44,18 +45,20 @@ class JobClaims:
 
         async def transact(request: TxnRequest) -> TxnResponse:
             nonlocal is_uncertain
-            while True:
-                try:
-                    reply = await self._client.execute_txn(request)
-                except KeyValueError as error:
-                    if not (is_temporary(error) or is_uncertain) or is_loss(error):
-                        raise
-                    is_uncertain |= isinstance(error, OutcomeUnknown)
-                    self._on_trouble(error)
-                    await trio.sleep(self._limits.renewal_pause_min_s)
-                else:
-                    lease.confirm(reply.header)
-                    return reply
+            with failures.Attempts(self._client.outages.failures) as attempts:
+                while True:
+                    try:
+                        reply = await self._client.execute_txn(request)
+                    except KeyValueError as error:
+                        if not (is_temporary(error) or is_uncertain) or is_loss(error):
+                            raise
+                        is_uncertain |= isinstance(error, OutcomeUnknown)
+                        self._on_trouble(error)
+                        note_failure(attempts, error)
+                        await trio.sleep(self._limits.renewal_pause_min_s)
+                    else:
+                        lease.confirm(reply.header)
+                        return reply
 
         reply = await transact(self._keys.claim(free, lease.id))
         counted = free.attempts._replace(begun=free.attempts.begun + 1)
@@ -132,7 +135,7 @@ class JobClaims:
 
         try:
             with suppress(trio.ClosedResourceError), lease.guard():
-                await retry(attempt, self._limits)
+                await self._client.outages.retry(attempt)
         except KeyValueError:
             lease.refused()  # nothing else would remove the claim
 

@@ -1,18 +1,23 @@
 """Decides when `Client.lead` campaigns again, for all three clients."""
 
+import time
+
 from clientctl.errors import KeyValueError
-from clientctl.recipes.outages import is_loss, is_temporary, log
+from clientctl.handles.failures import Attempts, FailureLog
+from clientctl.recipes.outages import is_loss, is_temporary
 from clientctl.requests import Data, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 
 
-class Term:
-    """A block around a campaign and the leader's function. It logs and suppresses an error that an outage, a
-    lack of space or the loss of the leadership explains, even if the function's own tasks have wrapped that
-    in a group."""
+class Terms:
+    """A block around each campaign and the leader's function. It suppresses an error that an outage, a lack
+    of space or the loss of the leadership explains, even if the function's own tasks have wrapped that in a
+    group. It logs the first such error, and the next victory."""
 
     def __init__(self, name: Data) -> None:
-        self._name = to_bytes(name)
+        election = f"election {quoted(to_bytes(name))}"
+        failures = FailureLog(f"{election}: campaigning again after", f"{election}: elected", time.monotonic)
+        self._attempts = Attempts(failures)
 
     def __enter__(self) -> None:
         return None
@@ -21,8 +26,11 @@ class Term:
         if (interrupt := _interrupt_before(error)) is not None:
             raise interrupt
         if is_explained := _is_explained(error):
-            log.warning("election %s: campaigning again after: %s", quoted(self._name), error)
+            self._attempts.failed(str(error), is_lasting=True)
         return is_explained
+
+    def on_elected(self) -> None:
+        self._attempts.succeeded()
 
 
 def _interrupt_before(error: BaseException | None) -> BaseException | None:

@@ -1,6 +1,5 @@
 """Keeps a client's waits going while the cluster has no quorum or no space."""
 
-import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -18,11 +17,10 @@ from clientctl.errors import (
     OutcomeUnknown,
     WaitTimeout,
 )
+from clientctl.handles.failures import Attempts, FailureLog
 from raftd.shared import errors
 
 _Value = TypeVar("_Value")
-
-log = logging.getLogger("clientctl")
 
 
 def is_outage(error: KeyValueError) -> bool:
@@ -51,26 +49,36 @@ def is_loss(error: KeyValueError) -> bool:
     return isinstance(error, LeaseLost) or errors.LEASE_NOT_FOUND.matches(error)
 
 
-async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
-    """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
-
-    The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
-    """
-    while True:
-        try:
-            return await operate()
-        except InvalidRequest:
-            raise
-        except KeyValueError:
-            await trio.sleep(limits.renewal_pause_min_s)
+def note_failure(attempts: Attempts, error: KeyValueError) -> None:
+    """Note a failed attempt that will be repeated. No failover explains a lack of space."""
+    attempts.failed(error.text, is_lasting=isinstance(error, NoSpace))
 
 
 class Outages:
-    """Repeats the steps of a wait through a temporary trouble, while `is_worth_waiting` returns True."""
+    """Repeats the steps of a wait through a temporary trouble, while `is_worth_waiting` returns True, and
+    reports the trouble to `failures`."""
 
-    def __init__(self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits) -> None:
+    def __init__(
+        self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits, failures: FailureLog
+    ) -> None:
+        self.failures = failures
         self._is_worth_waiting = is_worth_waiting
         self._pause_s = limits.renewal_pause_min_s
+
+    async def retry(self, operate: Callable[[], Awaitable[_Value]]) -> _Value:
+        """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
+
+        The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
+        """
+        with Attempts(self.failures) as attempts:
+            while True:
+                try:
+                    return await operate()
+                except InvalidRequest:
+                    raise
+                except KeyValueError as error:
+                    note_failure(attempts, error)
+                await trio.sleep(self._pause_s)
 
     async def outlast(
         self,
@@ -80,22 +88,20 @@ class Outages:
     ) -> _Value:
         """Repeat an idempotent operation until it is served, and tell `on_trouble` of each failure. Raises
         the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
-        has_warned = False
-        while True:
-            try:
-                return await operate()
-            except KeyValueError as error:
-                if not (is_temporary(error) and self._is_worth_waiting()):
-                    if isinstance(error, OutcomeUnknown):  # whatever it has left ends with its lease
-                        raise NotDone.from_status(error.as_status()) from error
-                    raise
-                if trio.current_time() + self._pause_s >= deadline:
-                    raise timeout_error(error) from error
-                on_trouble(error)
-                if not has_warned:
-                    has_warned = True
-                    log.warning("waiting for the cluster: %s", error.text)
-            await trio.sleep(self._pause_s)
+        with Attempts(self.failures) as attempts:
+            while True:
+                try:
+                    return await operate()
+                except KeyValueError as error:
+                    if not (is_temporary(error) and self._is_worth_waiting()):
+                        if isinstance(error, OutcomeUnknown):  # whatever it has left ends with its lease
+                            raise NotDone.from_status(error.as_status()) from error
+                        raise
+                    if trio.current_time() + self._pause_s >= deadline:
+                        raise timeout_error(error) from error
+                    on_trouble(error)
+                    note_failure(attempts, error)
+                await trio.sleep(self._pause_s)
 
     @asynccontextmanager
     async def rejoining(

@@ -12,7 +12,7 @@ import trio
 
 from clientctl.config import LeaseLimits
 from clientctl.errors import InvalidRequest
-from clientctl.recipes.outages import retry
+from clientctl.recipes.outages import Outages
 
 
 class Revocations:
@@ -24,7 +24,9 @@ class Revocations:
         revoke: Callable[[int], Awaitable[object]],
         nursery: Callable[[], trio.Nursery],
         limits: LeaseLimits,
+        outages: Outages,
     ) -> None:
+        self._outages = outages
         self._revoke = revoke
         self._nursery = nursery
         self._limits = limits
@@ -48,6 +50,6 @@ class Revocations:
         try:
             # The lease has ended already, or this user may no longer end it, or the client is closed.
             with suppress(InvalidRequest, trio.ClosedResourceError):
-                await retry(partial(self._revoke, lease_id), self._limits)
+                await self._outages.retry(partial(self._revoke, lease_id))
         finally:
             self._pending.pop(lease_id).set()

@@ -15,9 +15,9 @@ import trio
 from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.config import TIMEOUT_S, LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, WaitTimeout
+from clientctl.handles.failures import log
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.outages import log, retry
 from clientctl.requests import (
     delete_request,
     watch_request,
@@ -102,7 +102,7 @@ class QueueEntry:
 
         try:
             with suppress(trio.ClosedResourceError):
-                await retry(attempt, self._limits)
+                await self._client.outages.retry(attempt)
         except InvalidRequest as error:
             self._refusal = None if self.lease.lost else error
         finally:
@@ -254,7 +254,7 @@ class KeyQueue:
         `LeaseLost` if the entry itself was deleted meanwhile."""
 
         async def read(request: RangeRequest) -> RangeResponse:
-            reply = await retry(lambda: self._client.execute_range(request), self._limits)
+            reply = await self._client.outages.retry(lambda: self._client.execute_range(request))
             entry.lease.confirm(reply.header)
             return reply
 

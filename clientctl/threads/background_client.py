@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
+from clientctl.handles.failures import log
 from clientctl.threads import mod_wsgi
 from clientctl.threads.promise import Promise
 from clientctl.threads.trio_thread import HeldContext, TrioThread
@@ -66,6 +67,8 @@ class _Running:
                 await self.thread.begin_closing(self.context)  # a waiter needs the client to leave its queue
         except Exception as error:
             self.thread.failure = error
+            if self.client is not None:  # otherwise whoever opens the client gets the error
+                log.error("the client has failed, and is closed", exc_info=error)
             raise
 
 
@@ -97,15 +100,26 @@ class Background:
         running = self._current()
         return running.client or running.context.value.result()
 
+    def check_open(self) -> None:
+        """Raise `ClientClosed` if the client is closed or has failed."""
+        if not self._finalizer.alive:
+            raise _closed()
+        if (running := self._running.peek()) is not None:
+            running.thread.check_open()
+
+    def begin_closing(self) -> list[Promise[None]]:
+        """Begin to close this process's client. Return what to wait for: the end of its thread, which stops
+        by itself once the client has closed, and the result of closing. Idempotent."""
+        self._finalizer.detach()
+        if (running := self._running.peek()) is None:
+            return []
+        closed, thread = running.context.leave(), running.thread
+        return [closed] if thread.is_gone or thread.is_current else [thread.over, closed]
+
     def close(self) -> None:
         """Close this process's client and stop its thread. Blocks; idempotent."""
-        self._finalizer.detach()
-        if (running := self._running.peek()) is not None:
-            try:
-                running.context.leave().result()
-            finally:
-                if not running.thread.is_current:  # it stops by itself once the client has closed
-                    running.thread.stop()
+        for promise in self.begin_closing():
+            promise.result()
 
     def _close_dropped(self) -> None:
         """Close a client whose owner was garbage collected. Must not block: the collector may run on any

@@ -99,7 +99,7 @@ class _Acquisition(NamedTuple):
     context: HeldContext[LockOnTrio]
 
 
-class _Client(Protocol):
+class ThreadedClient(Protocol):
     """A blocking or asyncio client. After a fork, it has another thread and another Trio client."""
 
     @property
@@ -115,7 +115,7 @@ class MutexHandle(BaseMutex[Lease]):
 
     def __init__(
         self,
-        client: _Client,
+        client: ThreadedClient,
         name: Data,
         ttl: Duration,
         lease: Lease | None,
@@ -141,7 +141,9 @@ class MutexHandle(BaseMutex[Lease]):
         else:
             fresh = client.semaphore(self.name, self._holders, ttl=self._ttl).new_permit()
         mutex = self._mutexes.setdefault(thread, fresh)
-        return HeldContext(thread, partial(mutex.holding, timeout_s), waits_for_leave=True)
+        return HeldContext(
+            thread, partial(mutex.holding, timeout_s), waits_for_leave=True, client=self._client
+        )
 
     def _record_acquisition(self, context: HeldContext[LockOnTrio], on_trio: LockOnTrio) -> Lock:
         lock = Lock.of(on_trio, context)
@@ -159,7 +161,9 @@ class MutexHandle(BaseMutex[Lease]):
 class ElectionHandle:
     """A handle to an election. In a forked child, it uses the child's own connection of `client`."""
 
-    def __init__(self, thread: TrioThread, election_on_trio: Election, client: _Client | None = None) -> None:
+    def __init__(
+        self, thread: TrioThread, election_on_trio: Election, client: ThreadedClient | None = None
+    ) -> None:
         self._first_thread = thread
         self._first_election = election_on_trio
         self._client = client
@@ -207,7 +211,7 @@ class QueueHandle:
 
     def __init__(
         self,
-        client: _Client,
+        client: ThreadedClient,
         name: Data,
         ttl: Duration,
         retry_delay: Duration = JOB_RETRY_DELAY_S,

@@ -7,12 +7,16 @@ arrives while its caller is being cancelled or interrupted goes to the next call
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 import trio
 
-from clientctl.arguments.durations import Duration
+from clientctl.arguments.durations import Duration, timeout_of
+from clientctl.connection.subscription import WATCH_CLOSED
 from clientctl.election import Observation
+from clientctl.errors import WaitTimeout
+from clientctl.handles.blocks import OpenBlocks
 from clientctl.schedule import Schedule
 from clientctl.threads.trio_thread import TrioThread
 from clientctl.watch import Watch
@@ -56,7 +60,8 @@ def _clean_up(thread: TrioThread, iterator: object, unread: deque[Any]) -> None:
 
 
 class WatchHandle:
-    """A handle to a watch. It references `client`, to keep that from being garbage collected."""
+    """A handle to a watch. It references `client`, to keep that from being garbage collected. Only the handle
+    references the Trio watch, which therefore ends if the handle is dropped."""
 
     def __init__(self, thread: TrioThread, make: Callable[[], Watch], client: object = None) -> None:
         self._thread = thread
@@ -66,7 +71,8 @@ class WatchHandle:
         self._responses: deque[WatchResponse] = deque()
         self._events: deque[Event] = deque()
         self._filling = trio.Lock()  # a cancelled read may still be running
-        self._is_closed = False
+        self._blocks = OpenBlocks()
+        self._is_closed = self._has_loop = False
 
     def __repr__(self) -> str:
         return "<Watch, starting>" if self._watch is None else repr(self._watch)
@@ -94,20 +100,57 @@ class WatchHandle:
             self._watch = self._make()
         return self._watch
 
-    async def _open(self) -> None:
-        await self._on_trio().__aenter__()
+    def _begin_block(self) -> None:
+        if self._is_closed:
+            raise trio.ClosedResourceError(WATCH_CLOSED)
+        self._blocks.begin()
 
-    async def _fill(self, timeout: Duration | None = None) -> None:
-        async with self._filling:
+    def _end_block(self) -> None:
+        if self._blocks.end():
+            self.close()
+
+    def _begin_loop(self) -> None:
+        """Raise `ClientClosed` if the client has closed under an open watch. Only a loop that is running at
+        that time ends quietly."""
+        if not self._is_closed:
+            self._thread.check_open()
+        self._has_loop = True
+
+    @property
+    def _has_ended_on_purpose(self) -> bool:
+        """True if the watch or its client was closed, as opposed to a failure of the client."""
+        return self._is_closed or self._thread.was_closed_on_purpose
+
+    async def _open(self) -> None:
+        await self._on_trio().subscription.until_created()
+
+    async def _fill(self, timeout: Duration | None = None, *, takes_events: bool = False) -> None:
+        """Wait until a response is buffered, or with `takes_events` the rest of one."""
+        timeout_s = timeout_of(timeout)
+        deadline = trio.current_time() + timeout_s
+        try:
+            self._filling.acquire_nowait()
+        except trio.WouldBlock:
+            with trio.move_on_at(deadline) as waiting:
+                await self._filling.acquire()
+            if waiting.cancelled_caught:
+                raise WaitTimeout.of("an event", timeout_s) from None
+        try:
             if self._is_closed:
-                raise trio.ClosedResourceError("the watch is closed")
-            if not self._responses:
-                self._responses.extend(await self._on_trio().receive_all(timeout=timeout))
+                raise trio.ClosedResourceError(WATCH_CLOSED)
+            if not (self._responses or (takes_events and self._events)):
+                left_s = max(0.0, deadline - trio.current_time())
+                self._responses.extend(await self._on_trio().receive_all(timeout=left_s))
+        except WaitTimeout:
+            raise WaitTimeout.of("an event", timeout_s) from None
+        finally:
+            self._filling.release()
 
     def _has_response(self) -> bool:
         return bool(self._responses) and not self._is_closed
 
     def _has_event(self) -> bool:
         while self._responses and not self._events:
-            self._events.extend(self._responses.popleft().events)
+            with suppress(IndexError):  # another thread was first
+                self._events.extend(self._responses.popleft().events)
         return bool(self._events) and not self._is_closed

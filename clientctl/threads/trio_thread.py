@@ -16,6 +16,9 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
+from clientctl.errors import KeyValueError
+from clientctl.handles.dropping import Finalizer, unreleasable, warn_of_drop, when_dropped
+from clientctl.handles.failures import log
 from clientctl.threads import forks, greenlets, mod_wsgi
 from clientctl.threads.promise import Promise
 from raftd.shared.tasks import event_loop
@@ -97,7 +100,8 @@ class TrioThread:
         self._nursery: trio.Nursery
         self._call_on_trio: event_loop.CallFromThread
         self._ident = 0
-        self._over = threading.Event()
+        self.over: Promise[None] = Promise()
+        """Set once the thread has ended."""
         self._is_closing = False
         self._blocks: set[HeldContext[Any]] = set()
         """The context managers that are being entered, held or exited."""
@@ -122,7 +126,7 @@ class TrioThread:
     def _on_died(self, error: BaseException) -> None:
         """Pass the error on to everybody who waits. Trio may have ended without unwinding its tasks."""
         self.failure = error
-        self._over.set()
+        self.over.set(None)
         self._started.set(error if isinstance(error, Exception) else self._ended())
         for block in list(self._blocks):
             block.ending.set(None)
@@ -152,7 +156,7 @@ class TrioThread:
                 for block in self._blocks:
                     block._leaving.set()
             self._nursery.cancel_scope.cancel()
-        self._over.set()
+        self.over.set(None)
 
     @property
     def is_inherited(self) -> bool:
@@ -172,7 +176,17 @@ class TrioThread:
     @property
     def is_current(self) -> bool:
         """True on this thread itself, where the garbage collector may run any of the program's finalizers."""
-        return threading.get_ident() == self._ident and not self._over.is_set()
+        return threading.get_ident() == self._ident and not self.over.is_set
+
+    @property
+    def was_closed_on_purpose(self) -> bool:
+        """True if its client is closed or closing, and not because of a failure."""
+        return self._is_closing and self.failure is None
+
+    def check_open(self) -> None:
+        """Raise the exception of `ended` if the thread has ended, or is about to."""
+        if self._is_closing or self.over.is_set or self.failure is not None:
+            raise self._ended()
 
     def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
         """Run an async function as a task. Cancelling the returned future cancels the task."""
@@ -221,7 +235,7 @@ class TrioThread:
                 give_up()
 
         self._pending[scope] = fail  # first, so that either `_on_died` sees the call or this sees the end
-        if not (self._over.is_set() or sys.is_finalizing()):
+        if not (self.over.is_set or sys.is_finalizing()):
             try:
                 self._call_on_trio(begin)
                 return
@@ -286,7 +300,7 @@ class TrioThread:
         """Stop the thread and all its tasks, and wait for them unless this is the thread. Idempotent."""
         self.stop_soon()
         if not (self.is_gone or self.is_current):
-            self._over.wait()
+            self.over.result()
 
 
 class HeldContext(Generic[_T]):
@@ -294,7 +308,8 @@ class HeldContext(Generic[_T]):
     `abandon`.
 
     The context manager may cancel its block, as a lost lease does. It then exits at once, unless it
-    `waits_for_leave`, so that it cleans up after the caller's block has ended.
+    `waits_for_leave`, so that it cleans up after the caller's block has ended. Until it exits, it keeps
+    `client` from being garbage collected, which would close that.
     """
 
     def __init__(
@@ -303,14 +318,18 @@ class HeldContext(Generic[_T]):
         manager: Callable[[], AbstractAsyncContextManager[_T]],
         *,
         waits_for_leave: bool = False,
+        client: object = None,
     ) -> None:
-        self._thread = thread
+        self.thread = thread
         self._manager = manager
+        self._client = client
         self._waits_for_leave = waits_for_leave
         self._scope = trio.CancelScope()
         self._leaving, self._exited = trio.Event(), trio.Event()
         self._is_left = False
-        self._owner: weakref.ref[object] | None = None
+        self._finalizer: Finalizer | None = None
+        self.orphan = ""
+        """What is held, once its handle was dropped and nobody can leave."""
         self.value: Promise[_T] = Promise()
         """The value that the context manager returned on entry."""
         self.ending: Promise[None] = Promise()
@@ -320,13 +339,13 @@ class HeldContext(Generic[_T]):
 
     def enter(self) -> Promise[_T]:
         """Begin to enter. Whoever is interrupted from here on must call `abandon`."""
-        self._thread._spawn(self._hold, self._scope, self.over.set, self._fail)
+        self.thread._spawn(self._hold, self._scope, self.over.set, self._fail)
         return self.value
 
     @property
     def is_left(self) -> bool:
         """True once the caller has left, and always in a forked child, where nothing keeps it alive."""
-        return self._is_left or self._thread.is_inherited
+        return self._is_left or self.thread.is_inherited
 
     @property
     def is_over(self) -> bool:
@@ -334,17 +353,19 @@ class HeldContext(Generic[_T]):
         return self.is_left or self.ending.is_set
 
     def _fail(self, error: Exception) -> None:
+        if self.orphan and isinstance(error, KeyValueError):
+            log.warning("%s is lost: %s", self.orphan, error)
         self.over.set(error if self.value.is_set else None)
         self.value.set(error)
 
     async def _hold(self) -> None:
-        self._thread._blocks.add(self)
+        self.thread._blocks.add(self)
         try:
             async with self._manager() as value:
                 self.value.set(value)
                 await self._until_left()
         finally:
-            self._thread._blocks.remove(self)
+            self.thread._blocks.remove(self)
             self._exited.set()
 
     async def _until_left(self) -> None:
@@ -352,7 +373,7 @@ class HeldContext(Generic[_T]):
             await self._leaving.wait()
         finally:
             self.ending.set(None)
-            if self._waits_for_leave and not self._thread._is_ending:
+            if self._waits_for_leave and not (self.orphan or self.thread._is_ending):
                 with trio.CancelScope(shield=True):
                     await self._leaving.wait()
 
@@ -360,9 +381,9 @@ class HeldContext(Generic[_T]):
         """Exit the context manager, and return a promise of its completion. Does nothing in a forked child.
         The promise is already set wherever waiting for it would hang."""
         self._is_left = True
-        self._thread.call_soon(self._leaving.set)
-        self._owner = None
-        if self._thread.is_gone or self._thread.is_current:
+        self.thread.call_soon(self._leaving.set)
+        self._detach()
+        if self.thread.is_gone or self.thread.is_current:
             nothing: Promise[None] = Promise()
             nothing.set(None)
             return nothing
@@ -371,12 +392,28 @@ class HeldContext(Generic[_T]):
     def abandon(self) -> None:
         """Stop entering, or exit, without waiting for either."""
         self._is_left = True
-        self._thread.call_soon(self._end)
-        self._owner = None
+        self.thread.call_soon(self._end)
+        self._detach()
 
-    def abandon_with(self, owner: object) -> None:
-        """Call `abandon` if `owner` is garbage collected before `leave`."""
-        self._owner = weakref.ref(owner, lambda _: self.abandon())
+    def abandon_with(self, handle: object) -> None:
+        """Call `abandon` if `handle` is garbage collected before `leave`."""
+        self._finalizer = when_dropped(handle, self.abandon)
+
+    def outlive(self, handle: object, what: str) -> None:
+        """Instead, keep holding `what` if `handle` is garbage collected before `leave`, and warn."""
+        self._detach()
+        self._finalizer = when_dropped(handle, partial(self._on_dropped, what))
+
+    def _on_dropped(self, what: str) -> None:
+        self.orphan = what
+        if self.is_over:
+            self.abandon()  # it is lost, and has only waited for its holder to leave
+        elif not self.thread.over.is_set:
+            warn_of_drop(unreleasable(what))
+
+    def _detach(self) -> None:
+        if self._finalizer is not None:
+            self._finalizer.detach()
 
     def _end(self) -> None:
         if not self.value.is_set:

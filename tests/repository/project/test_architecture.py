@@ -56,6 +56,7 @@ SHARED_LAYERS = (
 # The arguments, the connection, the library, the operator's tools and the command.
 CLIENTCTL_LAYERS = (
     ("arguments", "config", "errors", "requests", "tls"),
+    ("handles",),
     ("connection", "user", "watch"),
     (
         *("client", "keys", "leases", "history", "undelete", "folders", "mirror"),

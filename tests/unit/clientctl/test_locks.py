@@ -1,6 +1,7 @@
 """What locks and elections promise, in all three clients."""
 
 import asyncio
+import gc
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -238,6 +239,8 @@ def test_the_holders_data_obstructs_only_if_it_stays(cluster, rival, is_left_beh
             if not is_left_behind:
                 rival.delete("name/state")
         assert isinstance(waiting.exception(BOUND_S), InvalidRequest) == is_left_behind
+    if lock.locked():
+        lock.release()
 
 
 @each_client
@@ -273,7 +276,8 @@ async def test_acquire_and_release(client, cluster, rival):
 
 def test_an_acquired_lock_stays_held_without_a_reference(cluster, rival):
     client = cluster.client()
-    client.lock("name").acquire()
+    with pytest.warns(ResourceWarning, match="stays held"):
+        client.lock("name").acquire()
     client.put("later", "")
     assert not is_free(rival)
 
@@ -316,6 +320,7 @@ async def test_a_cancelled_acquire_takes_nothing(cluster, rival):
 
 @pytest.mark.parametrize("way", ["lock", "acquire", "campaign"])
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*stays held", "ignore:.*was never entered")
 def test_ctrl_c_at_any_call_of_entering_leaves_the_client_usable(cluster, way):
     """Real signals arrive between calls, also in the standard library, whose locks they can leave locked."""
     client, number, calls = cluster.client(), 0, 1
@@ -341,6 +346,7 @@ def test_ctrl_c_at_any_call_of_entering_leaves_the_client_usable(cluster, way):
             assert not second.is_alive(), number
     assert number > 20
     client.close()
+    gc.collect()  # while the warnings are ignored
 
 
 @pytest.mark.parametrize("told_by", ["renewal", "turn"])

@@ -27,9 +27,15 @@ def enter(manager):
         return True
 
 
+def acquire(lock):
+    is_acquired = lock.acquire()
+    lock.release()
+    return is_acquired
+
+
 WAITS = {
     "lock": lambda client: enter(client.lock("lock")),
-    "acquire": lambda client: client.lock("acquired").acquire(),
+    "acquire": lambda client: acquire(client.lock("acquired")),
     "semaphore": lambda client: enter(client.semaphore("semaphore", 2)),
     "campaign": lambda client: enter(client.election("election").campaign()),
     "take": lambda client: enter(client.queue("queue").take()),
@@ -64,11 +70,10 @@ def test_a_wait_that_begins_without_a_quorum_goes_on(count, caplog):
         with type(other)(cluster.endpoints[:count], timeout=1) as client:
             with without_quorum(cluster):
                 waits = {name: threads.submit(wait, client) for name, wait in WAITS.items()}
-                # Each warns once its first attempt has failed, except for the watch.
+                # The warning comes only after every wait has outlasted several timeouts.
                 block_until(
                     lambda: (
-                        caplog.text.count("waiting for the cluster") == len(WAITS) - 1
-                        or any(wait.done() for wait in waits.values())
+                        "waiting for the cluster" in caplog.text or any(it.done() for it in waits.values())
                     )
                 )
                 assert [name for name, wait in waits.items() if wait.done()] == []
@@ -286,6 +291,6 @@ def test_a_wait_goes_on_while_the_sign_in_waits_for_a_quorum(caplog, monkeypatch
     monkeypatch.setattr(Auth, "authenticate", hang)
     with ThreadPoolExecutor() as threads, Cluster() as cluster:
         with sync.Client(cluster.endpoints, timeout=1, user="ann", password="secret") as client:
-            acquired = threads.submit(client.lock("lock").acquire)
+            acquired = threads.submit(acquire, client.lock("lock"))
             block_until(lambda: "waiting for the cluster" in caplog.text or acquired.done())
             assert not acquired.done()

@@ -16,7 +16,7 @@ from clientctl.requests import compare, put_request
 from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.support.interruptions import at_line
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, block_until
 
 
 @pytest.fixture(scope="module")
@@ -178,7 +178,7 @@ def test_a_dropped_client_warns_and_ends_its_thread(cluster):
     thread = client.thread
     with pytest.warns(ResourceWarning, match="unclosed"):
         del client
-    assert thread._over.wait(BOUND_S)
+    block_until(lambda: thread.over.is_set)
 
 
 def test_help_describes_blocking_use():
@@ -275,7 +275,9 @@ def test_a_finalizer_on_the_clients_own_thread_does_not_hang_it(cluster, client,
     class Garbage:
         def __del__(self):
             try:
-                {"leave": block.gen.close, "close": other.close, "call": lambda: other.get("k")}[finalize]()
+                {"leave": lambda: block.__exit__(None), "close": other.close, "call": lambda: other.get("k")}[
+                    finalize
+                ]()
             except RuntimeError as error:
                 outcomes.append(str(error))
             collected.set()
@@ -283,7 +285,8 @@ def test_a_finalizer_on_the_clients_own_thread_does_not_hang_it(cluster, client,
     other.thread.call_soon(Garbage)
     assert collected.wait(BOUND_S)
     assert len(outcomes) == (finalize == "call")
-    block.gen.close()
+    if finalize == "call":
+        block.__exit__(None)
     if finalize != "close":
         wait_until_gone(client, "name/")
     other.close()

@@ -36,6 +36,7 @@ ONLY_ON_TRIO = {
         "end",
     ),
 }
+OF_A_SUBSCRIPTION = {"take", "stage", "position", "created_revision", "creations"}
 ONLY_WITH_A_THREAD = {"thread", "on_trio"}
 MINUTE = timedelta(minutes=1)
 
@@ -67,7 +68,7 @@ def methods(kind):
     [CLIENTS["trio"], lock.Mutex, Semaphore, Queue, election.Election, election.Leadership, watch.Watch],
 )
 def test_the_same_methods_with_the_same_arguments(module, on_trio):
-    internal = ONLY_ON_TRIO | ({"take"} if on_trio is watch.Watch else set())
+    internal = ONLY_ON_TRIO | (OF_A_SUBSCRIPTION if on_trio is watch.Watch else set())
     expected = {name: it for name, it in methods(on_trio).items() if name not in internal}
     found = methods(getattr(module, on_trio.__name__))
     extra = ONLY_WITH_A_THREAD | ({"close"} - expected.keys())

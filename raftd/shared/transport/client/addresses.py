@@ -32,6 +32,8 @@ async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
             found = await trio.socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
         except OSError as error:
             reason = str(error.strerror)
+        except RuntimeError as error:  # a lookup needs a thread, and the process may be at its limit
+            reason = str(error)
         else:
             if logs_slow_dns and (took_s := trio.current_time() - began_at) >= SLOW_DNS_S:
                 _log_slow_lookup(host, took_s)

@@ -28,10 +28,15 @@ async def take(client, name):
         job.on_success(put_request("a/result", job.value))
 
 
+async def hold_a_permit(client, name):
+    async with client.semaphore(f"{name}-pool", 2):
+        pass
+
+
 USES = [
     lambda client, name: client.get(name),
     lambda client, name: client.update(name, lambda _: "new"),
-    lambda client, name: client.semaphore(f"{name}-pool", 2).acquire(),
+    hold_a_permit,
     lambda client, name: client.queue(name).put("job"),
     take,
     lambda client, name: client.lead(f"{name}-election", lambda leadership: leadership.proclaim("me")),

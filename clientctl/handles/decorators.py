@@ -1,0 +1,117 @@
+"""Runs a function under a lock, a lease or a leadership, as a decorator or for `lead`.
+
+Calling a coroutine function or a generator function runs none of its body. So a guard that only surrounded
+the call would be released before the body began.
+"""
+
+import inspect
+from collections.abc import Callable
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncContextDecorator,
+    ContextDecorator,
+)
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+_Result = TypeVar("_Result")
+
+_NEEDS_ASYNC_CLIENT: Final = "the blocking client cannot run an async function: use clientctl.aio"
+_NEEDS_BLOCK: Final = "its body would run only after the release: write a `with` block instead"
+
+
+def _is(kind: Callable[[object], bool], function: object) -> bool:
+    """True if a function, or the `__call__` method of an object, is of this kind."""
+    return kind(function) or (callable(function) and kind(type(function).__call__))
+
+
+def _is_async(function: object) -> bool:
+    return _is(inspect.iscoroutinefunction, function) or _is(inspect.isasyncgenfunction, function)
+
+
+def _is_generator(function: object) -> bool:
+    return _is(inspect.isgeneratorfunction, function) or _is(inspect.isasyncgenfunction, function)
+
+
+def _cannot_guard(function: object) -> TypeError:
+    return TypeError(f"cannot guard {getattr(function, '__qualname__', function)}, because {_NEEDS_BLOCK}")
+
+
+def refuse_async(function: object) -> None:
+    """Raise TypeError for a function that only an event loop can run."""
+    if _is_async(function):
+        raise TypeError(_NEEDS_ASYNC_CLIENT)
+
+
+def refuse_generator(function: object) -> None:
+    """Raise TypeError for a generator function of either kind."""
+    if _is_generator(function):
+        raise _cannot_guard(function)
+
+
+def finished(function: object, result: _Result) -> _Result:
+    """Return what a guarded function has returned. Raises TypeError if that is a body which has yet to run,
+    as from a lambda that calls an async function."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise _cannot_guard(function)
+    body = getattr(result, "gen", result) if type(result).__module__ == "contextlib" else result
+    # A generator expression only hands out what the function has computed.
+    if (inspect.isgenerator(body) or inspect.isasyncgen(body)) and body.__name__ != "<genexpr>":
+        raise _cannot_guard(function)
+    return result
+
+
+def _wraps_a_deferred_body(function: Callable[..., Any]) -> bool:
+    """True if other decorators hide a coroutine function or a generator function. Only the result of a call
+    shows whether they run it to its end, as `asyncio.run` does, or pass it on."""
+    inner = inspect.unwrap(function)
+    return _is_async(inner) or _is_generator(inner)
+
+
+class Guard(ContextDecorator):
+    """A context manager of the blocking client. As a decorator, it covers each call of a plain function, and
+    each run of a generator. It refuses async functions, whose event loop it would block."""
+
+    def _for_each_call(self) -> Callable[[], AbstractContextManager[object]]:
+        """Return a function that provides the context manager for one call of a decorated function."""
+        return lambda: cast(AbstractContextManager[object], self)
+
+    def __call__(self, func: _Function) -> _Function:
+        guard = self._for_each_call()
+        refuse_async(func)
+        must_check = _wraps_a_deferred_body(func)
+
+        def generate(*args: Any, **kwargs: Any) -> Any:
+            with guard():
+                return (yield from func(*args, **kwargs))
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            with guard():
+                result = func(*args, **kwargs)
+                return finished(func, result) if must_check else result
+
+        return cast(_Function, wraps(func)(generate if _is_generator(func) else call))
+
+
+class AsyncGuard(AsyncContextDecorator):
+    """A context manager of the asyncio or Trio client. As a decorator, it covers each run of a coroutine. It
+    refuses generators: a loss would cancel whatever their consumer is doing between two items."""
+
+    def _for_each_call(self) -> Callable[[], AbstractAsyncContextManager[object]]:
+        """Return a function that provides the context manager for one call of a decorated function."""
+        return lambda: cast(AbstractAsyncContextManager[object], self)
+
+    def __call__(self, func: _Function) -> _Function:
+        guard = self._for_each_call()
+        refuse_generator(func)
+
+        @wraps(func)
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            async with guard():
+                result = func(*args, **kwargs)
+                return await result if inspect.isawaitable(result) else finished(func, result)
+
+        return cast(_Function, call)

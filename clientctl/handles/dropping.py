@@ -1,0 +1,61 @@
+"""What happens to a handle that a program drops without closing it.
+
+A watch or a cache ends, since nobody could read it. A lock, a lease or a job stays held: the program may be
+working under it.
+
+The garbage collector runs these callbacks on any thread, between any two lines, so they must not block. A
+handle detaches its finalizer when it is closed. Its collection then runs no Python code, in which a Ctrl-C
+would be lost.
+"""
+
+import os
+import warnings
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol
+
+import trio
+
+
+class Finalizer(Protocol):
+    """A `weakref.finalize`."""
+
+    @property
+    def alive(self) -> bool: ...
+
+    def detach(self) -> Any: ...
+
+
+def when_dropped(handle: object, callback: Callable[[], object]) -> Finalizer:
+    """Call `callback`, which must not refer to `handle`, once that is garbage collected. It is called neither
+    at the interpreter's exit, nor in a forked child, where the handle still belongs to the parent."""
+    finalizer = weakref.finalize(handle, _call_in_process, os.getpid(), callback)
+    finalizer.atexit = False
+    return finalizer
+
+
+def _call_in_process(pid: int, callback: Callable[[], object]) -> None:
+    if os.getpid() == pid:
+        callback()
+
+
+def close_when_dropped(reader: object, close: Callable[[], object]) -> Finalizer:
+    """Call `close` in the current Trio run once `reader` is garbage collected."""
+    return when_dropped(reader, partial(_call_soon, trio.lowlevel.current_trio_token(), close))
+
+
+def _call_soon(token: trio.lowlevel.TrioToken, function: Callable[[], object]) -> None:
+    with suppress(trio.RunFinishedError):
+        token.run_sync_soon(function)
+
+
+def warn_of_drop(text: str, category: type[Warning] = ResourceWarning) -> None:
+    """Warn at the line that has dropped a handle. Only a callback of `when_dropped` may call this."""
+    warnings.warn(text, category, stacklevel=5)
+
+
+def unreleasable(what: str) -> str:
+    """Return the warning for something that is held, and whose handle was dropped."""
+    return f"{what} stays held, but nobody can release it any more: keep a reference, or use `with`"

@@ -1,0 +1,81 @@
+"""Logs work that keeps failing in the background, where no caller gets an exception."""
+
+import logging
+import math
+from collections.abc import Callable
+from typing import Self
+
+import trio
+
+from clientctl.config import FAILURE_FORGOTTEN_S, FAILURE_LOGGED_S
+
+log = logging.getLogger("clientctl")
+
+
+class FailureLog:
+    """Logs `failing` with the cause once, however many pieces of work fail, and `recovered` once none does.
+    Each piece of work reports to its own `Attempts`."""
+
+    def __init__(self, failing: str, recovered: str, now: Callable[[], float] = trio.current_time) -> None:
+        self.now = now
+        self._failing_text, self._recovered_text = failing, recovered
+        self._failing: set[Attempts] = set()
+        self._has_warned = False
+        self._idle_since = -math.inf
+        """When the last failing work has ended."""
+
+    def on_failure(self, attempts: "Attempts", cause: str, *, is_lasting: bool) -> None:
+        if not self._failing and self.now() - self._idle_since > FAILURE_FORGOTTEN_S:
+            self._has_warned = False  # that work was given up, so nobody has seen the recovery
+        self._failing.add(attempts)
+        if is_lasting and not self._has_warned:
+            self._has_warned = True
+            log.warning("%s: %s", self._failing_text, cause)
+
+    def on_end(self, attempts: "Attempts", *, has_succeeded: bool) -> None:
+        if attempts in self._failing:
+            self._failing.remove(attempts)
+            self._idle_since = self.now()
+        if has_succeeded and self._has_warned and not self._failing:
+            self._has_warned = False
+            # At the level of the warning, or whoever has seen that would not learn that it is over.
+            log.warning("%s", self._recovered_text)
+
+
+class Attempts:
+    """The attempts of one piece of work. As a context manager, it covers them from the first one's start."""
+
+    def __init__(self, failures: FailureLog) -> None:
+        self._failures = failures
+        self._failing_since = math.inf
+
+    def __enter__(self) -> Self:
+        self._failing_since = self._failures.now()
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        self._end(has_succeeded=kind is None)
+
+    def failed(self, cause: str, *, is_lasting: bool = False) -> None:
+        """Note a failure. It is logged if it `is_lasting` by its nature, or once the attempts have failed for
+        longer than a failover takes."""
+        now = self._failures.now()
+        self._failing_since = min(self._failing_since, now)
+        is_lasting |= now - self._failing_since >= FAILURE_LOGGED_S
+        self._failures.on_failure(self, cause, is_lasting=is_lasting)
+
+    def succeeded(self) -> None:
+        self._end(has_succeeded=True)
+
+    def abandoned(self) -> None:
+        """Note that nobody wants the work any more."""
+        self._end(has_succeeded=False)
+
+    def _end(self, *, has_succeeded: bool) -> None:
+        self._failing_since = math.inf
+        self._failures.on_end(self, has_succeeded=has_succeeded)
+
+
+def cluster_failures() -> FailureLog:
+    """Return the log of one client for the time in which no server serves it."""
+    return FailureLog("waiting for the cluster", "the cluster serves again")

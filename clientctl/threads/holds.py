@@ -1,0 +1,85 @@
+"""Describes the blocks of `clientctl.sync` and `clientctl.aio` that hold something: a lease, a leadership or
+a job. Each client has one class that enters and leaves all of them."""
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from clientctl import election
+from clientctl.arguments.durations import Duration
+from clientctl.job_queue import Job
+from clientctl.requests import Data
+from clientctl.threads.thread_safe_handles import (
+    ElectionHandle,
+    LeadershipHandle,
+    Lease,
+    QueueHandle,
+    ThreadedClient,
+    lease_on_trio,
+)
+from clientctl.threads.trio_thread import HeldContext, TrioThread
+from raftd.shared.etcd.lock_recipe import quoted
+
+_T = TypeVar("_T")
+_Leadership = TypeVar("_Leadership", bound=LeadershipHandle)
+
+
+@dataclass(frozen=True, slots=True)
+class Hold(Generic[_T]):
+    """`what` is held, by a context from `new_context`. `value_of` takes that context's value and the context,
+    and returns the block's value and its lease. `on_success` is called if the body raises nothing."""
+
+    what: str
+    new_context: Callable[[], HeldContext[Any]]
+    value_of: Callable[[Any, HeldContext[Any]], tuple[_T, Lease]]
+    on_success: Callable[[_T], None] = lambda value: None
+
+
+def _held(
+    thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]], client: object
+) -> HeldContext[_T]:
+    return HeldContext(thread, manager, waits_for_leave=True, client=client)
+
+
+def of_lease(client: ThreadedClient, ttl: Duration, lease_id: int) -> Hold[Lease]:
+    def new_context() -> HeldContext[Any]:
+        return _held(client.thread, partial(client.on_trio.lease, ttl, lease_id=lease_id), client)
+
+    def value_of(on_trio: Any, context: HeldContext[Any]) -> tuple[Lease, Lease]:
+        lease = Lease(on_trio, context)
+        return lease, lease
+
+    return Hold("a lease", new_context, value_of)
+
+
+def of_leadership(
+    handle: ElectionHandle,
+    kind: type[_Leadership],
+    value: Data,
+    lease: Lease | None,
+    timeout: Duration | None,
+) -> Hold[_Leadership]:
+    def new_context() -> HeldContext[Any]:
+        campaign = partial(handle._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
+        return _held(handle._thread, campaign, handle._client)
+
+    def value_of(on_trio: election.Leadership, context: HeldContext[Any]) -> tuple[_Leadership, Lease]:
+        held_by = Lease(on_trio.lease, context)
+        return kind(context.thread, on_trio, held_by), held_by
+
+    return Hold(f"the leadership of {quoted(handle._first_election.name)}", new_context, value_of)
+
+
+def of_job(handle: QueueHandle, timeout: Duration | None) -> Hold[Job]:
+    def new_context() -> HeldContext[Any]:
+        return _held(handle._client.thread, partial(handle._queue.claim, timeout), handle._client)
+
+    def value_of(job: Job, context: HeldContext[Any]) -> tuple[Job, Lease]:
+        return job, Lease(job.lease, context)
+
+    def on_success(job: Job) -> None:
+        job.is_done = True
+
+    return Hold(f"a job of {quoted(handle.name)}", new_context, value_of, on_success)

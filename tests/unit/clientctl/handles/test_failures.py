@@ -1,0 +1,215 @@
+"""Work that keeps failing logs one warning and one line of recovery; a failover logs nothing."""
+
+import threading
+
+import pytest
+import trio
+
+from clientctl import aio, etcd3, sync
+from clientctl.client import Client
+from clientctl.config import FAILURE_FORGOTTEN_S, FAILURE_LOGGED_S
+from clientctl.errors import ClientClosed, InvalidRequest, NoSpace
+from clientctl.handles.failures import Attempts, cluster_failures
+from clientctl.tls import Credentials, Tls
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.transport.client.addresses import resolve
+from raftd.testing import Cluster
+from tests.support.waiting import BOUND_S, block_until
+from tests.unit.clientctl.three_clients import block, done, each_client, with_clients
+from tests.unit.clientctl.watch.watch_servers import History, WatchNetwork, WatchServer
+
+WARNING, RECOVERY = "waiting for the cluster", "the cluster serves again"
+
+
+def logged(caplog):
+    return [record.getMessage().partition(": ")[0] for record in caplog.records if record.name == "clientctl"]
+
+
+def client_of(*servers):
+    network = WatchNetwork(*servers)
+    return Client(list(network.servers), dial=network.dial)
+
+
+@pytest.fixture
+def server():
+    return WatchServer(History())
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        yield cluster
+
+
+async def outage(server, seconds):
+    server.kill()
+    await trio.sleep(seconds)
+    server.up = True
+    await trio.sleep(1)
+
+
+WORK = {
+    "watch": lambda client: client.watch("k"),
+    "lease": lambda client: client.keep_lease(7, 90),
+}
+
+
+@pytest.mark.parametrize("names", [["watch"], ["lease"], ["watch", "watch", "lease"]], ids=" ".join)
+async def test_each_outage_gets_one_warning_with_its_cause(autojump_clock, server, caplog, names):
+    server.renew = lambda lease: 90
+    async with client_of(server) as client, trio.open_nursery() as nursery:
+
+        async def work(name, task_status):
+            async with WORK[name](client):
+                task_status.started()
+                await trio.sleep_forever()
+
+        for name in names:
+            await nursery.start(work, name)
+        for _ in range(2):
+            await outage(server, 40)
+        nursery.cancel_scope.cancel()
+    assert logged(caplog) == [WARNING, RECOVERY] * 2
+    assert "refused" in caplog.records[0].getMessage()
+
+
+@pytest.mark.parametrize("name", WORK)
+async def test_failovers_log_nothing_however_many(autojump_clock, server, caplog, name):
+    server.renew = lambda lease: 90
+    async with client_of(server) as client, WORK[name](client):
+        for _ in range(12):
+            await outage(server, FAILURE_LOGGED_S - 1)
+            await trio.sleep(FAILURE_LOGGED_S)
+    assert logged(caplog) == []
+
+
+async def test_the_failure_of_a_closed_watch_does_not_count_for_the_next(autojump_clock, server, caplog):
+    async with client_of(server) as client:
+        async with client.watch("k"):
+            server.kill()
+            await trio.sleep(1)
+        await trio.sleep(2 * FAILURE_LOGGED_S)
+        watch = client.watch("k")
+        await outage(server, 1)
+        assert watch.created_revision
+    assert logged(caplog) == []
+
+
+@pytest.mark.parametrize(("pause_s", "warnings"), [(1, 1), (FAILURE_FORGOTTEN_S + 1, 2)])
+async def test_work_that_starts_over_is_one_failure(autojump_clock, caplog, pause_s, warnings):
+    failures = cluster_failures()
+    for _ in range(2):
+        attempts = Attempts(failures)
+        attempts.failed("no space", is_lasting=True)
+        attempts.abandoned()
+        await trio.sleep(pause_s)
+    assert logged(caplog) == [WARNING] * warnings
+
+
+async def test_a_refused_cache_says_so_once(cluster, caplog, monkeypatch):
+    async def refuse(*_, **__):
+        refusals.append(None)
+        raise InvalidRequest(*errors.PERMISSION_DENIED_ERROR)
+
+    refusals = []
+    monkeypatch.setattr("clientctl.handles.failures.FAILURE_LOGGED_S", 0)
+    async with Client(cluster.endpoints, timeout=BOUND_S) as client:
+        cache = client.cache("c/")
+        with monkeypatch.context() as patch:
+            patch.setattr(cache._follower, "_watch", refuse)
+            await cache.__aenter__()
+            await trio.to_thread.run_sync(block_until, lambda: len(refusals) > 2)
+        await trio.to_thread.run_sync(block_until, lambda: len(logged(caplog)) > 1)
+    assert caplog.messages[-2:] == [
+        f"the cache 'c/' is no longer updated: {errors.PERMISSION_DENIED_ERROR.text}",
+        "the cache 'c/' is updated again",
+    ]
+    assert len(logged(caplog)) == 2
+
+
+@each_client
+@pytest.mark.slow
+async def test_lead_logs_a_failed_term_and_the_next_victory(client, cluster, caplog):
+    failures = [NoSpace(*errors.NO_SPACE)]
+
+    def work(leadership):
+        if failures:
+            raise failures.pop()
+
+    async def work_in_a_task(leadership):
+        work(leadership)
+
+    await done(client.lead("e", work if isinstance(client, sync.Client) else work_in_a_task))
+    first, second = (it.getMessage() for it in caplog.records if it.name == "clientctl")
+    assert first.endswith(f"campaigning again after: {errors.NO_SPACE.text}")
+    assert second == "election 'e': elected"
+
+
+def crash(client):
+    async def fail():
+        raise ValueError("a bug")
+
+    client.thread.call_soon(lambda: client.on_trio._nursery.start_soon(fail))
+
+
+@with_clients("blocking", "asyncio")
+async def test_a_loop_over_a_watch_raises_if_its_client_fails(client, cluster, caplog):
+    failing = type(client)(cluster.endpoints, timeout=BOUND_S)
+    async with block(failing.watch("k")) as watch:
+        events = aiter(watch) if isinstance(watch, aio.Watch) else iter(watch)
+        crash(failing)
+        with pytest.raises((ClientClosed, trio.ClosedResourceError)):
+            await anext(events, None) if isinstance(watch, aio.Watch) else next(events, None)
+    with pytest.raises(ExceptionGroup):
+        await done(failing.close())
+    assert "ValueError: a bug" in caplog.text
+
+
+def test_a_callback_gets_the_failure_of_its_client(cluster):
+    client, got = etcd3.client(cluster.host, cluster.port), []
+    client.add_watch_callback("k", got.append)
+    crash(client._client)
+    assert isinstance(block_until(lambda: got)[0], ClientClosed | trio.ClosedResourceError)
+    with pytest.raises(ExceptionGroup):
+        client.close()
+
+
+@pytest.fixture
+def no_new_threads(monkeypatch):
+    def refuse(*_, **__):
+        raise RuntimeError("can't start new thread")
+
+    def apply():
+        monkeypatch.setattr(threading.Thread, "start", refuse)
+        monkeypatch.setattr(trio._threads, "start_thread_soon", refuse)
+
+    return apply
+
+
+async def test_a_lack_of_threads_only_fails_one_dial(no_new_threads, monkeypatch):
+    monkeypatch.setattr(Credentials, "_read", lambda _: "loaded")
+    credentials = Credentials(Tls("ca.crt"))
+    no_new_threads()
+    assert await credentials.present() == "loaded"
+    with pytest.raises(Status, match="can't start new thread") as raised:
+        await resolve("localhost:1", logs_slow_dns=False)
+    assert raised.value.code == errors.UNAVAILABLE
+
+
+@with_clients("blocking", "asyncio")
+async def test_a_client_closes_without_a_new_thread(client, cluster, no_new_threads, monkeypatch):
+    thread = client.thread
+    no_new_threads()
+    await done(client.close())
+    monkeypatch.undo()
+    assert thread.over.is_set
+
+
+def test_a_callback_without_a_thread_leaves_no_watch(cluster, no_new_threads, monkeypatch):
+    with etcd3.client(cluster.host, cluster.port) as client:
+        no_new_threads()
+        with pytest.raises(RuntimeError, match="thread"):
+            client.add_watch_callback("k", print)
+        monkeypatch.undo()
+        assert not client.watcher._watches
