@@ -2,18 +2,24 @@
 
 import os
 import sys
+import time
+from dataclasses import replace
 from functools import partial
-from unittest.mock import Mock
+from itertools import groupby
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from clientctl.tools.machines.delivery import Delivery
-from clientctl.tools.machines.plan.outcomes import Outcomes
+from clientctl.tools.machines import delivery
+from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.restore import application, observation
-from clientctl.tools.machines.system_python import removal, restorer
+from clientctl.tools.machines.ssh.remote import Reply
+from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.reconciliation import Blocked
-from tests.unit.clientctl.machines.observations import DESCRIPTION, MACHINES, NODES
+from clientctl.tools.members.survey import Survey
+from tests.unit.clientctl.machines.observations import DESCRIPTION, EDITION, MACHINES, NODES
 from tests.unit.clientctl.machines.restoring import FILES, SNAPSHOT, Nodes, install
 
 FILL = """
@@ -24,7 +30,6 @@ for file in ("data.mdb", "log.mdb"):
     shutil.copy(snapshot, f"{staged}/{file}")
 sys.exit(failing == "True")
 """
-MEMBERS = [MACHINES[name] for name in NODES]
 
 
 @pytest.fixture
@@ -38,49 +43,83 @@ def nodes(tmp_path, monkeypatch):
     return made
 
 
-class LocalRestore(application.Restore):
-    """Calls the nodes' functions in this process. The one that is `failing` fails on n2."""
+class LocalLogins:
+    """Calls the functions of `restorer` in this process. `steps` has the name of everything that was asked
+    for. The step that is `failing` fails on n2."""
 
-    _description = DESCRIPTION
+    def __init__(self, failing):
+        self.steps, self._failing = [], failing
 
-    def __init__(self, nodes, failing=None):
-        (file := nodes.root / "snapshot").write_text("restored")
-        self._snapshot = SNAPSHOT._replace(size_bytes=8, read_chunk=partial(restorer.read_chunk, file))
-        self._seen, self._failing, self._source = nodes.seen(), failing, application.Source("")
-        self._options = application.Options(enables_auth=True)
-        self._record, self.plan = nodes.plan(self._seen, "")
-        self._progress = self._folders = self._client = Mock()
-        self._logins = Mock(each=lambda function, machines: list(map(function, machines)))
-        self.outcomes, self.is_done, self._wait_s = Outcomes(NODES), False, 0
+    def open(self, machines):
+        pass
 
-    def _call(self, function, node, **arguments):
-        fails = function is self._failing and node.name == "n2"
+    def loss(self):
+        return ""
+
+    def each(self, function, machines):
+        return list(map(function, machines))
+
+    def to(self, machine):
+        return SimpleNamespace(call=partial(self._call, machine.name))
+
+    def _call(self, machine, function, timeout_s=0, progress=None, **arguments):
+        is_restorers = function.__module__ == restorer.__name__
+        self.steps.append(function.__name__ if is_restorers else f"{function.__name__} {arguments}")
+        fails = (function.__name__, machine) == (self._failing, "n2")
         if function is restorer.stage:
             arguments["argv"] = [sys.executable, "-Sc", FILL, str(fails)]
         elif fails:
             raise Refused("it has failed")
-        return function(node.name, **arguments)
+        return function(**arguments) if is_restorers else None
+
+    def ask(self, connection, request, identity, files):
+        self.steps.append(str(request))
+        return Reply()
 
     async def until_healthy(self, *_):
+        self.steps.append("election")
         if self._failing == "election":
             raise Blocked("there is no leader")
 
 
-def apply(nodes, monkeypatch, failing=None):
-    def run_phases(restore):
-        try:
-            for phase in (restore._stage, restore._stop, restore._switch):
-                phase(MEMBERS)
-            restore._await_cluster()
-        except Blocked as blocked:
-            restore.blocked = str(blocked)
-
-    restore = LocalRestore(nodes, failing)
-    monkeypatch.setattr(Delivery, "apply", run_phases)
-    monkeypatch.setattr(application, "until_healthy", restore.until_healthy)
-    monkeypatch.setattr(observation, "call_installed", Mock())
+def apply(nodes, monkeypatch, failing=None, seen=None):
+    """Run the real `Restore`, with stand-ins for the directory, the machines and the cluster."""
+    seen, logins = seen or nodes.seen(), LocalLogins(failing)
+    (file := nodes.root / "snapshot").write_text("restored")
+    snapshot = SNAPSHOT._replace(size_bytes=8, read_chunk=partial(restorer.read_chunk, file))
+    folders = Mock(description=DESCRIPTION, in_service=lambda: DESCRIPTION, edition=lambda: EDITION)
+    folders.certificates.directory = nodes.root
+    folders.changes = folders.retiring = folders.revoked = list
+    for module, stand_ins in {
+        delivery: {
+            "observation": Mock(observe=lambda *_: seen, survey_cluster=lambda *_: Survey()),
+            "remote": Mock(ask=logins.ask, Reply=Reply),
+            "verification": Mock(
+                lost_proxies=AsyncMock(return_value=[]), until_backup_is_reported=AsyncMock()
+            ),
+            "operator_client": Mock(),
+            **dict.fromkeys(("reconcile", "until_healthy", "enable_auth"), AsyncMock(return_value=[])),
+        },
+        application: {
+            "time": SimpleNamespace(time=lambda: 1, monotonic=time.monotonic),
+            "list_users": AsyncMock(return_value=[]),
+            "until_healthy": logins.until_healthy,
+        },
+        observation: {"of_file": lambda _: snapshot, "of_node": lambda *_: {}, "call_installed": Mock()},
+    }.items():
+        for name, stand_in in stand_ins.items():
+            monkeypatch.setattr(module, name, stand_in)
+    options, source = application.Options(enables_auth=True), application.Source("", file)
+    restore = application.Restore(folders, logins, 0, Mock(), options, source)
     restore.apply()
-    return restore
+    failure = "".join(restore.outcomes.by_name[CLUSTER].failures)
+    return SimpleNamespace(is_done=restore.is_done, blocked=failure, steps=logins.steps)
+
+
+def test_each_step_is_done_on_all_nodes_before_the_next_begins(nodes, monkeypatch):
+    order = ["discard", "receive", "stage", "stop", "switch", "start", "election", "finish"]
+    steps = (step for step in apply(nodes, monkeypatch).steps if step in order)
+    assert [step for step, _ in groupby(steps)] == order
 
 
 def test_each_node_gets_the_whole_snapshot_with_authentication(nodes, monkeypatch):
@@ -97,7 +136,7 @@ def test_each_node_gets_the_whole_snapshot_with_authentication(nodes, monkeypatc
     assert not nodes.seen().unfinished_restore
 
 
-@pytest.mark.parametrize("failing", [restorer.receive, restorer.stage])
+@pytest.mark.parametrize("failing", ["receive", "stage"])
 def test_no_node_stops_until_all_have_their_new_data_ready(nodes, monkeypatch, failing):
     assert apply(nodes, monkeypatch, failing).blocked.startswith("no node was stopped")
     assert (nodes.data(), nodes.systemd.control.called) == ({"old"}, False)
@@ -106,20 +145,24 @@ def test_no_node_stops_until_all_have_their_new_data_ready(nodes, monkeypatch, f
 
 @pytest.mark.parametrize(
     ("failing", "data"),
-    [(restorer.stop, {"old"}), (restorer.switch, {"old", "restored"}), ("election", {"restored"})],
+    [("stop", {"old"}), ("switch", {"old", "restored"}), ("election", {"restored"})],
 )
 def test_a_later_failure_leaves_the_restore_to_be_finished(nodes, monkeypatch, failing, data):
-    assert "unfinished" in apply(nodes, monkeypatch, failing).blocked
+    result = apply(nodes, monkeypatch, failing)
+    assert ("unfinished" in result.blocked, "start" in result.steps) == (True, failing == "election")
     assert nodes.data() == data
     nodes.restore("", "staged a second time")
     assert nodes.data() == {"restored"}
 
 
-def test_a_node_that_is_left_out_is_stopped_too(nodes):
-    restore = LocalRestore(nodes)
-    restore._record["nodes"] = NODES[:2]
-    restore._stop(MEMBERS)
-    restore._logins.to().call.assert_called_once_with(removal.stop, services=["raftd@n3"])
+def test_a_node_that_is_left_out_is_stopped_too(nodes, monkeypatch):
+    """It has been taken out of the description, but is still a member."""
+    seen = nodes.seen()
+    n3 = MACHINES["n3"]
+    machines = [machine for machine in seen.description.machines if machine != n3]
+    seen = replace(seen, description=replace(seen.description, machines=machines), retiring=[n3])
+    assert "stop {'services': ['raftd@n3']}" in apply(nodes, monkeypatch, seen=seen).steps
+    assert (nodes.data("n1", "n2"), nodes.data("n3")) == ({"restored"}, {"old"})
 
 
 def test_steps_that_are_repeated_leave_a_restored_node_alone(nodes):
