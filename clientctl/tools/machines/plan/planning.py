@@ -380,7 +380,8 @@ class _Planner:
             yield Step(Phase.INSTALL_FOLDERS, name, "adapt its settings to that release")
         elif Edition.parse(claim["edition"]).id != self._edition.id:
             yield Step(Phase.INSTALL_FOLDERS, name, "record the description")
-        for text in deletions(self._seen, name):
+        has_data = self._seen.is_founded or self._cluster_exists()
+        for text in deletions(self._seen, name) if has_data else ():
             yield Step(Phase.INSTALL_FOLDERS, name, text, is_final=True)
         if preview and BACKUP_UNIT in preview.surplus:
             yield Step(Phase.INSTALL_FOLDERS, name, f"stop {BACKUP_UNIT}", is_final=True)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from clientctl.tools.machines.raftd_python.receiver import Receiver
+from clientctl.tools.machines.raftd_python.receiver import EMPTY, Receiver
 from clientctl.tools.machines.raftd_python.retention import retention_in
 from clientctl.tools.machines.ssh.remote import Reply
 from tests.unit.clientctl.machines.observations import observed, plan
@@ -117,6 +117,14 @@ def test_a_new_machine_is_compared_with_the_others(file, texts, marks):
     for name, retention in zip(("n1", "n2"), others, strict=False):
         seen.previews[name] = seen.previews[name]._replace(retention=retention)
     assert [text[text.index("from") :] for text in marked(seen)] == marks
+
+
+@pytest.mark.parametrize("is_founded", [False, True])
+def test_a_first_delivery_that_is_resumed_asks_nothing(is_founded):
+    seen = observed(EMPTY, is_founded=is_founded)
+    more, less = (retention_in({"backup.env": f"{LIMIT}{size}"}) for size in ("9GB", "1GB"))
+    seen.previews["p1"] = Reply(node=EMPTY, retention=more, coming_retention=less)
+    assert bool(marked(seen)) == is_founded
 
 
 def test_no_secret_leaves_the_machine():
