@@ -284,20 +284,20 @@ class LeaderTable:
         return view is not None and view.silent
 
     def live_nodes(self) -> list[NodeView]:
-        """Return one view per live node, sorted by member id; the newest one, if a node has several
-        addresses."""
+        """Return one view per live node, as `view_of` chooses it, sorted by member id."""
         nodes: dict[int, NodeView] = {}
         for view in self._views.values():
             if view.live and view.member_id:
                 other = nodes.get(view.member_id)
-                if other is None or view.heard_at > other.heard_at:
+                if other is None or _preference(view) > _preference(other):
                     nodes[view.member_id] = view
         return [nodes[member_id] for member_id in sorted(nodes)]
 
     def view_of(self, member_id: int) -> NodeView | None:
-        """Return a node's last report, even if it is no longer live; None if there never was one."""
+        """Return a node's report from its best address, even if it is no longer live; None if there never was
+        one."""
         views = [view for view in self._views.values() if view.member_id == member_id]
-        return max(views, key=lambda view: (view.live, view.heard_at), default=None)
+        return max(views, key=_preference, default=None)
 
     def entries_behind(self, view: NodeView) -> int:
         """Return how many committed entries the node has not applied, as far as is known."""
@@ -317,9 +317,7 @@ class LeaderTable:
         if self.leader is None:
             return None
         if not self.reaches_leader:
-            # Not `live_nodes`: it alternates between a node's addresses, and each change restarts the writes.
-            followers = [view for view in self._views.values() if view.live and view.member_id]
-            for view in sorted(followers, key=lambda view: view.member_id):
+            for view in self.live_nodes():
                 if view.was_usable and view.leader == self.leader.member_id != view.member_id:
                     return view.address
         return self.leader_address()
@@ -327,21 +325,20 @@ class LeaderTable:
     def address_of(self, member_id: int) -> str | None:
         """Return a node's address, even if its watch is currently down. An address that it advertises does
         not count while another member answers there."""
-        known = [view for view in self._views.values() if view.member_id == member_id]
-        if known:  # with several live addresses, always pick the same one
-            return max(known, key=lambda view: view.live).address
+        if (view := self.view_of(member_id)) is not None:
+            return view.address
         for member in self.members:
             if member.id == member_id and member.client_urls:
                 address = address_of_url(member.client_urls[0])
                 return None if address in self._views and self._views[address].live else address
         return None
 
-    def addresses_of_unknown_members(self, besides: Sequence[str]) -> list[str]:
-        """Return the client addresses of members that have never been seen at any of the addresses
+    def addresses_of_missing_members(self, besides: Sequence[str]) -> list[str]:
+        """Return the advertised addresses of the members that are not live at any of the addresses
         `besides`."""
-        claimed = {self._views[address].member_id for address in besides if address in self._views}
-        unknown = [member for member in self.members if member.id not in claimed]
-        addresses = [address_of_url(url) for member in unknown for url in member.client_urls]
+        present = {view.member_id for view in self._views.values() if view.live and view.address in besides}
+        missing = [member for member in self.members if member.id not in present]
+        addresses = [address_of_url(url) for member in missing for url in member.client_urls]
         return [address for address in dict.fromkeys(addresses) if address not in besides]
 
     def addresses_after_recovery(self) -> list[str]:
@@ -437,3 +434,11 @@ class LeaderTable:
             if not resigned:
                 best = Leader(view.leader, view.term)
         return best
+
+
+def _preference(view: NodeView) -> tuple[bool, bool, float]:
+    """Rank one node's addresses. Those that work tie, so that the same one stays in use: each change would
+    move the watches and restart the writes."""
+    if not view.live:
+        return False, False, view.heard_at
+    return True, not (view.silent or view.is_path_broken), 0.0

@@ -115,9 +115,9 @@ class LeaderWatch:
             self._log.info(log_events.LEADER_CHANGED, leader=name, term=leader.term, address=address)
 
     def _reconcile(self, nursery: trio.Nursery) -> None:
-        """Watch the configured addresses, any members that they do not cover, and where a recovery may have
-        moved the cluster."""
-        wanted = [*self._configured, *self._table.addresses_of_unknown_members(self._configured)]
+        """Watch the configured addresses, the members that do not answer at them, and where a recovery may
+        have moved the cluster."""
+        wanted = [*self._configured, *self._table.addresses_of_missing_members(self._configured)]
         wanted += self._table.addresses_after_recovery()
         wanted = list(dict.fromkeys(wanted))[: config.MAX_ENDPOINTS]
         for address in wanted:

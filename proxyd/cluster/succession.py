@@ -61,8 +61,8 @@ def judge_foreign(served: ServedCluster, address: str, update: TableUpdate) -> F
     text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {served.id:x}"
     if not _may_show_successor(served, address, update):
         return ForeignCluster(
-            f"{text}; correct the --advertise-client-urls that name this address, or list all "
-            "members in --endpoints"
+            f"{text}; correct the --advertise-client-urls that name this address, which is "
+            "dialled while their member answers at none of the --endpoints"
         )
     if _is_successor(served, address, update):
         return Replaced(text)
@@ -107,7 +107,8 @@ def _is_successor(served: ServedCluster, address: str, update: TableUpdate) -> b
         # An old or newly bootstrapped cluster can appear by accident, so require half the members' addresses.
         return _is_displaced_by(served, lineage.id)
     advertised = [address_of_url(url) for member in served.members for url in member.client_urls]
-    return address in served.views or address in advertised or not _has_coexisted(served, address)
+    is_in_place = address in advertised or any(view.address == address for view in _last_views(served))
+    return is_in_place or not _has_coexisted(served, address)
 
 
 def _lacks_users(served: ServedCluster, update: TableUpdate) -> bool:
@@ -127,16 +128,28 @@ def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:
     """True if that cluster has answered in the place of so many members that the rest are no majority. The
     served cluster is then gone, and not merely away."""
     taken = {address for address, seen in served.sightings.foreign.items() if seen.cluster_id == cluster_id}
-    places = {
-        member.id: {address_of_url(url) for url in member.client_urls}
-        for member in served.members
-        if member.client_urls
-    }
-    for view in served.views.values():
-        if view.member_id in places:
-            places[view.member_id].add(view.address)
-    displaced = [member for member, addresses in places.items() if addresses & taken]
-    return bool(displaced) and 2 * len(displaced) >= len(places)
+    members = [member for member in served.members if member.client_urls]
+    displaced = [member for member in members if _places_of(served, member) & taken]
+    return bool(displaced) and 2 * len(displaced) >= len(members)
+
+
+def _places_of(served: ServedCluster, member: TableMember) -> set[str]:
+    """Return the member's addresses. If it has answered only elsewhere, as through a tunnel, those that it
+    advertises may lead anywhere, and count only if they are endpoints."""
+    advertised = {address_of_url(url) for url in member.client_urls}
+    answered = {view.address for view in _last_views(served) if view.member_id == member.id}
+    return answered | advertised.intersection(served.endpoints) if answered else advertised
+
+
+def _last_views(served: ServedCluster) -> list[NodeView]:
+    """Return the views without those of the addresses that their nodes have left for others."""
+    views = served.views.values()
+    return [
+        view
+        for view in views
+        if view.heard_at + view.pause_s + served.election_timeout_s
+        >= max(other.heard_at for other in views if other.member_id == view.member_id)
+    ]
 
 
 def _has_coexisted(served: ServedCluster, address: str) -> bool:

@@ -2,12 +2,14 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 
 import outcome
 import trio
 
 from proxyd import server as proxyd
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
@@ -32,11 +34,15 @@ RESTART_S = 5.0
 """The pause before systemd restarts a node that has exited for a full disk."""
 REPLACE_AFTER_S = 0.4
 """Shorter than many faults, so that nodes that are only slow or cut off are silent for that long."""
-SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0, "recoveries": 0, "stranger": 0}
+FIRST_MOVABLE_PORT = 3000
+SHAPE = {"nodes": 3, "proxies": 2} | dict.fromkeys(
+    ("users", "busy_ms", "priorities", "recoveries", "stranger", "moves"), 0
+)
 """The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
 `busy_ms` is `Process.round_s` of the nodes. With `priorities 1` the nodes have different leader priorities,
 and the proxies read from the nearest node. `recoveries` counts the disasters of the epilogue. With
-`stranger 1` the first nodes advertise the client address of an unrelated cluster."""
+`stranger 1` the first nodes advertise the client address of an unrelated cluster. With `moves 1` each
+node advertises a second client address, which can change, and the proxies know only that one."""
 
 
 class Cluster:
@@ -52,7 +58,10 @@ class Cluster:
         priorities: int,
         recoveries: int,
         stranger: int,
+        moves: int,
     ) -> None:
+        self.has_moves = bool(moves)
+        self.free_ports = count(FIRST_MOVABLE_PORT)
         self.has_stranger = bool(stranger)
         self.recoveries = recoveries
         self.priorities = priorities
@@ -91,7 +100,11 @@ class Server:
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name, self.host = name, host_of(name)
+        self.address = f"{self.host}:{next(cluster.free_ports)}" if cluster.has_moves else endpoint_of(name)
+        """The client address that a node advertises from its next start on."""
         self.process: Process | None = None
+        self.table: LeaderTable | None = None
+        """That of a running proxy, once it has heard from a node."""
         self.may_be_removed = False
         self.is_stray = False
         """True while it runs with a copy of old data, whose entries are of no history."""
@@ -138,6 +151,12 @@ class Server:
         return bool(self.membership) and self._daemon.program.node.policy.enabled
 
     @property
+    def reached(self) -> set[str]:
+        """The nodes that a proxy hears from at their present addresses."""
+        heard = {view.address for view in self.table.live_nodes()} if self.runs and self.table else ()
+        return {name for name in self._cluster.nodes if self._cluster.servers[name].address in heard}
+
+    @property
     def _directory(self) -> Path:
         return self._cluster.folder / f"{self.name}.{self._lives}"
 
@@ -148,7 +167,7 @@ class Server:
             before = self._directory
             self._lives += 1
             hand_on(before, self._directory)
-            self._daemon = Daemon({})
+            self._daemon, self.table = Daemon({}), None
             self.process = Process(self._cluster.world, self.host, self._lives, self._main, self._ended)
             self.process.round_s = 0.0 if self.name in PROXIES else self._cluster.busy_ms / 1000
 
@@ -212,7 +231,7 @@ class Server:
         with trio.CancelScope() as running:
             trio.lowlevel.spawn_system_task(cancel_when_overdue)
             if self.name in PROXIES:
-                endpoints = tuple(map(endpoint_of, self._cluster.nodes))
+                endpoints = tuple(self._cluster.servers[name].address for name in self._cluster.nodes)
                 options = ProxyConfiguration(
                     endpoints=endpoints,
                     listen_addr=endpoint_of(self.name),
@@ -226,12 +245,12 @@ class Server:
     def _node_options(self) -> NodeConfiguration:
         is_first = self.name in self._cluster.first_nodes
         members = self._cluster.first_nodes if is_first else self._cluster.nodes
-        is_misleading = is_first and self._cluster.has_stranger
+        advertised = endpoint_of(STRANGER) if is_first and self._cluster.has_stranger else self.address
         usual = NodeConfiguration(
             name=self.name,
             data_dir=self._directory,
-            listen_client_urls=(f"http://{endpoint_of(self.name)}",),
-            advertise_client_urls=(f"http://{endpoint_of(STRANGER)}",) if is_misleading else (),
+            listen_client_urls=tuple(f"http://{it}" for it in sorted({endpoint_of(self.name), self.address})),
+            advertise_client_urls=(f"http://{advertised}",),
             listen_peer_urls=(peer_url_of(self.name),),
             initial_cluster=tuple((name, peer_url_of(name)) for name in members),
             initial_cluster_state="new" if is_first else "existing",

@@ -30,6 +30,8 @@ def end(stage: Stage) -> None:
         _check_health(stage)
         stage.operator.begin(stage.operator.await_no_alarms)
         stage.finish_steps("an alarm cannot be cleared")
+    if stage.cluster.has_moves:
+        _check_reach(stage)
     late_clients = _serve_by_majority(stage)
     stage.story.tell("all is healed")
     stage.faults.heal()
@@ -107,6 +109,14 @@ def _check_backup(stage: Stage) -> None:
     timelines = stage.replicas.timelines
     stage.uploader.begin(partial(stage.uploader.check, cluster_id, lambda it: timelines[it].revisions()))
     stage.finish_steps("a continuous backup does not catch up")
+
+
+def _check_reach(stage: Stage) -> None:
+    servers, proxies = stage.cluster.servers, stage.cluster.proxies
+    voters = set(_voters(stage))
+    stage.expect(
+        "a proxy does not follow a node", lambda: all(voters <= servers[it].reached for it in proxies)
+    )
 
 
 def _check_health(stage: Stage) -> None:

@@ -84,6 +84,23 @@ class Faults:
         server.stop()
         self._cure_after(seconds, server.start)
 
+    @means("moves to a new address", feature=SCRIPTED)
+    def move(self, server: Server) -> None:
+        """It stays unless each proxy reaches two other nodes, from which it can learn the address."""
+        cluster = self._cluster
+        if all(len(cluster.servers[name].reached - {server.name}) >= 2 for name in cluster.proxies):
+            cluster.story.count("moves")
+            server.address = f"{server.host}:{next(cluster.free_ports)}"
+            cluster.story.tell(f"{server.name} moves to {server.address}")
+            self.stop(server, 0)
+
+    @means("swaps addresses with {node}", feature=SCRIPTED)
+    def swap_addresses(self, server: Server, node: str) -> None:
+        other = self._cluster.servers[self._cluster.server_in(node)]
+        server.address, other.address = other.address, server.address
+        self.kill(server, 0)
+        self.kill(other, 0)
+
     @means("freezes for {seconds} s", 2)
     def freeze(self, server: Server, seconds: float) -> None:
         server.process.is_frozen = True

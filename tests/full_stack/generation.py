@@ -15,7 +15,7 @@ from tests.full_stack.addresses import (
 from tests.full_stack.faults import Faults
 from tests.full_stack.ledger import CONTENTION
 from tests.full_stack.long_leases import AGE_S, AGEING
-from tests.full_stack.plots import PLOTS, SCALING_ONTO_A_HUNG_DISK
+from tests.full_stack.plots import MOVES, PLOTS, SCALING_ONTO_A_HUNG_DISK
 from tests.full_stack.script import Script, Setting, Step
 from tests.full_stack.stage import SUBJECTS, TIME
 from tests.full_stack.vocabulary import BLANKS, KEYS, NODES, PROXIES, sentences
@@ -42,8 +42,11 @@ FEATURES = {
     "coordination": 0.25,
     "long leases": 0.05,
     "stranger": 0.2,
+    "moves": 0.4,
 }
 """The share of the seeds that draws each, independently of the others."""
+WITHOUT_MOVES = {"recoveries", "backups", "stranger"}
+"""After a recovery, a proxy need not find its cluster beyond its endpoints."""
 EVENTS = {
     ADMINISTRATOR: ({"members", "declared members"}, (1, 4)),
     USER_ADMIN: ({"users"}, (0, 5)),
@@ -86,7 +89,8 @@ SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 def features_of(seed: int) -> list[str]:
     random = Random(f"{seed} features")
-    return [feature for feature, share in FEATURES.items() if random.random() < share]
+    drawn = [feature for feature, share in FEATURES.items() if random.random() < share]
+    return [feature for feature in drawn if feature != "moves" or WITHOUT_MOVES.isdisjoint(drawn)]
 
 
 def script_of(seed: int) -> Script:
@@ -136,12 +140,14 @@ def script_of(seed: int) -> Script:
         )
     if "declared members" in features and random.random() < HUNG_DISK_SHARE:
         steps = _plot(random, (SCALING_ONTO_A_HUNG_DISK,)) + _later(steps, 1.2)
+    if "moves" in features:
+        steps += _later(_plot(random, MOVES), random.uniform(0, length_s / 2))
     steps = _compatible(steps)
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
     if "long leases" in features:
         steps = [*Script.parse(AGEING).steps, *_later(steps, AGE_S - 0.1)]
-    switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
+    switches = tuple(Setting(name, 1) for name in ("users", "priorities", "moves") if name in features)
     # A declaration is not applied while another cluster answers in the place of a member.
     if "stranger" in features and "declared members" not in features:
         switches += (Setting("stranger", 1),)

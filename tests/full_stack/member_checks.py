@@ -28,7 +28,8 @@ class MemberChecks:
 
         def observe_and_note(table: LeaderTable, *arguments: object) -> None:
             observe(table, *arguments)
-            self.served[name_of(cluster.world.running.host)] = table.cluster_id
+            name = name_of(cluster.world.running.host)
+            self.served[name], cluster.servers[name].table = table.cluster_id, table
 
         Raft.change_members, LeaderTable.observe = change_and_check, observe_and_note
 

@@ -80,3 +80,19 @@ SCALING_ONTO_A_HUNG_DISK = """
 2.500 {proxied} reads {key}
 """
 """Only for histories with declared members."""
+
+MOVES = (
+    """
+    0.000 n1 moves to a new address
+    0.500 n2 moves to a new address
+    1.000 n3 moves to a new address
+    1.100 {proxied} puts {key}
+    """,
+    """
+    0.000 {node} moves to a new address
+    0.400 leader swaps addresses with follower
+    0.500 {proxied} puts {key}
+    0.900 follower moves to a new address
+    """,
+)
+"""Only for histories with moves."""

@@ -94,7 +94,7 @@ class Stage:
         cluster = self.cluster
         for server in cluster.servers.values():
             server.start()
-        ports = len(cluster.servers) + len(cluster.nodes)
+        ports = len(cluster.servers) + len(cluster.nodes) * (1 + cluster.has_moves)
         if cluster.has_stranger:
             start_stranger(cluster)
             ports += 2

@@ -103,6 +103,12 @@ def test_an_unsafe_change_of_members_is_noticed(name, bug, failure):
 
 
 @pytest.mark.slow
+def test_a_running_proxy_follows_nodes_that_move():
+    story = simulate("--replay", STORIES / "moves.txt")
+    assert len(re.findall(r"n\d moves to 127", story)) == 3
+
+
+@pytest.mark.slow
 def test_clients_and_proxies_outlive_recoveries():
     story = simulate("--replay", STORIES / "recoveries.txt")
     assert story.count("all nodes are lost") == 3

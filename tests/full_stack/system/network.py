@@ -123,13 +123,16 @@ class Network:
             if lookup_s == math.inf:
                 raise gaierror(EAI_AGAIN, "Temporary failure in name resolution")
             await trio.sleep(lookup_s)
-        there, back = self.link(process.host, host), self.link(host, process.host)
+        listener = self.listeners.get(f"{host}:{port}")
+        machine = listener.process.host if listener else host  # machines may have swapped addresses
+        there, back = self.link(process.host, machine), self.link(machine, process.host)
         await trio.sleep(there.latency_s() + back.latency_s())
         paths = [self.path(process.host, f"{host}:{port}", is_back=is_back) for is_back in (False, True)]
         while there.cuts or back.cuts or any(path.trouble is Trouble.CUT for path in paths):
             await trio.sleep(RETRANSMISSION_S)
         listener = self.listeners.get(f"{host}:{port}")
-        if listener is None or any(path.trouble is Trouble.REFUSED for path in paths):
+        is_absent = listener is None or listener.process.host != machine
+        if is_absent or any(path.trouble is Trouble.REFUSED for path in paths):
             raise _error(errno.ECONNREFUSED)
         near, far = Socket(self, process, there), Socket(self, listener.process, back)
         near.peer, far.peer = far, near

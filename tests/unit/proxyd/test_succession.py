@@ -165,6 +165,35 @@ def test_an_advertised_address_shows_a_successor_only_in_a_members_place(lineage
     assert follows(table, ADDED, lineage) == is_followed
 
 
+@pytest.mark.parametrize("lineage", [STRANGER, STRANGER.forked(5, 10)], ids=["bootstrapped", "restored"])
+def test_a_stranger_at_the_addresses_that_the_members_have_left_is_never_followed(lineage):
+    table, moved = LeaderTable(endpoints=ENDPOINTS), ["10.0.0.1:2371", "10.0.0.2:2372"]
+
+    def hear(addresses, now):
+        for first, second in (addresses, addresses[::-1]):
+            table.observe(first, update_of(FIRST, first, second), now)
+
+    hear(ENDPOINTS, 0.0)
+    for address in ENDPOINTS:
+        table.on_lost(address)
+    hear(moved, 10.0)
+    assert not any(follows(table, address, lineage, 10.0) for address in ENDPOINTS)
+    hear(moved, 20.0)
+    for address in moved:
+        table.on_lost(address)
+    assert not any(follows(table, address, lineage, 21.0) for address in ENDPOINTS)
+
+
+def test_a_stranger_at_advertised_addresses_displaces_no_member_behind_a_tunnel():
+    advertised = [f"10.0.0.1:237{it}" for it in (1, 2, 3)]
+    table = LeaderTable(endpoints=(N1, N2, ADDED))
+    for number, tunnel in enumerate(table.endpoints):
+        table.observe(tunnel, update_of(FIRST, *advertised[number:], *advertised[:number]), 0.0)
+        table.on_lost(tunnel)
+    assert not any(follows(table, address, STRANGER) for address in (*advertised, N1))
+    assert follows(table, N2, STRANGER)
+
+
 def test_the_places_of_a_successor_are_remembered_even_if_it_is_gone_before_the_switch():
     """Its members advertise addresses that lead elsewhere."""
     first, advertised = LeaderTable(endpoints=ENDPOINTS), [f"10.0.0.1:237{it}" for it in (1, 2, 3)]

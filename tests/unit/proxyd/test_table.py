@@ -169,12 +169,29 @@ def test_a_node_of_another_cluster_is_refused_and_changes_nothing() -> None:
 def test_members_that_no_configured_address_speaks_for() -> None:
     table = LeaderTable()
     say(table, N1, 5, 1, members=(1, 2, 3))
-    assert table.addresses_of_unknown_members([N1]) == [N2, N3]
-    assert table.addresses_of_unknown_members([N1, N2]) == [N3]
+    assert table.addresses_of_missing_members([N1]) == [N2, N3]
+    assert table.addresses_of_missing_members([N1, N2]) == [N3]
     IDS["localhost:2372"] = 2
     say(table, "localhost:2372", 5, 1)
     del IDS["localhost:2372"]
-    assert table.addresses_of_unknown_members([N1, "localhost:2372"]) == [N3]
+    assert table.addresses_of_missing_members([N1, "localhost:2372"]) == [N3]
+    table.on_lost("localhost:2372")
+    assert table.addresses_of_missing_members([N1, "localhost:2372"]) == [N2, N3]
+
+
+def test_a_node_with_two_addresses_is_used_at_one_for_as_long_as_that_works(monkeypatch) -> None:
+    """After a restart it answers both through its tunnel and at the address that it advertises."""
+    tunnel, table = "localhost:9001", LeaderTable()
+    monkeypatch.setitem(IDS, tunnel, 1)
+
+    def used() -> set[str]:
+        return {table.write_address(), table.view_of(1).address, *(it.address for it in table.live_nodes())}
+
+    for now, address in enumerate([tunnel, N1] * 2):
+        say(table, address, 5, 1, now=now / 10)
+        assert used() == {tunnel}
+    table.on_silent(tunnel)
+    assert used() == {N1}
 
 
 async def test_changes_wake_those_who_wait_and_progress_does_not() -> None:
