@@ -326,7 +326,7 @@ class Applier:
     # On a worker thread.
 
     def _read_view(self, work: Callable[[Reader], _T], view: AppliedView) -> _T:
-        with self._store.storage_errors:
+        with self._store.storage_errors, self.page_cache.counting_faults():
             return work(view)
 
     def _work(self, job: Callable[[], None]) -> None:
@@ -334,7 +334,7 @@ class Applier:
             if self._is_closed:
                 return
             try:
-                with self._store.storage_errors:
+                with self._store.storage_errors, self.page_cache.counting_faults():
                     job()
             except BaseException:
                 self._has_failed = True

@@ -2,7 +2,9 @@
 
 LMDB is read through a memory map, where a page that is not cached blocks its thread until the disk delivers.
 The size of the database does not predict that: a small one is cold after a reboot, and a large one may be
-used only in part. So this goes by the major page faults of the process.
+used only in part. So this goes by the major page faults of those who read the tables: the event loop, and
+workers inside `PageCache.counting_faults`. Other threads' faults say nothing about the pages in use. The
+log's thread, for one, trims pages that the kernel has long dropped.
 
 The cache counts as *cold* for a moment after each fault, and worker threads then do all reads. The moments
 add up, and the cache is *thrashing* once they reach `COLD_S_MAX`. If that keeps happening, memory is short.
@@ -10,8 +12,9 @@ add up, and the cache is *thrashing* once they reach `COLD_S_MAX`. If that keeps
 
 import math
 import resource
-from collections.abc import Callable
-from contextlib import suppress
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -34,15 +37,17 @@ REMEDY_INTERVAL_S: Final = 600.0
 """The shortest time between two warm-ups, or two warnings."""
 SHORTAGE_S: Final = 30.0
 """Memory is short once faults have kept coming for this long, and until they have paused for as long."""
+_THIS_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+"""macOS counts only by process."""
 
 
 def major_faults() -> int:
-    """Return how often a thread of this process has waited for the disk on a memory access."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+    """Return how often the calling thread has waited for the disk on a memory access."""
+    return resource.getrusage(_THIS_THREAD).ru_majflt
 
 
 class PageCache:
-    """For the Trio thread."""
+    """For the Trio thread, except for `counting_faults`."""
 
     def __init__(self, path: Path, size_bytes: Callable[[], int]) -> None:
         """`path` is the database's file, and `size_bytes` returns how much of it is used."""
@@ -51,6 +56,8 @@ class PageCache:
         self._path = path
         self._size_bytes = size_bytes
         self._faults = major_faults()
+        self._worker_faults = 0
+        self._adding = threading.Lock()
         self._cold_until = self._next_remedy_at = -math.inf
         # After a reboot, loading the program has caused faults already.
         self._is_warm_up_due = self._faults > 0
@@ -64,9 +71,20 @@ class PageCache:
         is_recent = trio.current_time() < self._thrashed_at + SHORTAGE_S
         return is_recent and self._thrashed_at >= self._thrashing_since + SHORTAGE_S
 
+    @contextmanager
+    def counting_faults(self) -> Iterator[None]:
+        """Count the page faults of a worker thread that reads the tables in this block."""
+        before = major_faults()
+        try:
+            yield
+        finally:
+            faults = major_faults() - before
+            with self._adding:
+                self._worker_faults += faults
+
     def check(self) -> bool:
         """Look for new page faults, which takes about 2 µs, and return `is_warm`."""
-        faults = major_faults()
+        faults = major_faults() + self._worker_faults
         if faults == self._faults and self.is_warm:
             return True
         now, new_faults = trio.current_time(), faults - self._faults

@@ -95,7 +95,7 @@ class ReadWorkers:
 
     def _work(self, batch: ReadBatch, view: AppliedView) -> None:
         try:
-            with self._store.storage_errors, closing(view):
+            with self._store.storage_errors, self._applier.page_cache.counting_faults(), closing(view):
                 batch.run(view)
         finally:
             batch.has_ended = True

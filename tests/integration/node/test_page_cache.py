@@ -1,6 +1,11 @@
 """The event loop leaves the tables to workers while they are read from the disk, and only then."""
 
+import math
+import resource
+import threading
+from contextlib import closing
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -8,7 +13,8 @@ from structlog.testing import capture_logs
 
 from raftd.kv.schema.log_entry import Kind
 from raftd.node import page_cache
-from raftd.node.page_cache import COLD_S_MAX, COLD_S_PER_FAULT, WARM_UP_CHUNK_BYTES, PageCache
+from raftd.node.page_cache import COLD_S_MAX, COLD_S_PER_FAULT, WARM_UP_CHUNK_BYTES, PageCache, major_faults
+from raftd.node.read_workers import ReadBatch
 from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.store import NeedsWorker
 from raftd.store.limits import ROWS_PER_CACHE_CHECK, ROWS_PER_LOOKUP
@@ -89,6 +95,34 @@ async def test_memory_is_short_only_while_the_faults_last(tmp_path, autojump_clo
         found.append(cache.lacks_memory)
         await trio.sleep(0.6 * page_cache.SHORTAGE_S)
     assert found == [False, False, True, True, False, False]
+
+
+def test_each_thread_counts_its_own_faults(monkeypatch):
+    monkeypatch.setattr(resource, "getrusage", lambda who: SimpleNamespace(ru_majflt=who))
+    assert major_faults() == resource.RUSAGE_THREAD
+
+
+@pytest.mark.parametrize("reader", ["apply", "range", "view", "another thread"])
+async def test_only_faults_on_the_tables_make_them_cold(tmp_path, monkeypatch, reader):
+    monkeypatch.setattr(page_cache, "COLD_S_MAX", math.inf)
+    async with running_nodes(tmp_path, 1, threads=True) as nodes:
+        node, loop, faults = await nodes.leader(), threading.get_ident(), count(step=10**6)
+        applier = node.applier
+        await submit(node, Kind.PUT, PutRequest(key=b"k").SerializeToString())
+        await until(lambda: applier.is_readable)
+        monkeypatch.setattr(
+            page_cache, "major_faults", lambda: next(faults) * (threading.get_ident() != loop)
+        )
+        if reader == "apply":
+            await trio.to_thread.run_sync(applier._work, tuple)
+        elif reader == "range":
+            await node.reads.workers.run(ReadBatch([], budget=None))
+        elif reader == "view":
+            with closing(await applier.view()) as view:
+                await trio.to_thread.run_sync(applier._read_view, id, view)
+        else:
+            await trio.to_thread.run_sync(page_cache.major_faults)
+        assert applier.page_cache.check() == (reader == "another thread")
 
 
 @pytest.mark.parametrize("way", ["one by one", "in a batch", "scan"])
