@@ -101,7 +101,7 @@ class ProxyMonitoring:
         yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
         views = {table.name_of(view.member_id): view for view in table.live_nodes()}
         trips = {name: view.round_trip_s for name, view in views.items() if view.round_trip_s is not None}
-        about = "The shortest round trip to the node in the last five minutes."
+        about = "The shortest round trip to the node in five minutes, or in seconds while it is slow."
         yield gauges("proxyd_node_round_trip_seconds", about, "node", trips)
         nearest = {name: float(view in table.nearest) for name, view in views.items()}
         yield gauges("proxyd_node_nearest", "Whether reads and watches go to the node.", "node", nearest)

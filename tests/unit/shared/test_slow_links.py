@@ -11,7 +11,7 @@ from raftd.shared.http2.connection import CONNECTION_WINDOW
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport import options
 from raftd.shared.transport.client import addresses, channel
-from raftd.shared.transport.client.round_trips import PINGS_KEPT, measure_round_trips
+from raftd.shared.transport.client.round_trips import FIRST_PINGS, PINGS_KEPT, measure_round_trips
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 
@@ -52,17 +52,41 @@ async def test_a_lookup_without_an_answer_names_dns(autojump_clock):
             await link.ping()
 
 
-async def test_the_round_trip_ignores_busy_moments_and_follows_a_longer_route(autojump_clock):
-    delays_s = iter([0.5, 0.002] * 50 + [0.04] * PINGS_KEPT)
-    reported = []
+async def round_trips_of(delays_s):
+    """Return what is reported for pings that take these times, by the time of the report."""
+    delays_s, reported = iter(delays_s), {}
 
     async def ping():
         if (delay_s := next(delays_s, None)) is None:
             raise Status(14, "lost")
         await trio.sleep(delay_s)
 
-    await measure_round_trips(ping, reported.append)
-    assert reported == pytest.approx([0.002] * (len(reported) - 1) + [0.04])
+    await measure_round_trips(ping, lambda value_s: reported.update({trio.current_time(): round(value_s, 6)}))
+    return reported
+
+
+@pytest.mark.parametrize(
+    "delays_s",
+    [[0.5, 0.002] * 50, [0.015] * 100, ([0.06] * 30 + [0.01]) * 20, [30.0, 0.002]],
+    ids=["busy moments", "steady load", "overload with gaps", "one pause"],
+)
+async def test_a_busy_server_does_not_look_distant(autojump_clock, delays_s):
+    reported = await round_trips_of([0.002] * FIRST_PINGS + delays_s)
+    assert set(reported.values()) == {0.002}
+
+
+async def test_the_round_trip_follows_a_slightly_longer_route_in_the_end(autojump_clock):
+    *before, last = (await round_trips_of([0.002] * FIRST_PINGS + [0.01] * PINGS_KEPT)).values()
+    assert (set(before), last) == ({0.002}, 0.01)
+
+
+@pytest.mark.parametrize("delay_s", [0.03, 0.25, 0.9])
+async def test_a_slow_server_is_known_within_ten_seconds_and_its_recovery_at_once(autojump_clock, delay_s):
+    reported = await round_trips_of([0.002] * FIRST_PINGS + [delay_s] * 100 + [0.004])
+    known_at = min(at for at, value_s in reported.items() if value_s == delay_s)
+    assert known_at - min(reported) < 10
+    *during, last = (value_s for at, value_s in reported.items() if at >= known_at)
+    assert (set(during), last) == ({delay_s}, 0.002)
 
 
 async def test_a_widened_window_stays_wide(nursery):

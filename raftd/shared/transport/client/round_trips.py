@@ -8,12 +8,16 @@ from typing import Final
 import trio
 
 from raftd.shared.errors import Status
-from raftd.shared.limits import INTERVAL_S, POLL_S
+from raftd.shared.limits import INTERVAL_S, POLL_S, RETRY_S
 
 PINGS_KEPT: Final = 300
 """Servers measure the round trip of a link as the minimum of this many pings."""
 FIRST_PINGS: Final = 8
 """The first measurement takes this many pings, with a shorter pause."""
+BUSY_S: Final = 0.02
+SLOW_AFTER_S: Final = 6.0
+"""Even a saturated process gets some ping through within `BUSY_S` of the minimum. If none has for this long,
+the server has become slow."""
 
 
 async def measure_round_trips(
@@ -23,17 +27,31 @@ async def measure_round_trips(
 ) -> None:
     """Report the round trip in seconds after each ping, until one fails or this is cancelled.
 
-    The value is the minimum of the recent samples, because a busy process at either end only ever adds to
-    them. So it falls at once, but takes minutes to rise. `sampled` gets each sample itself.
+    The value is the minimum of minutes of samples, because a busy process at either end only ever adds to
+    them. While the server is slow, it is the minimum of the last few. `sampled` gets the regular samples.
     """
     samples: deque[float] = deque(maxlen=PINGS_KEPT)
+    slow_samples: deque[float] = deque(maxlen=FIRST_PINGS)
+    slow_since, is_in_doubt = 0.0, False
     with suppress(Status):  # the connection's other users notice it too
         while True:
             sent_at = trio.current_time()
             await ping()
-            samples.append(trio.current_time() - sent_at)
-            if sampled is not None:
-                sampled(samples[-1])
-            if len(samples) >= FIRST_PINGS:
-                measured(min(samples))
-            await trio.sleep(INTERVAL_S if len(samples) >= FIRST_PINGS else POLL_S)
+            now = trio.current_time()
+            sample_s = now - sent_at
+            if not is_in_doubt:  # the extra pings would crowd out the others
+                samples.append(sample_s)
+                if sampled is not None:
+                    sampled(sample_s)
+            if len(samples) < FIRST_PINGS:
+                await trio.sleep(POLL_S)
+                continue
+            if sample_s <= min(samples) + BUSY_S:
+                slow_samples.clear()
+            else:
+                slow_since = slow_since if slow_samples else now
+                slow_samples.append(sample_s)
+            is_in_doubt = bool(slow_samples) and now < slow_since + SLOW_AFTER_S
+            measured(min(samples if is_in_doubt or not slow_samples else slow_samples))
+            # Frequent pings find the gaps in a busy process's work.
+            await trio.sleep(RETRY_S if is_in_doubt else INTERVAL_S)
