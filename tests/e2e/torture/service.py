@@ -101,14 +101,15 @@ async def _check_row(
     names, is_spared = [it.name for it in victims], target is not Target.ALL or target in fault.tolerated
     during = Situation(
         fault.effect, frozenset(names), cluster.leader in victims, is_spared, fault.sync_s, fault.recurs
-    )
+    )._replace(reboots=fault.reboots, lags=fault.lags)
     hold_s = max(time_to_judge_s(during, [it.name for it in cluster.nodes]), 0 if is_spared else fault.last_s)
     clients.prepare_for(during)
     report.say(f"{row} strikes {' '.join(names)}")
     start, scene = report.now(), Scene(cluster, victims, random)
     async with asynccontextmanager(fault.act)(scene):
         await trio.sleep(max(CATCH_UP_S, start + hold_s - report.now()))
-    healed_at = report.now()
+        held_until = report.now()
+    healed_at = held_until if fault.reboots else report.now()  # the reboot belongs to the time after
     during = during._replace(struck=during.struck | {it.name for it in scene.also_struck})
     report.say(f"{row} is healed")
     report.faults.append(Span(row, names, start, healed_at))

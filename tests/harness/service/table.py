@@ -13,6 +13,8 @@ FAILOVER_S = 4.0
 """To notice a member that fails, to elect another, and to retry there."""
 SILENCE_S = 9.0
 """The library pings a quiet connection at most every 6 s, and waits 2 s for the answer."""
+SLOWNESS_S = 10.0
+"""For a proxy to tell a member that answers late from one that is busy."""
 RESTART_S = 20.0
 """To start all members and replay their logs, or for TCP to end its backoff."""
 SYNCS_PER_WRITE = 4
@@ -67,7 +69,8 @@ class Effect(Enum):
 
 class Situation(NamedTuple):
     """A row. `struck` has the names of the members. `sync_s` is the longest sync of a slow disk. A fault that
-    `recurs` strikes more than once, and may cost a failover each time."""
+    `recurs` strikes more than once, and may cost a failover each time. One that `reboots` ends with a
+    restart of those members. One that `lags` leaves them less capacity than the load needs."""
 
     effect: Effect
     struck: frozenset[str]
@@ -76,6 +79,8 @@ class Situation(NamedTuple):
     sync_s: float = 0.0
     recurs: bool = False
     is_over: bool = False
+    reboots: bool = False
+    lags: bool = False
 
 
 class Column(NamedTuple):
@@ -91,12 +96,14 @@ class Column(NamedTuple):
 
 class Cell(NamedTuple):
     """A call is served, or gets one of the `refusals`, within `bound_s`. Once the situation has lasted that
-    long, it is within `settled_s`. Unless it `may_retry`, that must be its first attempt."""
+    long, it is within `settled_s`. Unless it `may_retry`, that must be its first attempt, apart from
+    timeouts if it `may_time_out`."""
 
     bound_s: float
     settled_s: float = PROMPT_S
     refusals: frozenset[str] = frozenset()
     may_retry: bool = True
+    may_time_out: bool = False
 
 
 NO_PROMISE = Cell(math.inf, math.inf)
@@ -104,7 +111,7 @@ NO_PROMISE = Cell(math.inf, math.inf)
 
 def cell(situation: Situation, column: Column) -> Cell:
     if situation.effect is Effect.MILD:
-        return _unharmed(column)
+        return _unharmed(situation, column)
     if column.call == "slow write":
         return NO_PROMISE  # its reply is too large to survive a real failure
     during = _with_majority(situation, column) if situation.spares_majority else _at_all(situation, column)
@@ -112,7 +119,7 @@ def cell(situation: Situation, column: Column) -> Cell:
         during = during._replace(settled_s=during.bound_s)
     if not situation.is_over:
         return during
-    if during == NO_PROMISE:
+    if during == NO_PROMISE or (situation.reboots and not situation.spares_majority):
         return NO_PROMISE if column.call == "lock" else Cell(RESTART_S, FAILOVER_S, frozenset())
     if column.at in situation.struck and situation.spares_majority:
         return Cell(RESTART_S, FAILOVER_S)
@@ -120,10 +127,14 @@ def cell(situation: Situation, column: Column) -> Cell:
     return during._replace(bound_s=during.settled_s)
 
 
-def _unharmed(column: Column) -> Cell:
+def _unharmed(situation: Situation, column: Column) -> Cell:
     """No call fails anywhere. A member may report that it is not ready, which only redirects new work."""
     if column.call == "readyz":
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE} if column.at else ()))
+    if situation.lags and column.at in situation.struck and column.call not in SERVED_WHILE_BEHIND:
+        # The call waits until the member has caught up, which it cannot before the trouble is over.
+        bounds_s = (RESTART_S, FAILOVER_S) if situation.is_over else (math.inf, math.inf)
+        return Cell(*bounds_s, may_retry=False, may_time_out=True)
     return Cell(FAILOVER_S, FAILOVER_S, may_retry=False)
 
 
@@ -144,6 +155,8 @@ def _with_majority(situation: Situation, column: Column) -> Cell:
         if is_silent or column.call == "lock":
             return NO_PROMISE
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE}))
+    if situation.effect is Effect.SLOW_NETWORK and (column.call, column.route) == ("watch", PROXY):
+        return Cell(SLOWNESS_S + PROMPT_S)  # it shares a stream with the load's watch, which falls behind
     return Cell(SILENCE_S if is_silent and column.route == LIBRARY else FAILOVER_S)
 
 

@@ -9,6 +9,9 @@ ONE_OUT = Situation(Effect.OUT, frozenset({"n1"}), strikes_leader=False, spares_
 ALL_FULL = Situation(Effect.FULL_DISK, frozenset({"n1", "n2", "n3"}), True, False)
 ALL_SLOW = ALL_FULL._replace(effect=Effect.SLOW_DISK, sync_s=1.2)
 MILD = ONE_OUT._replace(effect=Effect.MILD)
+THIN_LINK = MILD._replace(lags=True)
+REBOOTED = ALL_SLOW._replace(reboots=True, is_over=True)
+ONE_LATE = ONE_OUT._replace(effect=Effect.SLOW_NETWORK, recurs=True)
 GET = Column("get", PROXY)
 
 
@@ -38,6 +41,16 @@ def waits_of(situation, column, *attempts):
         (ALL_FULL, Column("long keepalive", PROXY), [(0, 1, NO_SPACE)], False),
         (ALL_SLOW, Column("long keepalive", PROXY), [(0, 3, SERVED)], True),
         (ALL_SLOW, Column("short keepalive", PROXY), [(0, 3, SERVED)], False),
+        (REBOOTED, GET, [(0, 5, SERVED)], True),
+        (REBOOTED._replace(is_over=False), GET, [(0, 5, SERVED)], False),
+        (REBOOTED._replace(reboots=False), GET, [(0, 5, SERVED)], False),
+        (THIN_LINK, Column("put", NODE, "n1"), [(0, 4), (4, 9, "request timed out"), (9, 10, SERVED)], True),
+        (THIN_LINK, Column("put", NODE, "n1"), [(0, 1, UNAVAILABLE), (1, 2, SERVED)], False),
+        (THIN_LINK, Column("put", NODE, "n2"), [(0, 5, SERVED)], False),
+        (THIN_LINK, Column("short keepalive", NODE, "n1"), [(0, 5, SERVED)], False),
+        (ONE_LATE, Column("watch", PROXY), [(0, 9, SERVED)], True),
+        (ONE_LATE, Column("watch", PROXY), [(0, 16, SERVED)], False),
+        (ONE_LATE, GET, [(0, 9, SERVED)], False),
     ],
 )
 def test_a_wait_is_held_against_its_cell(situation, column, attempts, is_kept):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tests.harness.service.table import CALLS, ROUTES, Column, Situation, cell
 
-SERVED = "served"
+SERVED, NO_ANSWER = "served", "no answer"
 WORSE_FACTOR, WORSE_S = 2.0, 1.0
 """A wait is worse than the control's if it exceeds it by this factor, and by this time."""
 
@@ -17,7 +17,11 @@ WORSE_FACTOR, WORSE_S = 2.0, 1.0
 class Attempt:
     began: float
     ended: float = math.inf
-    outcome: str = "no answer"
+    outcome: str = NO_ANSWER
+
+    @property
+    def has_timed_out(self) -> bool:
+        return self.outcome == NO_ANSWER or "timed out" in self.outcome
 
 
 class Wait(NamedTuple):
@@ -48,11 +52,13 @@ def judge(
                 waited = f"waited {ended - began:.1f} s of {bound_s:g} from second {began - start:.1f}"
                 problem = problem or f"{row}: {column} {waited} ({outcome})"
         for attempt in () if promise.may_retry else made:
-            if attempt.outcome != SERVED and attempt.ended <= end:
+            is_allowed = attempt.outcome == SERVED or (promise.may_time_out and attempt.has_timed_out)
+            if not is_allowed and attempt.ended <= end:
                 failed = f"failed at second {attempt.ended - start:.1f}"
                 problem = problem or f"{row}: {column} {failed} ({attempt.outcome})"
         was_refused = any(it.outcome in promise.refusals for it in made)
-        waits.append(Wait(row, *column[:2], longest_s, promise.bound_s < math.inf, was_refused, problem))
+        is_promised = promise.bound_s < math.inf or not promise.may_retry
+        waits.append(Wait(row, *column[:2], longest_s, is_promised, was_refused, problem))
     return waits
 
 

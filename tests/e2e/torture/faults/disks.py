@@ -147,10 +147,8 @@ def _reboot(scene: Scene) -> None:
 FAULTS = (
     Fault(slow_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=SLOW_SYNC_US[1] / 1e6),
     Fault(very_slow_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=VERY_SLOW_SYNC_S),
-    *(
-        Fault(act, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=math.inf)
-        for act in (hung_disk, power_loss_after_hang)
-    ),
+    Fault(hung_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=math.inf),
+    Fault(power_loss_after_hang, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=math.inf, reboots=True),
     Fault(nearly_full_disk, ANY_NODES, effect=Effect.FULL_DISK),
     Fault(exhausted_disk, ANY_NODES, effect=Effect.FULL_DISK, last_s=90),
     *(Fault(act, ANY_NODES) for act in (full_disk, failing_sync)),

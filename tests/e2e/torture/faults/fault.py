@@ -69,8 +69,8 @@ class Fault:
     """`act` brings the fault about, yields while it lasts, and heals it. If it strikes a target in
     `tolerated`, the cluster must take writes meanwhile. `alone` rules out a second fault beside it.
 
-    `effect`, `sync_s` and `recurs` place it in `tests.harness.service.table`. A fault that wears something
-    down must `last_s` at least, when it strikes all."""
+    `effect`, `sync_s`, `recurs`, `reboots` and `lags` place it in `tests.harness.service.table`. A fault that
+    wears something down must `last_s` at least, when it strikes all."""
 
     act: Callable[[Scene], AsyncIterator[None]]
     targets: tuple[Target, ...]
@@ -79,6 +79,8 @@ class Fault:
     effect: Effect = Effect.OUT
     sync_s: float = 0.0
     recurs: bool = False
+    reboots: bool = False
+    lags: bool = False
     last_s: float = 0.0
 
     @property

@@ -74,10 +74,9 @@ async def quarter_speed(scene: Scene):
 
 
 FAULTS = (
-    *(
-        Fault(act, (Target.FOLLOWER,), effect=Effect.MILD)
-        for act in (burst_on_thin_link, burst_on_distant_link, quarter_speed)
-    ),
+    # The burst alone fills that link for 3.2 s, and 1,200 puts a second of the load keep it full.
+    Fault(burst_on_thin_link, (Target.FOLLOWER,), effect=Effect.MILD, lags=True),
+    *(Fault(act, (Target.FOLLOWER,), effect=Effect.MILD) for act in (burst_on_distant_link, quarter_speed)),
     *(Fault(act, ONE_NODE, effect=Effect.MILD) for act in (slow_uplink, one_long_sync)),
     Fault(large_deletion, (Target.ALL,), effect=Effect.MILD),
 )
