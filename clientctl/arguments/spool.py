@@ -8,7 +8,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
-from clientctl.arguments.standard_streams import write_all
+from raftd.shared.standard_error import write_all
 from raftd.shared.systems import IS_WINDOWS
 
 SPOOL_BYTES_MAX: Final = 128 << 20

@@ -12,19 +12,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from raftd.shared.standard_error import WholeOutput, replace_standard_error
 from raftd.shared.systems import IS_WINDOWS
 
 if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer, WriteableBuffer
-
-
-def write_all(descriptor: int, content: memoryview) -> None:
-    """Write all of `content`, at the pace of its reader. Raises OSError."""
-    while content:
-        try:
-            content = content[os.write(descriptor, content) :]
-        except BlockingIOError:
-            select.select((), (descriptor,), ())
+    from _typeshed import WriteableBuffer
 
 
 class _Input(io.FileIO):
@@ -42,26 +34,12 @@ class _Input(io.FileIO):
         return count
 
 
-class _Output(io.FileIO):
-    def write(self, content: "ReadableBuffer") -> int:
-        write_all(self.fileno(), view := memoryview(content))
-        return view.nbytes
-
-
-class _Messages(_Output):
-    """A message that nobody can read any more is no reason to abandon the work."""
-
-    def write(self, content: "ReadableBuffer") -> int:
-        with suppress(OSError):
-            super().write(content)
-        return memoryview(content).nbytes
-
-
 def replace_standard_streams() -> None:
     """Call this before anything is read or written. Streams that a program has replaced stay as they are."""
+    replace_standard_error()
     if IS_WINDOWS:  # its console needs Python's own streams, and `select` takes only sockets
         return
-    for name, kind in (("stdin", _Input), ("stdout", _Output), ("stderr", _Messages)):
+    for name, kind in (("stdin", _Input), ("stdout", WholeOutput)):
         stream = getattr(sys, name)
         if stream is not None and stream is getattr(sys, f"__{name}__"):
             file = kind(stream.fileno(), stream.mode, closefd=False)

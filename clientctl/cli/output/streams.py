@@ -145,7 +145,7 @@ def say(text: str, end: str = "\n") -> None:
     with suppress(OSError):  # it may be standard output that has failed
         if _try_spool(sys.stderr, (text + end).encode(encoding, "backslashreplace")):
             return
-    print(text, end=end, file=sys.stderr, flush=True)
+    print(text + end, end="", file=sys.stderr, flush=True)  # in one write
 
 
 def is_read_by_person(*, as_etcdctl: bool) -> bool:

@@ -32,6 +32,7 @@ from raftd.shared.settings.configuration import (
     without_effect,
 )
 from raftd.shared.settings.installed_version import installed_version
+from raftd.shared.standard_error import replace_standard_error
 from raftd.shared.systems import pip_install
 from raftd.shared.tasks import event_loop
 from raftd.shared.tasks.containment import Contained, name_of, start_supervised, supervise
@@ -111,6 +112,7 @@ def run(
     all that must change.
     """
     log_stacks_on_crash()
+    replace_standard_error()
     if not __debug__:
         return _print_error(
             program, "python -O removes the checks that guard the data; run without it", EXIT_USAGE

@@ -6,13 +6,15 @@ is written directly and is complete even after a SIGKILL.
 """
 
 import atexit
+import io
 import os
-import select
 import stat
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import ClassVar, Final, TextIO
+
+from raftd.shared.standard_error import write_all
 
 QUEUED_BYTES_MAX: Final = 1024 * 1024
 DRAIN_S: Final = 1.0
@@ -40,7 +42,7 @@ class LogOutput:
 
     def msg(self, line: str) -> None:
         if not self._is_queued:
-            self._try(lambda: print(line + "\n", end="", file=self._stream, flush=True))
+            self._try(lambda: self._write(line + "\n"))
             return
         data = (line + "\n").encode(self._stream.encoding, "backslashreplace")
         with self._changed:
@@ -58,11 +60,21 @@ class LogOutput:
         with self._changed:
             self._changed.wait_for(lambda: not self._queue, timeout_s)
 
+    def _write(self, text: str) -> None:
+        """Bypass the stream if it has a file, because standard error hides a failure."""
+        try:
+            descriptor = self._stream.fileno()
+        except io.UnsupportedOperation:
+            print(text, end="", file=self._stream, flush=True)
+        else:
+            write_all(descriptor, memoryview(text.encode(self._stream.encoding, "backslashreplace")))
+
     def _write_queued(self) -> None:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._queue)
-            self._try(lambda: _write_all(self._stream.fileno(), self._queue[0]))
+            # Not through the stream: a thread that blocks while it holds its lock aborts Python's exit.
+            self._try(lambda: write_all(self._stream.fileno(), memoryview(self._queue[0])))
             with self._changed:
                 self._queued_bytes -= len(self._queue.popleft())
                 self._changed.notify_all()
@@ -90,12 +102,3 @@ def _may_block(stream: TextIO) -> bool:
         return not stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
     except (OSError, ValueError):  # a stream without a file
         return False
-
-
-def _write_all(descriptor: int, data: bytes) -> None:
-    """Bypass the stream's buffer: a thread that blocks while it holds that lock aborts Python's exit."""
-    while data:
-        try:
-            data = data[os.write(descriptor, data) :]
-        except BlockingIOError:  # another process has made the shared pipe non-blocking
-            select.select([], [descriptor], [])
