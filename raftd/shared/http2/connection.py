@@ -145,8 +145,8 @@ class Connection(Generic[T]):
 
     @property
     def is_receiving(self) -> bool:
-        """True while a frame or a message is incomplete."""
-        return bool(self._rest) or self._held_bytes > 0
+        """True while a frame, a header block or a message is incomplete."""
+        return bool(self._rest) or self._block is not None or self._held_bytes > 0
 
     def new_interval(self) -> None:
         self._idle_frames = self._resets = 0

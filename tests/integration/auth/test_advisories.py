@@ -1,7 +1,8 @@
-"""The authorization flaws in etcd's published advisories do not exist here, at a node or through a proxy."""
+"""The flaws in etcd's published advisories do not exist here, at a node or through a proxy."""
 
 import base64
 import json
+from contextlib import suppress
 
 import pytest
 import trio
@@ -20,6 +21,7 @@ from tests.support.waiting import BOUND_S
 
 each_path = pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 NOBODY = ""
+HALF_A_HELLO = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"
 OWN = b"a/1"
 """A key that ann may read and write. She may only write "w", and "b" is root's alone."""
 
@@ -156,3 +158,40 @@ async def test_ghsa_3wh4_j44w_pg92_a_revoked_certificate_is_refused_everywhere(t
             request = {"key": KEY} if path.startswith("/v3") else None
             assert (await port.ask("client", path, request)).status == 200, path
             assert (await port.ask("revoked", path, request)).status in (401, 403), path
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_cve_2026_33186_a_path_without_its_slash_reaches_no_method(tmp_path, via):
+    async with with_users(tmp_path, via) as (call, channel, tokens):
+        request = rpc.PutRequest(key=b"b").SerializeToString()
+        for metadata in (None, {"token": tokens["ann"]}, {"token": tokens["root"]}):
+            with pytest.raises(Status) as refused:
+                await channel.unary("etcdserverpb.KV/Put", request, metadata=metadata, timeout=BOUND_S)
+            assert refused.value.code == errors.UNIMPLEMENTED
+        assert not (await call("root", rpc.RangeRequest(key=b"b"))).kvs
+        await channel.unary("/etcdserverpb.KV/Put", request, metadata=metadata, timeout=BOUND_S)
+
+
+@pytest.mark.sample(first=2)
+@programs
+@pytest.mark.parametrize("stalled", ["handshake", "headers"])
+async def test_ghsa_6vch_q96h_7gc3_a_client_that_stalls_is_cut_off(tmp_path, monkeypatch, program, stalled):
+    """For HTTP/2, see tests/unit/shared/transport/test_silent_clients.py."""
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made.issue("client", {"CN": "root"})
+    async with serving(program, made) as port:
+        host, number = port.address.split(":")
+        bound = "grpc_server.SLOW_INTERVAL_S" if stalled == "handshake" else "http1.STALL_S"
+        monkeypatch.setattr(f"raftd.shared.transport.server.{bound}", 0.05)
+        stream = await trio.open_tcp_stream(host, int(number))
+        if stalled == "headers":
+            stream = trio.SSLStream(
+                stream, port.context("client"), server_hostname=host, https_compatible=True
+            )
+        async with stream:
+            await stream.send_all(
+                HALF_A_HELLO if stalled == "handshake" else b"GET /health HTTP/1.1\r\nHost: a"
+            )
+            with trio.fail_after(BOUND_S), suppress(trio.BrokenResourceError):
+                assert await stream.receive_some() == b""

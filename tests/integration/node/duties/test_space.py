@@ -150,6 +150,7 @@ async def test_new_data_are_refused_while_a_follower_is_over_quota(
         for member in members.all:
             assert await refused(member, KV["Put"], PUT) == NO_SPACE
             assert await refused(member, KV["Txn"], txn(PUT)) == NO_SPACE
+            assert await refused(member, KV["Txn"], txn(txn(txn(PUT)))) == NO_SPACE  # etcd let these pass
             assert await refused(member, LEASE["LeaseGrant"], rpc_pb2.LeaseGrantRequest(TTL=9)) == NO_SPACE
             assert await member.get(b"old") == b"v"
             status = await member.call(MAINTENANCE["Status"], rpc_pb2.StatusRequest())

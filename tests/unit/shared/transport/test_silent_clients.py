@@ -19,6 +19,8 @@ from tests.unit.shared.service import Host
 PUT = request_block("/etcdserverpb.KV/Put", "localhost", "http", ())
 STREAM = request_block("/raftd.peer.Peer/Control", "localhost", "http", ())
 CALL = headers(3, block=PUT) + data(message(b""), 3, frames.END_STREAM)
+UNFINISHED_HEADERS = CALL[:4] + b"\0" + headers(3, block=PUT)[5:]
+"""A whole frame, but without the flag END_HEADERS."""
 
 
 @asynccontextmanager
@@ -50,8 +52,8 @@ async def test_an_idle_client_makes_its_next_call(mock_clock, sent):
 
 @pytest.mark.parametrize(
     "sent",
-    [CALL[:5], headers(block=PUT), headers(block=STREAM) + data(message(b"abc")[:-1])],
-    ids=["half a frame", "headers without a request", "half a message"],
+    [CALL[:5], UNFINISHED_HEADERS, headers(block=PUT), headers(block=STREAM) + data(message(b"abc")[:-1])],
+    ids=["half a frame", "half the headers", "headers without a request", "half a message"],
 )
 async def test_a_client_that_owes_something_is_dismissed(mock_clock, sent):
     async with silent_after(mock_clock, sent, 1.5 * STALL_S) as client:
