@@ -34,6 +34,7 @@ proto: $(PROTOC)/.ready
 	  -e 's/^from google.protobuf import descriptor_pool.*/from raftd.shared.pb import message_classes as _message_classes/' \
 	  -e 's/_descriptor_pool.Default()/_message_classes.POOL/' \
 	  -e 's/_builder.BuildTopDescriptorsAndMessages/_message_classes.define/' "$$made"/proto/*; \
+	sed -i 's/^from raftd.* as \(proto_dot_.*\)/&\n\1.DESCRIPTOR  # loads the dependency, even if imports are lazy/' "$$made"/proto/*.py; \
 	mv "$$made"/proto/* $(GENERATED); \
 	$(PROTOC)/bin/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy_grpc=$(PROTOC)/bin/protoc-gen-mypy_grpc \
 	  --grpc_python_out="$$made" --mypy_grpc_out=quiet:"$$made" $(WITH_STUBS:%=proto/%.proto); \

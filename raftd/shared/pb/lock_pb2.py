@@ -13,6 +13,7 @@ _sym_db = _symbol_database.Default()
 
 
 from raftd.shared.pb import rpc_pb2 as proto_dot_rpc__pb2
+proto_dot_rpc__pb2.DESCRIPTOR  # loads the dependency, even if imports are lazy
 
 
 DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x10proto/lock.proto\x12\x08v3lockpb\x1a\x0fproto/rpc.proto\"*\n\x0bLockRequest\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\r\n\x05lease\x18\x02 \x01(\x03\"I\n\x0cLockResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"\x1c\n\rUnlockRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\">\n\x0eUnlockResponse\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader2z\n\x04Lock\x12\x35\n\x04Lock\x12\x15.v3lockpb.LockRequest\x1a\x16.v3lockpb.LockResponse\x12;\n\x06Unlock\x12\x17.v3lockpb.UnlockRequest\x1a\x18.v3lockpb.UnlockResponseB\x10Z\x0eraftd/v3lockpbb\x06proto3')

@@ -13,6 +13,7 @@ _sym_db = _symbol_database.Default()
 
 
 from raftd.shared.pb import reflection_pb2 as proto_dot_reflection__pb2
+proto_dot_reflection__pb2.DESCRIPTOR  # loads the dependency, even if imports are lazy
 
 
 DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x1cproto/reflection_alpha.proto\x12\x17grpc.reflection.v1alpha\x1a\x16proto/reflection.proto2\x89\x01\n\x10ServerReflection\x12u\n\x14ServerReflectionInfo\x12+.grpc.reflection.v1.ServerReflectionRequest\x1a,.grpc.reflection.v1.ServerReflectionResponse(\x01\x30\x01\x42\x19Z\x17raftd/reflectionalphapbb\x06proto3')

@@ -420,6 +420,7 @@ class ServerReport(_message.Message):
     BROKEN_PATHS_FIELD_NUMBER: _builtins.int
     PLAINTEXT_NETWORKS_FIELD_NUMBER: _builtins.int
     RESOURCES_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
     LISTEN_ADDRESS_FIELD_NUMBER: _builtins.int
     SIBLINGS_FIELD_NUMBER: _builtins.int
     SILENT_SIBLINGS_FIELD_NUMBER: _builtins.int
@@ -435,6 +436,8 @@ class ServerReport(_message.Message):
     backup_missing_bytes: _builtins.int
     untested_trio: _builtins.str
     """The server's version of Trio if the fast event loop is off because of it, and otherwise empty."""
+    name: _builtins.str
+    """The name in a proxy's certificate. Empty without one, and from earlier releases."""
     listen_address: _builtins.str
     """A proxy's --listen-addr, which tells it from its siblings."""
     balanced_connections: _builtins.int
@@ -502,6 +505,7 @@ class ServerReport(_message.Message):
         broken_paths: _abc.Iterable[Global___BrokenPath] | None = ...,
         plaintext_networks: _abc.Iterable[_builtins.str] | None = ...,
         resources: Global___ServerResources | None = ...,
+        name: _builtins.str = ...,
         listen_address: _builtins.str = ...,
         siblings: _abc.Iterable[Global___ServerReport] | None = ...,
         silent_siblings: _abc.Iterable[_builtins.str] | None = ...,
@@ -509,7 +513,7 @@ class ServerReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_space", b"backup_space", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_missing_bytes", b"backup_missing_bytes", "backup_oldest_ms", b"backup_oldest_ms", "backup_report_age_ms", b"backup_report_age_ms", "backup_space", b"backup_space", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_missing_bytes", b"backup_missing_bytes", "backup_oldest_ms", b"backup_oldest_ms", "backup_report_age_ms", b"backup_report_age_ms", "backup_space", b"backup_space", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "name", b"name", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

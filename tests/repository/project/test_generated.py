@@ -1,5 +1,6 @@
 """The committed protobuf code matches what the compiler generates from the `.proto` files."""
 
+import re
 import subprocess
 from importlib import import_module
 from pathlib import Path
@@ -40,3 +41,11 @@ def test_old_import_paths_lead_to_the_same_modules() -> None:
     for name in names:
         assert import_module(f"proto.{name}") is import_module(f"raftd.shared.pb.{name}")
         assert import_module(f"raftd.shared.{name}") is import_module(f"raftd.shared.pb.{name}")
+
+
+@pytest.mark.parametrize("path", sorted(ROOT.glob("raftd/shared/pb/*_pb2.py")), ids=lambda path: path.stem)
+def test_no_dependency_is_imported_only_for_its_side_effect(path: Path) -> None:
+    """With lazy imports (Python 3.15), a module is loaded only when its name is used."""
+    before_its_own = path.read_text().partition("AddSerializedFile")[0]
+    for name in re.findall(r" as (proto_dot_\w+)", before_its_own):
+        assert f"\n{name}.DESCRIPTOR" in before_its_own
