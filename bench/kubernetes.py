@@ -98,7 +98,8 @@ def kubernetes(
         "load_s": load_s,
         "operations": figures,
     }
-    with shown_afterwards(_table(figures) + ("\nended early" if document["interrupted"] else ""), json_path):
+    is_partial = document["interrupted"]
+    with shown_afterwards(_table(figures) + "\nended early" * is_partial, json_path, is_partial=is_partial):
         if json_path is not None:
             write_document(json_path, document)
 

@@ -284,7 +284,7 @@ def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
         raise click.ClickException(failure)
     document = load_document(workload, processes, result, figures, cluster)
     document["host"] = host_before
-    with shown_afterwards(summary(document), json_path):
+    with shown_afterwards(summary(document), json_path, is_partial=document["interrupted"]):
         if json_path is not None:
             write_document(json_path, document)
         if plot_path is not None:

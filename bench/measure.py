@@ -128,15 +128,14 @@ def measure(
         faults, trials = faults_over_ssh(wanted), flags["trials"] or config.OVER_SSH_TRIALS
         order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
         document = cast(MeasureDocument, run_over_ssh(order))
-    shown = (
-        nullcontext() if given("cues") else shown_afterwards(f"\n{summary(document)}", json_path, html_path)
-    )
-    with shown:
+    is_partial = document["interrupted"]
+    shown = shown_afterwards(f"\n{summary(document)}", html_path, json_path, is_partial=is_partial)
+    with nullcontext() if given("cues") else shown:
         if json_path is not None:
             write_document(json_path, document)
         if html_path is not None:
             write_result(html_path, page(document).encode())
-    if not is_piped:
+    if not is_piped and not is_partial:
         with suppress(BrokenPipeError):
             click.echo(f"\nWrote {html_path} and {json_path}.")
     if document["failure"] or document["problems"]:

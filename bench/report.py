@@ -10,7 +10,7 @@ from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Heading, Kind
 from bench.model.compare import CompareDocument, Run
 from bench.model.failover import FailoverDocument, FaultFigures
 from bench.model.growth import GrowthDocument, RangeRun
-from bench.model.load import LoadDocument
+from bench.model.load import KubernetesDocument, LoadDocument
 from bench.model.measure import MeasureDocument
 from bench.ranges.measurement import OURS, PEER, TITLES
 from bench.results import compare_tables, growth_tables, range_tables
@@ -25,6 +25,15 @@ from bench.trials import outages
 from bench.trials.faults import spoken
 
 _AnyDocument = Heading[Mapping[str, object]]
+_SYNC, _SLOWEST_SYNC, _ROUND_TRIP = (
+    "disk's sync, p50 ms",
+    "slowest disk's sync, p99 ms",
+    "farthest members' round trip, ms",
+)
+_NOISE_FACTORS = {_SYNC: 1.5, _SLOWEST_SYNC: 2.1, _ROUND_TRIP: 1.5}
+_NOISE_MS = 0.2
+"""These conditions are measured, so they differ only if they do by over that factor and this time. Servers
+report their syncs in buckets, each twice as long as the last."""
 
 
 @click.command()
@@ -44,7 +53,7 @@ def _read(path: Path) -> _AnyDocument:
     document = read_document(path)
     try:
         if document["kind"] not in _ROWS:
-            raise click.ClickException(f"a run of {document['kind']} cannot be compared")
+            raise click.ClickException(f"this release cannot compare a run of {document['kind']}; upgrade it")
         list(_comparison(document, document, ("", "")))
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         reason = f"it lacks {error}" if isinstance(error, KeyError) else "a field has a wrong value"
@@ -61,6 +70,8 @@ def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str
             )
         yield ""
     yield aligned(("", *names, "second : first"), _ROWS[before["kind"]](before, after))
+    if before["kind"] == "disk":  # it records no conditions
+        return
     differences = differing(before, after)
     yield "\nAlso different:" if differences else "\nSame flags, machine, versions and commit."
     for name, (one, other) in differences.items():
@@ -179,12 +190,37 @@ def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
     return rows
 
 
+def _kubernetes_rows(before: KubernetesDocument, after: KubernetesDocument) -> list[Row]:
+    rows = [_row("writing all objects, s", before["load_s"], after["load_s"])]
+    for name, one in before["operations"].items():
+        if (other := after["operations"].get(name)) is None:
+            continue
+        rows.append(_row(f"{name}: count", one["operations"], other["operations"]))
+        for figure in ("p50", "p99", "max"):
+            rows.append(_row(f"{name}: {figure} ms", one["latency_ms"][figure], other["latency_ms"][figure]))
+        rows.append(_row(f"{name}: errors", sum(one["errors"].values()), sum(other["errors"].values())))
+    return rows
+
+
+def _disk_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Row]:
+    one, other = before["disk"], after["disk"]
+    rows: list[Row] = [("directory", one["directory"], other["directory"], "")]
+    for name, title in (("fdatasync", "fdatasync"), ("lmdb_commit", "LMDB commit")):
+        rows += [
+            _row(f"{title} {it} ms", one[f"{name}_{it}_ms"], other[f"{name}_{it}_ms"])
+            for it in ("p50", "p99")
+        ]
+    return rows
+
+
 _ROWS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
     "measure": _measure_rows,
     "load": _load_rows,
     "failover": _failover_rows,
     "compare": _compare_rows,
     "growth": _growth_rows,
+    "kubernetes": _kubernetes_rows,
+    "disk": _disk_rows,
 }
 _NOTES: dict[Kind, Callable[[Any], list[str]]] = {
     "failover": outages.notes,
@@ -196,9 +232,15 @@ _NOTES: dict[Kind, Callable[[Any], list[str]]] = {
 def differing(before: _AnyDocument, after: _AnyDocument) -> dict[str, tuple[object, object]]:
     """Return what differs between the clusters, the disks, the flags and the load generators."""
     one, other = _facts(before), _facts(after)
-    return {
-        name: (one.get(name), other.get(name)) for name in one | other if one.get(name) != other.get(name)
-    }
+    pairs = {name: (one.get(name), other.get(name)) for name in one | other}
+    return {name: pair for name, pair in pairs.items() if not _are_alike(name, *pair)}
+
+
+def _are_alike(name: str, one: Any, other: Any) -> bool:
+    if name not in _NOISE_FACTORS or one is None or other is None:
+        return bool(one == other)
+    low, high = sorted((one, other))
+    return bool(high <= max(low * _NOISE_FACTORS[name], low + _NOISE_MS))
 
 
 def _facts(document: _AnyDocument) -> dict[str, object]:
@@ -206,7 +248,7 @@ def _facts(document: _AnyDocument) -> dict[str, object]:
     del facts["load_average"]
     if disk := document["disk"]:
         facts["disk's directory"] = disk["directory"]
-        facts["disk's sync, p50 ms"] = round(disk["fdatasync_p50_ms"], 2)
+        facts[_SYNC] = round(disk["fdatasync_p50_ms"], 2)
     return facts | {"commit": document["commit"]}
 
 
@@ -221,8 +263,8 @@ def _cluster_facts(document: _AnyDocument) -> dict[str, object]:
         "proxies": cluster["proxies"],
         "NGINX": cluster.get("nginx"),
         "bytes of data": cluster["used_bytes"],
-        "slowest disk's sync, p99 ms": cluster["sync_p99_ms"],
-        "farthest members' round trip, ms": cluster["round_trip_ms"],
+        _SLOWEST_SYNC: cluster["sync_p99_ms"],
+        _ROUND_TRIP: cluster["round_trip_ms"],
     }
     for title, text in server_conditions(recorded):
         facts[title] = f"{facts[title]}; {text}" if title in facts else text

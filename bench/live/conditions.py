@@ -1,6 +1,8 @@
 """Finds the conditions of a measurement: what the servers run on, and what else their machines did."""
 
 import os
+from collections import Counter
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import trio
@@ -9,7 +11,7 @@ from bench.generator.workload import Workload
 from bench.model.cluster import Cluster, Server
 from bench.model.measure import Machine
 from clientctl.tools.members.survey import Survey, survey
-from raftd.shared.pb.table_pb2 import ServerResources
+from raftd.shared.pb.table_pb2 import ServerReport, ServerResources
 from raftd.shared.settings.resources import own_resources
 
 GENERATOR: Final = "the load generator"
@@ -30,12 +32,30 @@ async def take_reading(workload: Workload) -> Reading:
     return Reading(found, resources_in(found) | {GENERATOR: own})
 
 
+def _proxies(found: Survey) -> list[tuple[str, ServerReport]]:
+    """Return each proxy's report with its name, or with its address if it has no name of its own."""
+    names = Counter(report.name for report in found.proxies.values())
+    return [
+        (report.name if report.name and names[report.name] == 1 else f"proxy {endpoint}", report)
+        for endpoint, report in sorted(found.proxies.items())
+    ]
+
+
+def _servers(found: Survey) -> Iterator[tuple[str, ServerReport]]:
+    """Yield each server's name and report. The proxyd behind one NGINX are numbered."""
+    yield from ((name, report) for name, report in found.servers() if report.table.member_id)
+    for name, answering in _proxies(found):
+        reports = sorted([answering, *answering.siblings], key=lambda report: report.listen_address)
+        for number, report in enumerate(reports, 1):
+            yield f"{name} #{number}" if answering.siblings else name, report
+
+
 def resources_in(found: Survey) -> dict[str, ServerResources]:
     """Return the figures of each server, and of the NGINX in front of proxies, by name."""
-    resources = {name: report.resources for name, report in found.servers()}
-    for endpoint, report in sorted(found.proxies.items()):
+    resources = {name: report.resources for name, report in _servers(found)}
+    for name, report in _proxies(found):
         if report.resources.HasField("nginx_cpu_s"):
-            nginx = resources[f"NGINX at {endpoint}"] = ServerResources()
+            nginx = resources[f"NGINX at {name}"] = ServerResources()
             nginx.CopyFrom(report.resources)
             nginx.process_cpu_s = report.resources.nginx_cpu_s
     return resources
@@ -58,7 +78,7 @@ def described(found: Survey) -> Cluster:
                 memory_bytes=report.resources.memory_bytes,
                 compiled=report.resources.is_compiled if report.HasField("resources") else None,
             )
-            for name, report in found.servers()
+            for name, report in _servers(found)
         ],
     }
 

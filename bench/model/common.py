@@ -3,7 +3,7 @@
 from typing import Generic, Literal, TypedDict, TypeVar
 
 Flags = TypeVar("Flags")
-Kind = Literal["load", "failover", "measure", "compare", "growth", "kubernetes"]
+Kind = Literal["load", "failover", "measure", "compare", "growth", "kubernetes", "disk"]
 Percentile = Literal["p50", "p90", "p99", "p999", "p9999", "mean", "max"]
 Latencies = dict[Percentile, float | None]
 """In milliseconds; None if nothing was measured."""

@@ -98,11 +98,14 @@ def write_document(path: Path, document: Heading[Flags]) -> None:
 
 
 @contextmanager
-def shown_afterwards(text: str, *paths: Path | None) -> Iterator[None]:
+def shown_afterwards(text: str, *paths: Path | None, is_partial: bool) -> Iterator[None]:
     """Print results after the block has written them to `paths`, or failed to, because the terminal may be
-    gone. They go to standard error if one of those is standard output. Raises ClickException."""
+    gone. They go to standard error if one of those is standard output. The files of a run that `is_partial`
+    are named last, on standard error, which outlasts a pipe. Raises ClickException."""
+    files: list[str] = []
     try:
         yield
+        files = [str(path) for path in paths if path and not output_file.names_standard_output(path)]
     finally:
         try:
             click.echo(text, err=any(path and output_file.names_standard_output(path) for path in paths))
@@ -110,16 +113,21 @@ def shown_afterwards(text: str, *paths: Path | None) -> Iterator[None]:
             pass  # as when Ctrl-C has ended `tee`
         except OSError as error:
             raise click.ClickException(f"cannot show the results: {error.strerror}") from None
+        if is_partial and files:
+            click.echo(f"The results so far are in {' and '.join(files)}.", err=True)
 
 
 def read_document(path: Path) -> Heading[Mapping[str, object]]:
-    """Read a document that this program wrote. Raises ClickException."""
+    """Read a document that this program wrote. That of `disk` has only `kind` and `disk`. Raises
+    ClickException."""
     try:
         document = json.loads(path.read_bytes())
     except OSError as error:
         raise click.ClickException(f"cannot read {path}: {error.strerror}") from None
     except (ValueError, RecursionError) as error:
         raise click.ClickException(f"{path} is not JSON: {error}") from None
+    if isinstance(document, dict) and document.keys() == Disk.__annotations__.keys():
+        return cast(Heading[Mapping[str, object]], {"kind": "disk", "disk": document})
     if not isinstance(document, dict) or document.get("schema") != SCHEMA:
         raise click.ClickException(f"{path} was not written by raftd-bench")
     if document.get("schema_version") != SCHEMA_VERSION:

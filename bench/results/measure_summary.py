@@ -129,13 +129,12 @@ def caveats(document: MeasureDocument) -> list[str]:
     lines = verdict(document["problems"]) if document["problems"] else []
     if document["interrupted"]:
         lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
-    lines += [
-        f"The machine of {_listed(machine['programs'])} was busy with something else, which took "
-        f"{machine['other_cpu_share']:.0%} of its CPU time: other programs, or the hypervisor, as when "
-        "a burstable instance has no CPU credits. Measure again when it is idle."
-        for machine in document.get("machines", ())
-        if machine["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE
-    ]
+    if busy := [it for it in document.get("machines", ()) if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
+        shares = "; ".join(f"{it['other_cpu_share']:.0%} beside {_listed(it['programs'])}" for it in busy)
+        lines.append(
+            f"Something else took CPU time on {counted(len(busy), 'machine')} ({shares}): other programs, or "
+            "the hypervisor, as when a burstable instance has no CPU credits. Measure again when idle."
+        )
     if rising := [
         f"{operation}s" for operation in ("put", "get") if _is_rising(closed_runs(document, operation))
     ]:

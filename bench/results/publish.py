@@ -47,7 +47,7 @@ def publish(
     disk = DiskFigures(**document["disk"]).line() if document["disk"] else "disk: not measured here"
     ended_early = [_ENDED_EARLY] if document["interrupted"] else []
     shown = [*(f"\n{title}\n\n{table}" for title, table in tables(aligned)), "", *notes, disk, *ended_early]
-    with shown_afterwards("\n".join(shown), json_path, markdown_path):
+    with shown_afterwards("\n".join(shown), json_path, markdown_path, is_partial=document["interrupted"]):
         if json_path is not None:
             write_document(json_path, document)
         if markdown_path is not None:

@@ -71,6 +71,7 @@ class TableService(TableFrontend):
         """Report on this process alone."""
         reply = await super().report(request, call)
         own = reply.servers[0]
+        own.name = "" if self._certificates is None else self._certificates.name
         own.listen_address = self._siblings.own_address
         own.balanced_connections = self._balancer.connections
         if any(network.is_loopback for network in self._balancer.networks):

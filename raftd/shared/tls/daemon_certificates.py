@@ -51,6 +51,12 @@ class DaemonCertificates:
                 expiries[counter.replace("certificate", "authority")] = int(validity[1].timestamp())
         return {"calls_refused": self.refusals.count, **expiries}
 
+    @property
+    def name(self) -> str:
+        """The daemon's name in its certificates; empty if they have none."""
+        identities = (loaded.material.identity for loaded in self._in_use.values())
+        return next((identity.name for identity in identities if identity is not None), "")
+
     def revocation_lists(self) -> list[ListVersion]:
         return [
             version for loaded in self._in_use.values() for version in loaded.material.revocations.versions

@@ -2,6 +2,8 @@
 
 import json
 import re
+from pathlib import Path
+from typing import get_args
 
 import pytest
 from click.testing import CliRunner
@@ -9,7 +11,9 @@ from click.testing import CliRunner
 from bench.live.conditions import Reading, described, machines, resources_in
 from bench.main import main
 from bench.model.cluster import Cluster
-from bench.results.document import heading
+from bench.model.common import Kind
+from bench.report import _ROWS
+from bench.results.document import heading, shown_afterwards
 from bench.results.measure_page import page
 from bench.results.measure_summary import caveats, key_figures
 from bench.statistics import summarize_ns
@@ -58,13 +62,25 @@ def test_good_news_is_no_warning():
     ("changes", "words"),
     [
         ({"rates": (200, 5000, 6000)}, "puts was still rising"),
-        ({"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]}, "n1 and n2 was busy"),
+        ({"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]}, "50% beside n1 and n2"),
         ({"problems": ["k is lost"]}, "k is lost"),
         ({"interrupted": True, "failure": "", "rates": ()}, "partial"),
     ],
 )
 def test_a_warning_is_at_the_top(changes, words):
     assert words in page(report(**changes)).partition("<section")[0].partition("<aside")[2]
+
+
+def test_busy_machines_share_one_warning():
+    shares = {"n1": 0.5, "n2": 0.1, "p1": 0.3}
+    (line,) = caveats(report(machines=[{"programs": [it], "other_cpu_share": shares[it]} for it in shares]))
+    assert "on 2 machines (50% beside n1; 30% beside p1)" in line
+
+
+def test_proxies_that_share_a_name_are_told_apart_by_address():
+    names = {"a:1": "p1", "b:1": "proxy", "c:1": "proxy"}
+    cluster = described(Survey(proxies={address: ServerReport(name=it) for address, it in names.items()}))
+    assert [it["name"] for it in cluster["servers"]] == ["p1", "proxy b:1", "proxy c:1"]
 
 
 def test_recovering_from_a_dip_is_no_rise():
@@ -119,12 +135,14 @@ def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
         resources = ServerResources(machine="m", nginx_cpu_s=seconds, **times)
         siblings = [ServerReport(listen_address=other, resources=resources)]
         found = Survey(
-            proxies={"p": ServerReport(listen_address=answering, resources=resources, siblings=siblings)}
+            proxies={
+                "p": ServerReport(name="p1", listen_address=answering, resources=resources, siblings=siblings)
+            }
         )
         return Reading(found, resources_in(found))
 
     before, after = reading(10, "a", "b"), reading(20, "b", "a")
-    programs = ["proxy p (a)", "proxy p (b)", "NGINX at p"]
+    programs = ["p1 #1", "p1 #2", "NGINX at p1"]
     assert machines(before, after) == [{"programs": programs, "other_cpu_share": 0}]
     assert "through NGINX" in page(report(cluster=described(before.survey) | {"members": ["n1"]}))
 
@@ -165,3 +183,40 @@ def test_a_comparison_names_a_different_disk(tmp_path, change):
     one = report(disk={"directory": "/tmp", "fdatasync_p50_ms": 1})
     other = one | {"disk": one["disk"] | change}
     assert "777" in compared(tmp_path, one, other).output.partition("Also different")[2]
+
+
+@pytest.mark.parametrize(("one_ms", "other_ms"), [(0.02, 0.09), (2.0, 2.6)])
+def test_noise_is_no_difference(tmp_path, one_ms, other_ms):
+    def run(ms):
+        cluster = described(Survey()) | {"sync_p99_ms": ms, "round_trip_ms": ms}
+        return report(disk={"directory": "/tmp", "fdatasync_p50_ms": ms}, cluster=cluster)
+
+    assert "Same flags" in compared(tmp_path, run(one_ms), run(other_ms)).output
+
+
+def test_every_kind_of_result_can_be_compared():
+    assert set(_ROWS) == set(get_args(Kind))
+
+
+def test_disks_are_compared(tmp_path):
+    one = json.loads(CliRunner().invoke(main, ["disk", str(tmp_path), "--writes=1", "--json"]).output)
+    output = compared(tmp_path, one | {"fdatasync_p50_ms": 2}, one | {"fdatasync_p50_ms": 3}).output
+    assert re.search(r"fdatasync p50 ms .* 1\.50", output)
+    assert "other is damaged" in compared(tmp_path, one, one | {"fdatasync_p50_ms": "x"}).output
+
+
+def test_runs_of_kubernetes_are_compared(tmp_path):
+    def run(ms):
+        pages = {"operations": 1, "latency_ms": summarize_ns([ms * 1_000_000]), "errors": {}}
+        return heading("kubernetes", {}, None) | {"load_s": 1, "operations": {"pages": pages}}
+
+    assert re.search(r"pages: p99 ms .* 1\.50", compared(tmp_path, run(2), run(3)).output)
+
+
+@pytest.mark.parametrize(
+    ("is_partial", "said"), [(True, "The results so far are in a and b.\n"), (False, "")]
+)
+def test_an_interrupted_run_names_its_files(capsys, is_partial, said):
+    with shown_afterwards("figures", Path("a"), None, Path("b"), is_partial=is_partial):
+        pass
+    assert capsys.readouterr() == ("figures\n", said)
