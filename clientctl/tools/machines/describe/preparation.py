@@ -264,7 +264,7 @@ class MachineFolders:
                 yield Change(path.parent.name, f"wrote {path.name}", write, _overwritten(path, content, last))
         for path in (self._directory / machine.name / BACKUP_FILE for machine in description.machines):
             if path not in wanted and is_present(path):
-                yield self._removal_of_backup(path, wanted)
+                yield self._removal_of_backup(path, wanted, last)
 
     def _backup_settings(self, last: editions.Edition) -> str:
         """Return the text of backup.env. The operator's lines follow the backup to another machine."""
@@ -277,12 +277,13 @@ class MachineFolders:
             return text  # the limit is the operator's own
         return with_variable(text, MAX_SIZE_VARIABLE, description.backup_max_size)
 
-    def _removal_of_backup(self, path: Path, wanted: Mapping[Path, str | None]) -> Change:
+    def _removal_of_backup(
+        self, path: Path, wanted: Mapping[Path, str | None], last: editions.Edition
+    ) -> Change:
         """Remove a backup.env that no service reads, or set it aside if the operator has lines in it."""
         text, place = _read(path) or "", self._directory / self.description.backup_on / BACKUP_FILE
-        limit = editions.saved(self._directory).settings.get("backup-max-size")
-        kept = {"", f"{MAX_SIZE_VARIABLE}={limit}", *(wanted.get(place) or "").splitlines()}
-        if kept.issuperset(with_variable(text, "BACKUP_URL", "").splitlines()):
+        written = (f"{variable}={last.settings.get(key)}" for variable, key in _PLACES.items())
+        if {"", *written, *(wanted.get(place) or "").splitlines()}.issuperset(text.splitlines()):
             return Change(path.parent.name, f"removed {path.name}", path.unlink)
         aside = path.with_name(f"{BACKUP_FILE}.unused")
 
@@ -290,7 +291,11 @@ class MachineFolders:
             write_output(aside, "\n".join(filter(None, (_read(aside), text))).encode(), 0o600)
             path.unlink()
 
-        where = f"its lines belong in {place}" if place in wanted else "cluster.toml has no backup"
+        where = (
+            f"its lines belong in {place}"
+            if place in wanted
+            else "cluster.toml has no backup; give --backup URL"
+        )
         warning = f"moved {path} to {aside.name}, because {where}"
         return Change(path.parent.name, f"removed {path.name}", set_aside, warning)
 

@@ -451,6 +451,15 @@ def test_a_backup_env_that_no_service_reads_is_set_aside(made, capsys, folder, f
     assert (aside.stat().st_mode & 0o077, (made / folder / "backup.env").exists()) == (0, False)
 
 
+def test_only_the_url_that_setup_has_written_is_removed_without_a_word(made, capsys):
+    assert setup(made, "--backup=") == 0
+    assert ("Warning" in capsys.readouterr().err, list(made.glob("p1/backup.env*"))) == (False, [])
+    (made / "p1/backup.env").write_text("BACKUP_URL=s3://typed\n")
+    assert setup(made) == 0
+    assert "give --backup URL" in capsys.readouterr().err
+    assert (made / "p1/backup.env.unused").read_text() == "BACKUP_URL=s3://typed\n"
+
+
 def test_a_changed_value_keeps_its_comment(made):
     text = (made / "cluster.toml").read_text()
     (made / "cluster.toml").write_text(text.replace('"10.0.0.1"', '"10.0.0.1"  # rack #4'))
