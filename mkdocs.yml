@@ -25,8 +25,11 @@ theme:
       primary: blue grey
       toggle: {icon: material/weather-night, name: Follow the system's mode}
 extra_css: [theme/extra.css]
-exclude_docs: theme/requirements.txt
-hooks: [tests/repository/manual/site_hooks.py]
+exclude_docs: |
+  theme/requirements.txt
+  *.py
+  __pycache__/
+hooks: [docs/generators/site_hooks.py]
 markdown_extensions:
   - pymdownx.highlight: {default_lang: bash}  # for indented blocks
   - pymdownx.superfences

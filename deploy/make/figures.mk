@@ -41,13 +41,13 @@ missing-figures: $(READY) build/etcdload
 	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
 	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
 	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)
-	-@$(BIN)/python -m tests.repository.manual.command_times $(COMPILED_BIN)/clientctl
-	-@$(BIN)/python -m tests.repository.manual.large_store $(COMPILED_BIN)
-	@$(BIN)/python -m tests.repository.manual.figures build/figures
+	-@$(BIN)/python -m docs.generators.command_times $(COMPILED_BIN)/clientctl
+	-@$(BIN)/python -m docs.generators.large_store $(COMPILED_BIN)
+	@$(BIN)/python -m docs.generators.figures build/figures
 
 # Only the times of whole commands, beside the etcdctl on the PATH, without compiling.
 command-figures: $(READY)
-	@$(BIN)/python -m tests.repository.manual.command_times $(BIN)/clientctl
+	@$(BIN)/python -m docs.generators.command_times $(BIN)/clientctl
 
 # A comparison that fails still writes its partial results.
 build/figures/%.json:

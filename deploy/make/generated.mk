@@ -15,7 +15,7 @@ $(DOCS_VENV)/.ready: docs/theme/requirements.txt
 	@touch $@
 
 reference: $(READY)
-	@$(BIN)/python -m tests.repository.manual.reference
+	@$(BIN)/python -m docs.generators.reference
 
 # Generated code needs libraries at least as new as its protoc, so this version sets the lower bounds in setup.cfg.
 GRPCIO_TOOLS := 1.62.3

@@ -5,11 +5,11 @@ import re
 
 import pytest
 
+from docs.generators.console import DOCS, Step, sections
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.cloud import LOGICAL
 from tests.e2e.machines.manual import NODES, follow
 from tests.repository.deploy.stack import REGION, needs_aws
-from tests.repository.manual.console import DOCS, Step, sections
 
 ON_EC2 = [
     *ON_MACHINES,

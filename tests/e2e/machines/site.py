@@ -11,13 +11,13 @@ import re
 import select
 import subprocess
 
+from docs.generators.console import Step, sections
 from tests.e2e.machines import debian
 from tests.e2e.machines.commands import call
 from tests.e2e.machines.debian import USER
 from tests.e2e.machines.fleet import DELIVERY_BOUND_S, each
 from tests.e2e.machines.images import ROOT, SOURCES
 from tests.e2e.machines.manual import NODES, follow
-from tests.repository.manual.console import Step, sections
 from tests.support.programs import INSTALLABLE, archive_of
 
 ADDRESSES = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20, "n4": 14, "n5": 15, "p2": 9}

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from docs.generators.console import blocks
 from tests.e2e.machines.cloud import LOGICAL, NOISE_BYTES, USER_DATA, VOLUME_BYTES, serving
 from tests.e2e.machines.commands import call
 from tests.e2e.machines.ec2 import (
@@ -24,7 +25,6 @@ from tests.e2e.machines.ec2 import (
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import NODES, follow
 from tests.repository.deploy.stack import created
-from tests.repository.manual.console import blocks
 from tests.support.waiting import block_until
 
 pytestmark = ON_EC2

@@ -8,12 +8,12 @@ import subprocess
 
 import pytest
 
+from docs.generators.console import DOCS, blocks, sections
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.fleet import each
 from tests.e2e.machines.images import BEFORE_EDITIONS
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.site import ADDRESSES, FIVE, HOME, INSTALL, Site
-from tests.repository.manual.console import DOCS, blocks, sections
 
 pytestmark = ON_MACHINES
 

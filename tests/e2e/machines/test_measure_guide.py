@@ -5,10 +5,10 @@ import subprocess
 
 import pytest
 
+from docs.generators.console import sections
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.manual import NODES
 from tests.e2e.machines.site import Site
-from tests.repository.manual.console import sections
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES

@@ -9,12 +9,12 @@ import time
 
 import pytest
 
+from docs.generators.console import DOCS
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import follow
 from tests.e2e.machines.site import SERVERS, Site
 from tests.e2e.machines.troubles import BY_HAND, RUNBOOK, TROUBLES
-from tests.repository.manual.console import DOCS
 from tests.support.programs import RELEASES
 from tests.support.waiting import block_until
 

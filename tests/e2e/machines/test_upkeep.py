@@ -5,12 +5,12 @@ from contextlib import contextmanager
 
 import pytest
 
+from docs.generators.console import blocks, sections
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.images import BEFORE_MASKED_NGINX
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import NODES, follow
 from tests.e2e.machines.site import FIVE, HOME, INSTALL, Site
-from tests.repository.manual.console import blocks, sections
 
 pytestmark = ON_MACHINES
 

@@ -4,9 +4,9 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from docs.generators.console import blocks
 from tests.e2e.machines.fleet import each
 from tests.e2e.machines.manual import NODES, follow
-from tests.repository.manual.console import blocks
 
 RUNBOOK = blocks("runbook.md")
 BACKUP = "/var/lib/raftd-backup"

@@ -32,6 +32,7 @@ CALLS_FOR = {
     "deploy/helm/": ("repository/deploy/test_chart.py",),
     "deploy/nginx/": ("e2e/processes/test_nginx.py",),
     "docs/": ("repository/manual/test_pages.py", "repository/manual/test_programs.py"),
+    "docs/generators/": ("repository/manual",),
     "docs/theme/": ("repository/manual/test_site.py",),
     "proto/": ("repository/project",),
     "proxyd/": (STORIES, "unit/proxyd", "integration/auth", "integration/cluster/test_health.py"),

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.repository.manual.console import DOCS
+from docs.generators.console import DOCS
 
 ROOT = DOCS.parent
 

@@ -14,7 +14,7 @@ import pytest
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
 from bench.main import main
 from bench.trials.comparison import PRODUCTION, order, tasks, titles
-from tests.repository.manual.figures import (
+from docs.generators.figures import (
     BLOCKS,
     COMMANDS,
     LARGE_STORE,

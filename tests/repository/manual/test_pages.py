@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.repository.manual import reference
-from tests.repository.manual.console import DOCS, Step, steps
+from docs.generators import reference
+from docs.generators.console import DOCS, Step, steps
 from tests.support.waiting import BOUND_S
 
 ROOT = DOCS.parent

@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from tests.repository.manual.console import DOCS
+from docs.generators.console import DOCS
+from docs.generators.python_api import MODULES, ON_TRIO, described, is_alias, members
 from tests.repository.manual.programs import PROGRAMS
-from tests.repository.manual.python_api import MODULES, ON_TRIO, described, is_alias, members
 
 PAGE = (DOCS / "reference/python.md").read_text()
 DECLARING = [

@@ -9,7 +9,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from tests.repository.manual.console import DOCS, sections
+from docs.generators.console import DOCS, sections
 from tests.support.browser import a_browser
 from tests.support.waiting import BOUND_S
 

@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from clientctl.client import Client
+from docs.generators.console import sections
 from tests.integration.node.lifecycle.recoveries import crash
-from tests.repository.manual.console import sections
 from tests.repository.manual.programs import FOLLOWER, PROGRAMS, ROOT
 from tests.support.nodes.serving import serving
 from tests.support.nodes.via import address_of

@@ -10,11 +10,11 @@ from bench.main import main as bench
 from clientctl.cli.application import root as clientctl
 from clientctl.cli.fast_start.arguments import read_arguments
 from clientctl.cli.options import Quantity
+from docs.generators.reference import FOLDER
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import Answered, ConfigurationError, load
 from raftd.shared.settings.units import format_duration, format_size, parse_duration, parse_size
-from tests.repository.manual.reference import FOLDER
 
 DURATIONS_S = {
     "300ms": 0.3,

@@ -18,9 +18,9 @@ from tempfile import TemporaryDirectory
 import trio
 
 from bench.clusters.certificates import ADMIN, CLIENT, client_tls
-from tests.repository.manual.figures import COMMANDS, LINE_WIDTH, PAGE, fill
-from tests.repository.manual.markup import table
-from tests.repository.manual.reference import ROOT
+from docs.generators.figures import COMMANDS, LINE_WIDTH, PAGE, fill
+from docs.generators.markup import table
+from docs.generators.reference import ROOT
 from tests.support.processes.cluster import lasting_cluster
 
 ROUNDS = 21

@@ -18,8 +18,8 @@ from bench.results.compare_tables import (
 )
 from bench.results.plots import new_figure, save_figure
 from bench.results.plots_compare import draw_outages, draw_puts
-from tests.repository.manual.markup import table, text
-from tests.repository.manual.reference import ROOT
+from docs.generators.markup import table, text
+from docs.generators.reference import ROOT
 
 README, PAGE, IMAGES = "README.md", "docs/design/benchmarks.md", "docs/images"
 PATHS = {

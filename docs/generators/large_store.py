@@ -19,12 +19,12 @@ import trio
 
 from bench.clusters import etcd
 from bench.clusters.usage import memory
+from docs.generators.command_times import output_of
+from docs.generators.figures import LARGE_STORE, LINE_WIDTH, PAGE, fill
+from docs.generators.markup import table
+from docs.generators.reference import ROOT
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.client.channel import connect
-from tests.repository.manual.command_times import output_of
-from tests.repository.manual.figures import LARGE_STORE, LINE_WIDTH, PAGE, fill
-from tests.repository.manual.markup import table
-from tests.repository.manual.reference import ROOT
 from tests.support import large_requests
 from tests.support.waiting import BOUND_S
 

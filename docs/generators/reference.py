@@ -11,15 +11,15 @@ from bench.main import main as bench
 from clientctl.cli.application import root as clientctl
 from clientctl.cli.options import Quantity
 from clientctl.tools.machines.raftd_python.nginx import example_configuration
+from docs.generators.markup import table, text
+from docs.generators.python_api import python_page
 from proxyd.main import ABOUT as ABOUT_PROXYD
 from proxyd.options import ProxyConfiguration
 from raftd.main import ABOUT as ABOUT_RAFTD
 from raftd.options import NodeConfiguration
 from raftd.shared.settings import configuration
-from tests.repository.manual.markup import table, text
-from tests.repository.manual.python_api import python_page
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "docs" / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. -->"
 UNITS = (

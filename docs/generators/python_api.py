@@ -12,7 +12,7 @@ import textwrap
 import types
 import typing
 
-from tests.repository.manual.markup import table, text
+from docs.generators.markup import table, text
 
 MODULES = (
     "clientctl.sync",
