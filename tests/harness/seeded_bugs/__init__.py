@@ -5,5 +5,5 @@
     edits.py    bugs that a few words of the source bring back; the tests of the package around must fail
     suite.py    puts each bug into a copy of the project, or into simulated clusters
 
-Bugs of Raft itself are those of `tests/raft/simulation/mutants.py`, which random histories must catch.
+Bugs of Raft itself are those of `tests/raft/simulation/bugs.py`, which random histories must catch.
 """

@@ -7,8 +7,8 @@ import time
 from pathlib import Path
 
 from tests.harness.seeded_bugs.edits import EDITS
-from tests.harness.seeded_bugs.suite import Verdict, copy_of_project, try_edit, try_mutant
-from tests.raft.simulation.mutants import MUTANTS
+from tests.harness.seeded_bugs.suite import Verdict, copy_of_project, try_bug, try_edit
+from tests.raft.simulation.bugs import BUGS
 
 CHECK_WIDTH = 110
 
@@ -32,9 +32,9 @@ def main() -> int:
             f"\n    after {verdict.after}",
         )
 
-    for mutant in MUTANTS:
-        if only in mutant.__name__:
-            report(mutant.__name__, try_mutant(mutant))
+    for bug in BUGS:
+        if only in bug.__name__:
+            report(bug.__name__, try_bug(bug))
     with tempfile.TemporaryDirectory() as folder, copy_of_project(Path(folder)) as copy:
         for edit in EDITS:
             if only in (description := f"hazard {edit.hazard}: {edit.bug}" if edit.hazard else edit.bug):

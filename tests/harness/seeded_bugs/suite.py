@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.harness.seeded_bugs.edits import Edit
+from tests.raft.simulation.bug import Bug
 from tests.raft.simulation.campaign import HistoryFailed, run_seed
-from tests.raft.simulation.mutant import Mutant
 
 ROOT = Path(__file__).parents[3]
 COPIED = (
@@ -76,15 +76,15 @@ def try_edit(copy: Path, edit: Edit) -> Verdict:
     return Verdict(failed[1] if failed else None, f"{passed[1] if passed else 0} other tests")
 
 
-def try_mutant(mutant: type[Mutant]) -> Verdict:
+def try_bug(bug: type[Bug]) -> Verdict:
     """Random histories, until one breaks a property. That one must pass without the bug."""
-    histories_max = 4 * mutant.seeds_max
+    histories_max = 4 * bug.seeds_max
     for number in range(histories_max):
         try:
-            mutant.run_seed(FIRST_SEED + number)
+            bug.run_seed(FIRST_SEED + number)
         except HistoryFailed as failure:
             try:
-                run_seed(FIRST_SEED + number, focus=mutant.focus)
+                run_seed(FIRST_SEED + number, focus=bug.focus)
             except HistoryFailed:
                 return Verdict(None, f"seed {FIRST_SEED + number}, which fails without the bug as well")
             broken = str(failure).splitlines()[0]

@@ -16,7 +16,9 @@ CALLS_FOR = {
     "clientctl/": (STORIES, "unit/clientctl/test_sync.py", "unit/clientctl/watch"),
     "clientctl/cli/": ("unit/clientctl/cli", "integration/cluster/test_health.py"),
     "clientctl/connection/": (STORIES, SERVICE),
+    "clientctl/handles/": ("unit/clientctl/handles",),
     "clientctl/recipes/": (STORIES, "unit/clientctl/recipes"),
+    "clientctl/threads/": ("unit/clientctl/handles", "unit/clientctl/test_sync.py"),
     "clientctl/tools/backup/": (STORIES, "unit/backup"),
     "clientctl/tools/certificates/": (
         "unit/clientctl/test_certificates.py",

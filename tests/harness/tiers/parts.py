@@ -130,6 +130,7 @@ PROMISES = {
 VERSION_SENSITIVE = (
     "unit/clientctl/cli/test_command_line.py",
     "unit/clientctl/cli/test_verbs.py",
+    "unit/clientctl/handles/",
     "unit/clientctl/recipes/",
     "unit/clientctl/test_three_clients.py",
     "integration/cluster/test_grpcio.py",
@@ -150,6 +151,7 @@ SAMPLES = {
             "unit/http2/",
             "unit/kv/",
             "integration/node/",
+            "unit/node/",
             "unit/proxyd/",
             "unit/shared/",
             "unit/store/",

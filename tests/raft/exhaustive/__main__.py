@@ -2,7 +2,7 @@
 
 python -m tests.raft.exhaustive --terms 1 --entries 2       empty logs, one election, two proposals
 python -m tests.raft.exhaustive --logs 1,2/1/1,3 --terms 1  from given logs: the terms of each node's entries
-python -m tests.raft.exhaustive --mutant VotesTwiceInATerm  a broken core, and the shortest path to its fault
+python -m tests.raft.exhaustive --bug VotesTwiceInATerm  a broken core, and the shortest path to its fault
 """
 
 import argparse
@@ -15,8 +15,8 @@ from tests.raft.exhaustive.scope import Scope
 from tests.raft.exhaustive.search import STATES_MAX, Search
 from tests.raft.exhaustive.story import story_of
 from tests.raft.exhaustive.subjects import SUBJECTS
+from tests.raft.simulation.bugs import BUGS
 from tests.raft.simulation.disk import Disk
-from tests.raft.simulation.mutants import MUTANTS
 from tests.support.arguments import count, positive
 
 
@@ -39,10 +39,10 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--subject", choices=SUBJECTS, help="a scope of subjects.py, in place of the above")
     parser.add_argument("--states", type=positive, default=STATES_MAX, help="end after so many")
     parser.add_argument(
-        "--mutant",
-        choices=[it.__name__ for it in MUTANTS],
+        "--bug",
+        choices=[it.__name__ for it in BUGS],
         metavar="NAME",
-        help="one of tests/raft/simulation/mutants.py",
+        help="one of tests/raft/simulation/bugs.py",
     )
     arguments = parser.parse_args()
     if len(arguments.logs) not in (0, arguments.nodes):
@@ -64,10 +64,10 @@ def main() -> int:
     )
     if arguments.subject:
         scope = SUBJECTS[arguments.subject].scope
-    mutants = {mutant.__name__: mutant for mutant in MUTANTS}
+    bugs = {bug.__name__: bug for bug in BUGS}
     make_raft, make_disk = Raft, Disk
-    if arguments.mutant:
-        make_raft, make_disk = mutants[arguments.mutant], mutants[arguments.mutant].disk_class
+    if arguments.bug:
+        make_raft, make_disk = bugs[arguments.bug], bugs[arguments.bug].disk_class
     search = Search(scope, arguments.states, make_raft, make_disk)
     started = time.monotonic()
     found = search.run()

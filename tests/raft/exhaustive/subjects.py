@@ -7,9 +7,9 @@ from raftd.core.leader import Leader
 from raftd.core.members import Members
 from raftd.core.messages import ReadIndexReply
 from tests.raft.exhaustive.scope import Scope
-from tests.raft.simulation.member_mutants import MakesTwoChangesAtOnce
-from tests.raft.simulation.mutant import Mutant
-from tests.raft.simulation.mutants import ServesReadsWithoutARound
+from tests.raft.simulation.bug import Bug
+from tests.raft.simulation.bugs import ServesReadsWithoutARound
+from tests.raft.simulation.member_bugs import MakesTwoChangesAtOnce
 
 
 class _ConfirmsAtOnce(Leader):
@@ -20,18 +20,18 @@ class _ConfirmsAtOnce(Leader):
         self._replica.send(sender, reply)
 
 
-class LetsAnyRequestConfirmARead(Mutant):
+class LetsAnyRequestConfirmARead(Bug):
     """Even before its first commit, and even a learner's."""
 
     leader_class = _ConfirmsAtOnce
 
 
-class LearnsACommitByItsIndexAlone(Mutant):
+class LearnsACommitByItsIndexAlone(Bug):
     def learn_commit(self, index, term):
         return super().learn_commit(index, self._replica.log.term_at(index) or term)
 
 
-class TrustsTheLogOfASuccessor(Mutant):
+class TrustsTheLogOfASuccessor(Bug):
     """TimeoutNow may arrive after the leader has given up the transfer, and committed more."""
 
     def _has_good_log(self, sender, message):
@@ -40,9 +40,9 @@ class TrustsTheLogOfASuccessor(Mutant):
 
 class Subject(NamedTuple):
     scope: Scope
-    mutant: type[Mutant]
+    bug: type[Bug]
     broken: str
-    """A pattern for the property that the mutant breaks."""
+    """A pattern for the property that the bug breaks."""
 
 
 _led = partial(Scope, is_led=True, candidates=(2,), entries=0)

@@ -13,8 +13,8 @@ from tests.raft.exhaustive.scope import Scope
 from tests.raft.exhaustive.search import Search
 from tests.raft.exhaustive.story import story_of
 from tests.raft.exhaustive.subjects import SUBJECTS
-from tests.raft.simulation.mutant import Mutant
-from tests.raft.simulation.mutants import (
+from tests.raft.simulation.bug import Bug
+from tests.raft.simulation.bugs import (
     DoesNotPersistItsVote,
     TakesAHeartbeatReplyForAMatch,
     TrustsItsLogAfterARestart,
@@ -69,11 +69,11 @@ def test_every_state_of_a_subject(name: str, record_property: Callable[[str, obj
 @pytest.mark.sample("leader-reads", "learner-reads", "learned-commits", "removals")
 @pytest.mark.parametrize("name", SUBJECTS)
 def test_each_subject_finds_its_bug(name: str) -> None:
-    scope, mutant, broken = SUBJECTS[name]
-    search = Search(scope, make_raft=mutant)
+    scope, bug, broken = SUBJECTS[name]
+    search = Search(scope, make_raft=bug)
     found = search.run()
     assert re.match(broken, found.broken)
-    assert "RequestVote" in story_of(found.way, search, mutant)
+    assert "RequestVote" in story_of(found.way, search, bug)
 
 
 def test_nothing_is_lost_by_leaving_states_out() -> None:
@@ -113,7 +113,7 @@ def test_replies_that_are_left_out_change_nothing() -> None:
 
 @pytest.mark.sample("VotesTwiceInATerm-")
 @pytest.mark.parametrize(
-    ("mutant", "scope"),
+    ("bug", "scope"),
     [
         (VotesTwiceInATerm, Scope()),
         (DoesNotPersistItsVote, Scope()),
@@ -122,11 +122,11 @@ def test_replies_that_are_left_out_change_nothing() -> None:
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
-def test_a_broken_core_is_found(mutant: type[Mutant], scope: Scope) -> None:
+def test_a_broken_core_is_found(bug: type[Bug], scope: Scope) -> None:
     """The path to the violation is a golden script, at whose end the simulation's checker finds it too."""
-    search = Search(scope, make_raft=mutant)
+    search = Search(scope, make_raft=bug)
     found = search.run()
     assert found is not None
-    story = story_of(found.way, search, mutant)
+    story = story_of(found.way, search, bug)
     assert story.startswith("> cluster nodes=3 ")
     assert story.splitlines()[-1].startswith("# Violation: ")

@@ -8,7 +8,7 @@ everything else. `python -m tests.raft.simulation --seed N` replays a history;
     convergence.py  the end phase: heals everything and demands liveness
     campaign.py     many histories: what they saw, and the report of a failure
     clients.py      writes and reads, and whether their answers may be true
-    decisions.py    what the leader has evaluated before it proposes it, and its mutants
+    decisions.py    what the leader has evaluated before it proposes it, and its bugs
     changes.py      changes the members; who hears whom then
     members.py      how entries name the members
     node.py         what `raftd.node.node` is to the core: takes each Ready, writes, sends, applies
@@ -20,7 +20,7 @@ everything else. `python -m tests.raft.simulation --seed N` replays a history;
     faults.py       which faults a seed has, and how often
     checker.py      what must hold after every step
     notation.py     how events and messages read, here and in the golden scripts
-    mutant.py       what all broken variants of the core and of the disk share
-    mutants.py      those that the simulation must catch
-    member_mutants.py   those that change the members wrongly
+    bug.py       what all broken variants of the core and of the disk share
+    bugs.py      those that the simulation must catch
+    member_bugs.py   those that change the members wrongly
 """

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.raft.scripts.runner import Script
+from tests.raft.simulation.bugs import BUGS, Bug, TakesAHeartbeatReplyForAMatch
 from tests.raft.simulation.campaign import HistoryFailed, run_seed, run_seeds, script
-from tests.raft.simulation.mutants import MUTANTS, Mutant, TakesAHeartbeatReplyForAMatch
 
 CHUNKS = (0, 1, 2, 4)
 """Some two of three have all marks. Where a change of the core takes a rare one away, choose another."""
@@ -97,15 +97,15 @@ def test_a_failure_says_how_to_replay_it() -> None:
 
 
 @pytest.mark.sample("VotesForAStaleLog", "CountsLearnersForCommits", "NeverRepeatsALostAppend")
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
-def test_a_broken_core_is_caught(mutant: type[Mutant]) -> None:
-    """Each mutant re-introduces one bug of hazards.md; the simulation must not pass it (T10)."""
-    for seed in range(mutant.first_seed, mutant.first_seed + mutant.seeds_max):
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.__name__)
+def test_a_broken_core_is_caught(bug: type[Bug]) -> None:
+    """Each bug re-introduces one bug of hazards.md; the simulation must not pass it (T10)."""
+    for seed in range(bug.first_seed, bug.first_seed + bug.seeds_max):
         try:
-            mutant.run_seed(seed)
+            bug.run_seed(seed)
         except HistoryFailed:
             return
-    pytest.fail(f"{mutant.__name__} survived {mutant.seeds_max} seeds")
+    pytest.fail(f"{bug.__name__} survived {bug.seeds_max} seeds")
 
 
 @pytest.mark.sample(first=1)

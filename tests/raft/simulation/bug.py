@@ -1,4 +1,4 @@
-"""What all mutants share: the real core, or the simulated disk, with one part replaced by a broken one."""
+"""What all bugs share: the real core, or the simulated disk, with one part replaced by a broken one."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
@@ -15,7 +15,7 @@ from tests.raft.simulation.disk import Disk
 from tests.raft.simulation.simulation import Simulation
 
 
-class Mutant(Raft):
+class Bug(Raft):
     """The real core, into which a subclass puts broken parts, or which it puts on a broken disk."""
 
     first_seed: ClassVar[int] = 10_000

@@ -27,9 +27,9 @@ from raftd.core.ready import Ready
 from raftd.core.replica import Replica
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
+from tests.raft.simulation.bug import Bug
 from tests.raft.simulation.disk import Disk, Snapshot
-from tests.raft.simulation.member_mutants import MEMBER_MUTANTS
-from tests.raft.simulation.mutant import Mutant
+from tests.raft.simulation.member_bugs import MEMBER_BUGS
 
 
 class _CountsPriorTerms(Leader):
@@ -42,7 +42,7 @@ class _CountsPriorTerms(Leader):
             self._replica.log.commit_to(index)
 
 
-class CommitsPriorTermsByCounting(Mutant):
+class CommitsPriorTermsByCounting(Bug):
     """Hazard 20, Figure 8."""
 
     seeds_max = 150
@@ -59,13 +59,13 @@ class _CountsOwnMemory(Leader):
             self._replica.log.commit_to(index)
 
 
-class CommitsBeforeItsOwnSync(Mutant):
+class CommitsBeforeItsOwnSync(Bug):
     """Hazard 32: the leader counts itself before its disk has the entry."""
 
     leader_class = _CountsOwnMemory
 
 
-class DoesNotPersistItsVote(Mutant):
+class DoesNotPersistItsVote(Bug):
     """Hazard 2."""
 
     def ready(self) -> Ready:
@@ -82,13 +82,13 @@ class _DoesNotWait(Replica):
         self.send(to, message)
 
 
-class RepliesBeforeItsWrite(Mutant):
+class RepliesBeforeItsWrite(Bug):
     """Hazard 4."""
 
     replica_class = _DoesNotWait
 
 
-class VotesTwiceInATerm(Mutant):
+class VotesTwiceInATerm(Bug):
     """Hazard 5."""
 
     seeds_max = 150
@@ -101,7 +101,7 @@ class VotesTwiceInATerm(Mutant):
         replica.send_after_write(sender, RequestVoteReply(replica.term, granted, False))
 
 
-class ForgetsItsVoteWhenItStepsDown(Mutant):
+class ForgetsItsVoteWhenItStepsDown(Bug):
     """Hazard 3: within the term."""
 
     seeds_max = 150
@@ -118,14 +118,14 @@ class _TrustsAnyLog(Log):
         return True
 
 
-class VotesForAStaleLog(Mutant):
+class VotesForAStaleLog(Bug):
     """§5.4.1."""
 
     seeds_max = 150
     log_class = _TrustsAnyLog
 
 
-class WinsByAMinority(Mutant):
+class WinsByAMinority(Bug):
     """Election Safety: one vote beside its own suffices, whatever the size of the cluster."""
 
     seeds_max = 150
@@ -144,7 +144,7 @@ class _ServesAtOnce(Leader):
         self._replica.finish_read(token, self._replica.log.commit_index)
 
 
-class ServesReadsWithoutARound(Mutant):
+class ServesReadsWithoutARound(Bug):
     """Hazard 38: a leader that was replaced answers from its own state."""
 
     seeds_max = 150
@@ -158,7 +158,7 @@ class _ServesBeforeNoop(Leader):
         return True
 
 
-class ServesReadsBeforeItsNoop(Mutant):
+class ServesReadsBeforeItsNoop(Bug):
     """Hazard 36."""
 
     seeds_max = 150
@@ -172,7 +172,7 @@ class _TakesAnyRound(Leader):
         super().on_heartbeat_reply(sender, HeartbeatReply(message.term, self._rounds.last_round))
 
 
-class TakesALateAnswerForTheNewestRound(Mutant):
+class TakesALateAnswerForTheNewestRound(Bug):
     """Hazard 37: it takes an answer from before the leader was replaced, and a read in just that moment."""
 
     seeds_max = 500
@@ -198,7 +198,7 @@ class _AnswersItself(Follower):
         self._replica.finish_read(token, self._replica.log.commit_index)
 
 
-class FollowerReadsWithoutAsking(Mutant):
+class FollowerReadsWithoutAsking(Bug):
     follower_class = _AnswersItself
 
 
@@ -210,7 +210,7 @@ class _TakesLastWord(Progress):
         return super().acknowledge(match_index, now)
 
 
-class MatchIndexMovesBack(Mutant):
+class MatchIndexMovesBack(Bug):
     """Hazard 21: on reordered replies."""
 
     progress_class = _TakesLastWord
@@ -225,7 +225,7 @@ class _MatchesByHeartbeat(Leader):
         self.advance_commit()
 
 
-class TakesAHeartbeatReplyForAMatch(Mutant):
+class TakesAHeartbeatReplyForAMatch(Bug):
     """Hazard 23."""
 
     leader_class = _MatchesByHeartbeat
@@ -245,7 +245,7 @@ class _AlwaysCuts(Log):
         return cut
 
 
-class CutsItsLogOnAStaleAppend(Mutant):
+class CutsItsLogOnAStaleAppend(Bug):
     """Hazard 26: what a duplicate does not carry is lost, though it was acknowledged."""
 
     log_class = _AlwaysCuts
@@ -258,13 +258,13 @@ class _CommitsUnverified(Follower):
         super()._commit_to(self._replica.log.last_index if index else 0)
 
 
-class FollowerCommitsItsWholeLog(Mutant):
+class FollowerCommitsItsWholeLog(Bug):
     """Hazard 22: past the last entry known to be the leader's."""
 
     follower_class = _CommitsUnverified
 
 
-class TrustsItsLogAfterARestart(Mutant):
+class TrustsItsLogAfterARestart(Bug):
     """Hazard 39: takes all that is on its disk for committed."""
 
     seeds_max = 150
@@ -284,7 +284,7 @@ class _NeverAsksAgain(Leader):
         pass
 
 
-class NeverRepeatsALostAppend(Mutant):
+class NeverRepeatsALostAppend(Bug):
     """Liveness: one lost message and the follower is forgotten."""
 
     seeds_max = 150
@@ -298,7 +298,7 @@ class _TrimsOneTooMany(Disk):
         return min(self.applied_index + 1, len(self.log))
 
 
-class TrimsWhatItsDiskHasNotApplied(Mutant):
+class TrimsWhatItsDiskHasNotApplied(Bug):
     """After a crash, neither the log nor the state has that entry."""
 
     seeds_max = 150
@@ -312,7 +312,7 @@ class _DropsItsLog(Disk):
         return False
 
 
-class InstallsASnapshotOverNewerEntries(Mutant):
+class InstallsASnapshotOverNewerEntries(Bug):
     """§7: entries after the snapshot may have been acknowledged."""
 
     focus: ClassVar[Mapping[str, Any]] = {
@@ -333,7 +333,7 @@ class _InstallsHalf(Disk):
         self.applied_digest = digest
 
 
-class ClaimsASnapshotBeforeItHasTheState(Mutant):
+class ClaimsASnapshotBeforeItHasTheState(Bug):
     disk_class = _InstallsHalf
 
 
@@ -345,7 +345,7 @@ class _TakesLogStartForAMatch(Follower):
         self._replica.send_after_write(sender, reply)
 
 
-class AcknowledgesALogStartWithoutTheEntry(Mutant):
+class AcknowledgesALogStartWithoutTheEntry(Bug):
     follower_class = _TakesLogStartForAMatch
 
 
@@ -362,7 +362,7 @@ class _BeginsWhenElected(Evaluator):
         self._last_revision = applied.revision
 
 
-class DecidesBeforeItHasAppliedItsLog(Mutant):
+class DecidesBeforeItHasAppliedItsLog(Bug):
     """It begins when it is elected, with the revision that it has reached."""
 
     decisions_class = _BeginsWhenElected
@@ -373,13 +373,13 @@ class _NeverLeavesOffice(Evaluator):
         return
 
 
-class KeepsOutcomesAfterItsTerm(Mutant):
+class KeepsOutcomesAfterItsTerm(Bug):
     """It counts on entries that were lost with its term."""
 
     decisions_class = _NeverLeavesOffice
 
 
-MUTANTS: tuple[type[Mutant], ...] = (
+BUGS: tuple[type[Bug], ...] = (
     CommitsPriorTermsByCounting,
     CommitsBeforeItsOwnSync,
     DoesNotPersistItsVote,
@@ -404,5 +404,5 @@ MUTANTS: tuple[type[Mutant], ...] = (
     AcknowledgesALogStartWithoutTheEntry,
     DecidesBeforeItHasAppliedItsLog,
     KeepsOutcomesAfterItsTerm,
-    *MEMBER_MUTANTS,
+    *MEMBER_BUGS,
 )

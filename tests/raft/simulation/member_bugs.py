@@ -9,7 +9,7 @@ from raftd.core.messages import EntryKind, RequestVoteReply
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.quorum import majority
 from raftd.core.replica import Replica
-from tests.raft.simulation.mutant import Mutant
+from tests.raft.simulation.bug import Bug
 
 CHANGES: Mapping[str, Any] = {"change_gap": 500, "newcomers": 12}
 
@@ -32,7 +32,7 @@ class _IgnoresTheLastChange(_ChangesAtOnce):
         return self._change_at_once(payload) if self._has_committed_in_term() else ChangeInProgress()
 
 
-class MakesTwoChangesAtOnce(Mutant):
+class MakesTwoChangesAtOnce(Bug):
     """Hazard 45, §4.1: the majorities before the first and after the second need not overlap."""
 
     focus: ClassVar[Mapping[str, Any]] = CHANGES
@@ -47,7 +47,7 @@ class _IgnoresItsTerm(_ChangesAtOnce):
         return self._change_at_once(payload) if is_last_committed else ChangeInProgress()
 
 
-class ChangesBeforeItsNoop(Mutant):
+class ChangesBeforeItsNoop(Bug):
     """Hazard 42, the flaw of §4.1: another leader may have begun a change that this one does not know of."""
 
     focus: ClassVar[Mapping[str, Any]] = CHANGES
@@ -65,12 +65,12 @@ class _CommitsByLearners(Leader):
             log.commit_to(index)
 
 
-class CountsLearnersForCommits(Mutant):
+class CountsLearnersForCommits(Bug):
     focus: ClassVar[Mapping[str, Any]] = CHANGES
     leader_class = _CommitsByLearners
 
 
-class CountsLearnersForElections(Mutant):
+class CountsLearnersForElections(Bug):
     seeds_max = 150
     focus: ClassVar[Mapping[str, Any]] = CHANGES
 
@@ -89,7 +89,7 @@ class _ContentWithLearners(Leader):
         return now - sorted(contacts, reverse=True)[majority(len(self._replica.voters)) - 1] < timeout
 
 
-class CountsLearnersForContact(Mutant):
+class CountsLearnersForContact(Bug):
     """§6.2: such a leader stays though it can commit nothing."""
 
     focus: ClassVar[Mapping[str, Any]] = CHANGES
@@ -113,7 +113,7 @@ class _TakesCommittedMembers(Leader):
         super().advance_commit()
 
 
-class CountsNewMembersOnceCommitted(Mutant):
+class CountsNewMembersOnceCommitted(Bug):
     """§4.1: a change counts from the moment at which it is appended."""
 
     focus: ClassVar[Mapping[str, Any]] = CHANGES
@@ -121,7 +121,7 @@ class CountsNewMembersOnceCommitted(Mutant):
     leader_class = _TakesCommittedMembers
 
 
-class HearsRemovedMembers(Mutant):
+class HearsRemovedMembers(Bug):
     """Hazard 49, §4.2.3: they no longer hear the leader, and raise the term again and again."""
 
     focus: ClassVar[Mapping[str, Any]] = {**CHANGES, "refuses_removed": False}
@@ -133,7 +133,7 @@ class HearsRemovedMembers(Mutant):
         self._become_candidate(leadership_transfer=False)
 
 
-class IgnoresALeaderThatItWantedToRemove(Mutant):
+class IgnoresALeaderThatItWantedToRemove(Bug):
     """A change that is not committed may be cut, and by the very member that it removes."""
 
     first_seed = 10_022
@@ -143,7 +143,7 @@ class IgnoresALeaderThatItWantedToRemove(Mutant):
         return stranger in self._admitted
 
 
-MEMBER_MUTANTS: tuple[type[Mutant], ...] = (
+MEMBER_BUGS: tuple[type[Bug], ...] = (
     MakesTwoChangesAtOnce,
     ChangesBeforeItsNoop,
     CountsLearnersForCommits,
