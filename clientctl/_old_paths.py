@@ -1,7 +1,7 @@
-"""Keeps the former import paths of what has moved into `clientctl.tools`, or within it.
+"""Keeps the former import paths of the modules that have moved.
 
-The units and scripts in `deploy` use these paths, because after a rollback they run with an earlier release.
-So does the `deliver` of an operator who has another release than the machine.
+The units and scripts in `deploy` use those of `clientctl.tools`, because after a rollback they run with an
+earlier release. So does the `deliver` of an operator who has another release than the machine.
 """
 
 import sys
@@ -31,6 +31,10 @@ _REGROUPED = {
     f"{_MACHINES}.checks": f"{_MACHINES}.observe.preflight",
     f"{_MACHINES}.examination": f"{_MACHINES}.verify.doctor",
     f"{_MACHINES}.ssh.session": f"{_MACHINES}.system_python.session",
+}
+_REGROUPED |= {
+    f"clientctl.recipes.job_{module}": f"clientctl.recipes.queue.{module}"
+    for module in ("claims", "dispatcher", "index", "isolation", "keys", "markers", "positions", "reads")
 }
 
 

@@ -52,10 +52,10 @@ from clientctl.handles.failures import cluster_failures
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
-from clientctl.recipes.job_dispatcher import JobDispatchers
-from clientctl.recipes.job_markers import MarkerLeases
 from clientctl.recipes.leading import Terms
 from clientctl.recipes.outages import Outages
+from clientctl.recipes.queue.dispatcher import JobDispatchers
+from clientctl.recipes.queue.markers import MarkerLeases
 from clientctl.recipes.revocations import Revocations
 from clientctl.recipes.update import Update
 from clientctl.recipes.wait_queue import QueueEntries

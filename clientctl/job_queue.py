@@ -13,10 +13,10 @@ from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_D
 from clientctl.errors import KeyValueError
 from clientctl.handles.blocks import trio_block
 from clientctl.leases import Lease, lease_lost
-from clientctl.recipes.job_dispatcher import WorkerClient, now_ms
-from clientctl.recipes.job_keys import Attempts, JobKeys, is_held
-from clientctl.recipes.job_positions import delayed_position, ready_position
 from clientctl.recipes.outages import is_loss
+from clientctl.recipes.queue.dispatcher import WorkerClient, now_ms
+from clientctl.recipes.queue.keys import Attempts, JobKeys, is_held
+from clientctl.recipes.queue.positions import delayed_position, ready_position
 from clientctl.requests import Data, Operation, range_request, to_bytes, txn_request
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import trio
 
 from clientctl.errors import KeyValueError, NotDone
-from clientctl.recipes import job_dispatcher
+from clientctl.recipes.queue import dispatcher as job_dispatcher
 from clientctl.requests import put_request
 from tests.full_stack.actor import RETRY_S
 from tests.full_stack.clients import TIMEOUT_S

@@ -20,7 +20,7 @@ everything else. `python -m tests.raft.simulation --seed N` replays a history;
     faults.py       which faults a seed has, and how often
     checker.py      what must hold after every step
     notation.py     how events and messages read, here and in the golden scripts
-    bug.py       what all broken variants of the core and of the disk share
-    bugs.py      those that the simulation must catch
-    member_bugs.py   those that change the members wrongly
+    bug.py          what all broken variants of the core and of the disk share
+    bugs.py         those that the simulation must catch
+    member_bugs.py  those that change the members wrongly
 """

@@ -114,6 +114,7 @@ def test_removals_are_found() -> None:
         ("clientctl.tools.machines.planning", "clientctl.tools.machines.plan.planning"),
         ("clientctl.machines.checks", "clientctl.tools.machines.observe.preflight"),
         ("clientctl.machines.ssh.session", "clientctl.tools.machines.system_python.session"),
+        ("clientctl.recipes.job_index", "clientctl.recipes.queue.index"),
         ("clientctl.members", "clientctl.tools.members"),
     ],
 )

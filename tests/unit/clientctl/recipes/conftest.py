@@ -7,7 +7,7 @@ import pytest
 
 from clientctl import Client
 from clientctl.config import LeaseLimits
-from clientctl.recipes import job_dispatcher
+from clientctl.recipes.queue import dispatcher as job_dispatcher
 from tests.support.waiting import BOUND_S
 
 

@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from clientctl.recipes.job_index import JobIndex
-from clientctl.recipes.job_keys import JobKeys
-from clientctl.recipes.job_positions import first_position
+from clientctl.recipes.queue.index import JobIndex
+from clientctl.recipes.queue.keys import JobKeys
+from clientctl.recipes.queue.positions import first_position
 from raftd.shared.pb.kv_pb2 import KeyValue
 
 KEYS = JobKeys(b"q")

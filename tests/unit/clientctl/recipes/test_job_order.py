@@ -8,7 +8,7 @@ import trio
 
 from clientctl import Client, config
 from clientctl.errors import LeaseLost, WaitTimeout
-from clientctl.recipes import job_index
+from clientctl.recipes.queue import index as job_index
 from clientctl.requests import put_request
 from tests.support.waiting import BOUND_S
 from tests.unit.clientctl.recipes.workers import drain, fail

@@ -9,7 +9,8 @@ import trio
 
 from clientctl import Client, aio, config
 from clientctl.errors import InvalidRequest, LeaseLost, OutcomeUnknown, WaitTimeout
-from clientctl.recipes import job_dispatcher, job_index
+from clientctl.recipes.queue import dispatcher as job_dispatcher
+from clientctl.recipes.queue import index as job_index
 from clientctl.requests import compare, delete_request, is_read_only, put_request
 from tests.support.waiting import BOUND_S, until
 from tests.unit.clientctl.recipes.workers import drain, fail

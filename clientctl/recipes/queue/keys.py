@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from clientctl.errors import InvalidRequest
-from clientctl.recipes import job_positions
+from clientctl.recipes.queue import positions
 from clientctl.requests import (
     Operation,
     compare,
@@ -92,9 +92,7 @@ class JobKeys:
             name + part for part in (b"/attempts/", b"/claims/", b"/jobs/", b"/names/", b"/workers/")
         )
         self.added = name + b"/added/"
-        self.pattern = re.compile(
-            rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), job_positions.PATTERN)
-        )
+        self.pattern = re.compile(rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), positions.PATTERN))
         """Splits a key of a job into its kind and its position."""
 
     def changes(self, start_revision: int) -> WatchCreateRequest:
@@ -191,7 +189,7 @@ class JobKeys:
     def move(self, claim: Claim, due_ms: int) -> TxnRequest:
         """Return a transaction that frees a job, and moves it to a position for `due_ms`, with its id."""
         job, name = claim.job, claim.attempts.name or claim.position
-        position = job_positions.delayed_position(claim.pair.mod_revision, due_ms)
+        position = positions.delayed_position(claim.pair.mod_revision, due_ms)
         attempts = Attempts(claim.attempts.begun + job.version - 1, due_ms, name)
         return txn_request(
             [claim.held, compare(job.key, "mod", "=", job.mod_revision), self._is_vacant(position)],

@@ -7,9 +7,9 @@ revision is compacted, the read fails, and the caller starts over with a new ind
 from clientctl import config
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.job_index import JobIndex, Lane
-from clientctl.recipes.job_keys import JobKeys
-from clientctl.recipes.job_positions import DELAYED_END, first_position
+from clientctl.recipes.queue.index import JobIndex, Lane
+from clientctl.recipes.queue.keys import JobKeys
+from clientctl.recipes.queue.positions import DELAYED_END, first_position
 from clientctl.requests import prefix_end, range_request
 
 

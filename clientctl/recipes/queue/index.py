@@ -15,8 +15,8 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from clientctl.config import JOBS_FIRST_PAGE, JOBS_KNOWN_MAX, JOBS_LOOKAHEAD_S, JOBS_SPREAD_MAX
-from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
-from clientctl.recipes.job_positions import DELAYED_END, DELAYED_START, first_due_at, ready_at_ms
+from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys
+from clientctl.recipes.queue.positions import DELAYED_END, DELAYED_START, first_due_at, ready_at_ms
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 _NO_ATTEMPTS: Final = Attempts()
@@ -36,7 +36,7 @@ class Lane:
 
 
 class JobIndex:
-    """Has all claims, and the jobs and the records at the front of both lanes (`job_positions`)."""
+    """Has all claims, and the jobs and the records at the front of both lanes (`positions`)."""
 
     def __init__(self, keys: JobKeys, in_hand: set[bytes]) -> None:
         """`in_hand` has the positions that this client holds or is claiming. They are never free."""

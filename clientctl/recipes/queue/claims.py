@@ -13,8 +13,8 @@ from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.handles import failures
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
 from clientctl.recipes.outages import is_loss, is_outage, is_temporary, note_failure
+from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys
 from clientctl.requests import Operation
 from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import KeyValue

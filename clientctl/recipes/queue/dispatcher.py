@@ -29,14 +29,15 @@ from clientctl.config import LeaseLimits
 from clientctl.connection.lifetime import CLOSED
 from clientctl.errors import Compacted, KeyValueError, NotDone, WaitTimeout
 from clientctl.leases import Lease
-from clientctl.recipes import job_reads, skipped_time
+from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.job_claims import JobClaims
-from clientctl.recipes.job_index import JobIndex
-from clientctl.recipes.job_isolation import Isolation
-from clientctl.recipes.job_keys import Claim, FreeJob, JobKeys
-from clientctl.recipes.job_markers import MarkerLeases
 from clientctl.recipes.outages import is_loss, timeout_error
+from clientctl.recipes.queue import reads
+from clientctl.recipes.queue.claims import JobClaims
+from clientctl.recipes.queue.index import JobIndex
+from clientctl.recipes.queue.isolation import Isolation
+from clientctl.recipes.queue.keys import Claim, FreeJob, JobKeys
+from clientctl.recipes.queue.markers import MarkerLeases
 from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
@@ -189,7 +190,7 @@ class JobDispatcher:
                 needed = len(self._waiters) + int(self._spread)
                 index.trim(needed)
                 if read := index.next_read(needed):
-                    await self._outlast(partial(job_reads.read_page, self._client, self._keys, index, *read))
+                    await self._outlast(partial(reads.read_page, self._client, self._keys, index, *read))
                     continue
                 checked_at = trio.current_time()
                 self._start_claims(lease)
@@ -234,7 +235,7 @@ class JobDispatcher:
     async def _load(self, lease: Lease) -> None:
         """Replace the index by a current one."""
         index = JobIndex(self._keys, self._in_hand)
-        self.cluster_id = await job_reads.load(self._client, self._keys, index, lease)
+        self.cluster_id = await reads.load(self._client, self._keys, index, lease)
         self._index = index
         self._note_changes([])
 

@@ -7,7 +7,7 @@ the one that is to blame. Most deaths have other causes, so a job's first attemp
 import math
 
 from clientctl import config
-from clientctl.recipes.job_keys import FreeJob
+from clientctl.recipes.queue.keys import FreeJob
 
 
 def is_suspect(job: FreeJob) -> bool:
