@@ -6,6 +6,7 @@ from typing import cast
 
 import pytest
 
+from bench.micro.leader import measure
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import NotLeader, Overloaded, Proposed
@@ -28,7 +29,6 @@ from raftd.kv.schema.log_entry import (
 from raftd.node.proposals import Proposals, Refusal, Submission, refusal_status
 from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.outcomes import Outcome
-from tests.integration.node.measure_leader import measure
 
 pytestmark = pytest.mark.interpreted
 

@@ -163,6 +163,8 @@ def test_imports_point_one_way() -> None:
         allowed = MAY_IMPORT[SHARED if within(module, {SHARED}) else module.split(".")[0]]
         if within(module, {"raftd.testing"}):
             allowed = allowed | {"clientctl"}
+        if within(module, {"bench.micro"}):
+            allowed = allowed | {"raftd"}
         if module in ("clientctl.etcd3.etcdrpc", "bench.generator.grpcio_channel"):
             allowed = allowed | {"proto"}  # grpcio's stubs
         ours = {name for name in imports(path) if within(name, set(PROGRAMS))}

@@ -1,12 +1,11 @@
 """Measures the cost of a put to a node's writing threads: real LMDB, a session, 256-byte values, batch after
 batch.
 
-    python -m tests.unit.kv.measure_apply
+    python -m bench.micro.apply
 
-It stands here and not in `bench`, which measures from outside and imports nothing of `raftd`. As in a node
-under load, each entry is logged by a commit of its own and then applied, and the tables are committed once
-for so many puts as come in half a second. The figures are CPU time, the kernel's work included, in
-the median of all entries (of the commits the mean), so that they hold on a machine that is not idle.
+As in a node under load, each entry is logged by a commit of its own and then applied, and the tables are
+committed once for each half second's puts. The figures are CPU time, the kernel's work included, in the
+median of all entries (of the commits the mean), so that they hold on a machine that is not idle.
 """
 
 import argparse
@@ -115,7 +114,7 @@ def measure(store: Store, puts: int, puts_per_entry: int, keys: int, busy: bool)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.unit.kv.measure_apply", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.micro.apply", description=__doc__)
     parser.add_argument("--puts", type=int, default=20_480)
     parser.add_argument("--keys", type=int, nargs="+", default=[10_000, 1_000_000])
     parser.add_argument("--batches", type=int, nargs="+", default=[1, 16, 64, 256], help="puts per entry")

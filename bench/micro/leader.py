@@ -1,10 +1,10 @@
 """Measures the cost of a put to the leader, without Raft and the state machine: CPU time of the Trio thread.
 
-    python -m tests.integration.node.measure_leader
+    python -m bench.micro.leader
 
 `decode` unpacks what came by the session stream, `check` says what goes into the log and submits it, `encode`
 makes the entry, `results` hands what it came to back to the stream, and `reply` packs the message. Median of
-all batches, as in `tests.unit.kv.measure_apply`.
+all batches, as in `bench.micro.apply`.
 """
 
 import argparse
@@ -31,7 +31,7 @@ from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_prefix
 from raftd.shared.session.messages import Batch, Command, Kind, Written, batches_of, encode_request
-from raftd.shared.transport.stream import MessageStream
+from raftd.shared.transport.stream import ServedStream
 
 SESSION = 5 << 16
 VALUE_BYTES = 256
@@ -76,7 +76,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
     node = SimpleNamespace(submit=proposals.add, is_leader=True, after_results=lambda do: True)
     headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))
     service = cast(SessionStreams, SimpleNamespace(node=node, headers=headers))
-    stream = SessionStream(service, cast(MessageStream, SimpleNamespace(metadata={}, user="", ticket=None)))
+    stream = SessionStream(service, cast(ServedStream, SimpleNamespace(metadata={}, user="", ticket=None)))
     spent_s: dict[str, list[float]] = {}
 
     def timed(step: str, function: Callable[[], Any]) -> Any:
@@ -85,11 +85,14 @@ def measure(batches: int, puts: int) -> dict[str, float]:
         spent_s.setdefault(step, []).append(thread_time() - started)
         return result
 
+    def check_and_submit(batch: Batch) -> None:
+        stream._submit(check_batch(batch)[0])
+
     for number in range(batches):
         first = number * puts + 1
         request = encode_request([batch_of_puts(first, puts, random)])
         (batch,) = timed("decode", partial(batches_of, request))
-        timed("check", lambda batch=batch: stream._submit(check_batch(batch)[0]))
+        timed("check", partial(check_and_submit, batch))
         timed("encode", partial(proposals.propose, cast(Raft, raft), 1, logs_write_sets=True))
         if number == 0:  # a session's first entry is not evaluated ahead
             written = Written(SESSION, batch.sequences, 2)
@@ -105,9 +108,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m tests.integration.node.measure_leader", description=__doc__
-    )
+    parser = argparse.ArgumentParser(prog="python -m bench.micro.leader", description=__doc__)
     parser.add_argument("--batches", type=int, default=400)
     parser.add_argument("--puts", type=int, nargs="+", default=[1, 16, 256], help="puts per batch")
     options = parser.parse_args(arguments)
