@@ -7,20 +7,41 @@ from raftd.core.progress import Progress
 from raftd.core.read_index import ForwardedReads, ReadRequest, ReadRounds
 from tests.unit.core.cluster import Cluster, entry, log_of
 
+SIZE = entry_bytes(entry(1, 1))
 
-@pytest.mark.parametrize("base", [0, 100])
-def test_the_log_counts_only_what_it_has_yet_to_apply(base):
-    log = Log(base, 1, [entry(base + at, 1) for at in range(1, 6)], base + 1)
-    size = entry_bytes(entry(1, 1))
-    assert log.first_index_of_term_at(base + 4) == base + 2
+
+@pytest.fixture(params=[0, 100])
+def base(request):
+    return request.param
+
+
+@pytest.fixture
+def log(base):
+    """Five entries of term 1, of which the first is applied."""
+    return Log(base, 1, [entry(base + at, 1) for at in range(1, 6)], base + 1)
+
+
+def test_the_search_for_a_terms_first_entry_ends_at_the_commit_index(log, base):
+    assert log.first_index_of_term_at(base + 4) == log.commit_index + 1
+
+
+def test_overwritten_entries_no_longer_count(log, base):
     log.merge([entry(base + 4, 2)])
-    assert (log.waiting_bytes, log.entries_after(base + 3)) == (3 * size, [entry(base + 4, 2)])
-    log.shrink(4 * size)
+    assert log.entries_after(base + 3) == [entry(base + 4, 2)]
+    assert log.waiting_bytes == (log.last_index - (base + 1)) * SIZE
+
+
+def test_a_log_within_its_limit_drops_nothing(log, base):
+    log.shrink(5 * SIZE)
     assert log.base_index == base
+
+
+def test_applied_entries_no_longer_count(log, base):
+    before = log.waiting_bytes
     log.commit_to(base + 2)
-    log.take_committed(size, 1)
+    log.take_committed(SIZE, 1)
     log.mark_applied(base + 2)
-    assert log.waiting_bytes == 2 * size
+    assert log.waiting_bytes == before - SIZE
 
 
 @pytest.mark.parametrize("is_disk_last", [False, True])
@@ -64,15 +85,31 @@ def test_a_followers_read_ends_once_and_makes_way_for_the_next(end):
         assert (ended, reads.take_round(nonce), reads.is_idle) == ([token], [], True)
 
 
-def test_an_append_is_awaited_until_it_is_acknowledged_itself():
+RETRY_TICKS, FIRST_SENT_AT, SECOND_SENT_AT = 30, 100, 120
+
+
+@pytest.fixture
+def progress():
+    """That of a follower with two appends in flight."""
     progress = Progress(1, 64, 1000, now=0)
     progress.acknowledge(1, now=0)
-    progress.on_sent(2, 10, now=100)
-    progress.on_sent(3, 10, now=120)
-    assert [progress.is_stalled(now, 30) for now in (129, 130)] == [False, True]
-    progress.acknowledge(2, now=130)
-    assert progress.is_stalled(160, 30)
-    progress.await_snapshot(now=160)
+    progress.on_sent(2, 10, now=FIRST_SENT_AT)
+    progress.on_sent(3, 10, now=SECOND_SENT_AT)
+    return progress
+
+
+def test_a_later_append_does_not_postpone_the_retry_of_an_earlier_one(progress):
+    due_at = FIRST_SENT_AT + RETRY_TICKS
+    assert [progress.is_stalled(now, RETRY_TICKS) for now in (due_at - 1, due_at)] == [False, True]
+
+
+def test_an_append_is_awaited_until_it_is_acknowledged_itself(progress):
+    progress.acknowledge(2, now=SECOND_SENT_AT)
+    assert progress.is_stalled(SECOND_SENT_AT + RETRY_TICKS, RETRY_TICKS)
+
+
+def test_no_append_is_in_flight_to_a_follower_that_needs_a_snapshot(progress):
+    progress.await_snapshot(now=SECOND_SENT_AT)
     assert not progress.inflight
 
 

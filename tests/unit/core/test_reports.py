@@ -75,14 +75,24 @@ def test_a_leader_that_steps_down_has_its_successor_campaign(cluster):
     assert cluster.leaders() == [2]
 
 
+@pytest.mark.parametrize(
+    ("node", "peers"), [pytest.param(1, [2, 3], id="a leader"), pytest.param(2, [1], id="a follower")]
+)
+def test_the_peers_that_a_node_expects_are_quiet_after_a_third_of_the_timeout(cluster, node, peers):
+    cluster[node].advance_clock(ELECTION_TIMEOUT_TICKS // 3 - 1)
+    assert cluster[node].quiet_peers() == []
+    cluster[node].advance_clock(1)
+    assert cluster[node].quiet_peers() == peers
+
+
+def test_a_node_without_a_leader_expects_nobody():
+    leaderless = Cluster()[1]
+    leaderless.advance_clock(ELECTION_TIMEOUT_TICKS // 3)
+    assert leaderless.quiet_peers() == []
+
+
 def test_data_that_keep_moving_count_as_contact(cluster):
     third = ELECTION_TIMEOUT_TICKS // 3
-    leader, follower, leaderless = nodes = cluster[1], cluster[2], Cluster()[1]
-    for raft in nodes:
-        raft.advance_clock(third - 1)
-        assert raft.quiet_peers() == []
-        raft.advance_clock(1)
-    assert (leader.quiet_peers(), follower.quiet_peers(), leaderless.quiet_peers()) == ([2, 3], [1], [])
     cluster.isolate(1)
     for _ in range(10):
         cluster.tick(third)

@@ -5,14 +5,14 @@ from random import Random
 
 import pytest
 
-from raftd.core.follower import Follower
+from raftd.core.follower import SLOTS_PER_TIMEOUT, Follower
 from raftd.core.messages import (
     Heartbeat,
     RequestVote,
 )
 from raftd.core.ready import Role
-from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, log_of
 from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS as TIMEOUT
+from tests.unit.core.cluster import Cluster, log_of
 
 SEEDS = 6
 
@@ -151,22 +151,43 @@ def follower_of_four(node_id):
     return cluster[node_id]
 
 
+HEARTBEAT = Cluster()[1]._replica.config.heartbeat_ticks
+IDLE_HEARTBEAT = Cluster()[1]._replica.config.idle_heartbeat_ticks
+SLOT = TIMEOUT // SLOTS_PER_TIMEOUT
+OVERDUE = HEARTBEAT + TIMEOUT
+"""The first slot begins one election timeout after the leader's next message was due."""
+
+
 def test_followers_campaign_in_the_order_of_their_ids_without_the_leaders():
-    assert [follower_of_four(it).ticks_until_due() for it in (5, 3, 2, 1)] == [70, 75, 80, 85]
+    due = [follower_of_four(it).ticks_until_due() for it in (5, 3, 2, 1)]
+    assert due == [OVERDUE + rank * SLOT for rank in range(4)]
 
 
-@pytest.mark.parametrize(("pauses", "allowed"), [([15], 15), ([50], 20), ([15, 1, 1], 13)])
+@pytest.mark.parametrize(
+    ("pauses", "allowed"),
+    [
+        pytest.param([HEARTBEAT + 5], HEARTBEAT + 5, id="the last pause"),
+        pytest.param([2 * IDLE_HEARTBEAT], IDLE_HEARTBEAT, id="at most that of an idle leader"),
+        pytest.param([HEARTBEAT + 5, 1, 1], HEARTBEAT + 5 - 2, id="a tick less for each prompt message"),
+    ],
+)
 def test_a_follower_allows_for_the_leaders_recent_pauses(pauses, allowed):
     follower = follower_of_four(5)
     for pause in pauses:
         follower.tick(pause)
         follower.step(4, Heartbeat(1, 0, 1))
-    assert follower.ticks_until_due() == allowed + ELECTION_TIMEOUT_TICKS
+    assert follower.ticks_until_due() == allowed + TIMEOUT
 
 
-@pytest.mark.parametrize(("last", "due_at"), [(1, 115), (0, 70)], ids=["good log", "short log"])
+@pytest.mark.parametrize(
+    ("last", "due_at"),
+    [
+        pytest.param(1, OVERDUE + 3 * SLOT + TIMEOUT // 2, id="good log: half a timeout after its own slot"),
+        pytest.param(0, OVERDUE, id="short log: in the candidate's slot"),
+    ],
+)
 def test_a_follower_makes_way_only_for_a_candidate_that_can_win(last, due_at):
-    follower = follower_of_four(1)
-    follower.tick(65)
+    follower, silence = follower_of_four(1), TIMEOUT + SLOT  # it has stopped believing in the leader
+    follower.tick(silence)
     follower.step(5, RequestVote(2, last, last, True, False))
-    assert 65 + follower.ticks_until_due() == due_at
+    assert silence + follower.ticks_until_due() == due_at

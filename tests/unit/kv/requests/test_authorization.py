@@ -43,7 +43,6 @@ def policy(*permissions):
         (READ, b"k", NO_END, False),
         (WRITE, b"x", NO_END, True),
         (WRITE, b"y", b"z", True),
-        (WRITE, b"y", b"x", None),  # an empty range, which counts as its first key since version 2
         (READ, b"x", NO_END, False),
         (READ, b"", b"", False),
     ],
@@ -58,11 +57,18 @@ def test_a_range_needs_permissions_for_all_of_it(access, key, end, is_permitted,
         Permission(WRITE, b"x", NO_END),
     )
     its = replace(policy(*permissions), version=version)
-    assert its.permits("ann", access, key, end) is (version > 1 if is_permitted is None else is_permitted)
+    assert its.permits("ann", access, key, end) is is_permitted
     assert its.permits("root", access, key, end)
     assert not its.permits("new", access, key, end)
     assert not its.permits("nobody", access, key, end)
     assert Policy.of_row(its.row()) == its
+
+
+@pytest.mark.parametrize(("version", "is_permitted"), [(1, False), (POLICY_VERSION, True)])
+def test_an_empty_range_counts_as_its_first_key_since_version_2(version, is_permitted):
+    its = replace(policy(Permission(WRITE, b"x", NO_END)), version=version)
+    assert its.permits("ann", WRITE, b"y", b"x") is is_permitted
+    assert not its.permits("ann", WRITE, b"w", b"a")
 
 
 def put(number, key, value=b"v"):

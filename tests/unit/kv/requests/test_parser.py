@@ -71,7 +71,7 @@ def test_no_read_is_taken_for_a_write():
         data = request.SerializeToString()
         writes += has_leading_write(data)
         assert not (has_leading_write(data) and is_read_only(request))
-        assert has_leading_write(damaged(random, data)) in (True, False)
+        has_leading_write(damaged(random, data))  # must not raise
     assert writes > 100
 
 
