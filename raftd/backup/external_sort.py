@@ -1,4 +1,8 @@
-"""An external merge sort, for more records than fit into memory."""
+"""An external merge sort, for more records than fit into memory.
+
+It writes sorted runs in blocks, reads the blocks of all runs in the order of their first records, and yields
+whatever precedes the next block. Sorting in SQLite took over a third of a restore's time.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterator

@@ -97,6 +97,12 @@ class NodeBackend(Backend):
         return read
 
     def renew(self, leases: list[int], call: Call, done: OnRenewed) -> None:
+        """Forward the renewals up to the first that the user may not make. The permissions come from:
+
+        1. a linearizable read, if that is answered within `CHECK_S`;
+        2. otherwise this member's own state;
+        3. if that refuses, a linearizable read with the call's whole deadline.
+        """
         deadline = self._writes.deadline(call.deadline)
         if self._unary.is_unrestricted(call.user):
             self._forward(leases, call, deadline, done)
