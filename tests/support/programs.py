@@ -18,6 +18,7 @@ RELEASES = (
     "bc946fcd",
     "815443fa",
     "d6846621",
+    "4172837c",
 )
 """The commits whose programs the tests run, the oldest first."""
 PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")

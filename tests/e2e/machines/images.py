@@ -24,7 +24,7 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
-EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "d6846621"
+EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "4172837c"
 BEFORE_STACK_SETTINGS, BEFORE_MASKED_NGINX = "815443fa", "d6846621"
 PYTHON = Path("/usr/bin/python3")
 """The host's own builds the layers, because earlier releases may not support the one that runs the tests."""

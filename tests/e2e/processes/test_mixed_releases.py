@@ -151,7 +151,7 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
     "mixture",
     [
         *("490e3d1", "7c876be1", "c13b7514", "bd962956", "129ee3a3"),
-        *("bc946fcd", "815443fa", "d6846621"),
+        *("bc946fcd", "815443fa", "d6846621", "4172837c"),
     ],
     indirect=True,
 )
@@ -260,7 +260,7 @@ def test_a_long_lease_prevents_a_rollback_only_after_the_whole_upgrade(mixture):
 
 @pytest.mark.parametrize(
     "mixture",
-    ["7c876be1", "c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621"],
+    ["7c876be1", "c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621", "4172837c"],
     indirect=True,
 )
 def test_a_member_can_go_back_to_an_earlier_release(mixture):

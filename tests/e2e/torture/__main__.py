@@ -19,7 +19,7 @@ from tests.harness.service.waits import printed, worse
 from tests.support.needs import reason_to_skip
 from tests.support.programs import installed_packages, unpack_release
 
-EARLIER, LAST = "490e3d1", "d6846621"
+EARLIER, LAST = "490e3d1", "4172837c"
 MIXED_EVERY = 3
 PROBLEMS_SHOWN = 20
 

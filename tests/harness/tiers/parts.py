@@ -98,7 +98,7 @@ PROMISES = {
         "unit/clientctl/machines/test_restore",
     ),
     "earlier releases and their data keep working": (
-        f"{MIXED}test_a_rolling_upgrade_with_authentication[d6846621]",
+        f"{MIXED}test_a_rolling_upgrade_with_authentication[4172837c]",
         "integration/node/lifecycle/test_releases.py",
     ),
     "TLS and users keep others out": (

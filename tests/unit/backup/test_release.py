@@ -9,6 +9,7 @@ from clientctl.client import Client
 from clientctl.tools.backup.lineage import current_header
 from clientctl.tools.backup.objects import TimelineId
 from clientctl.tools.backup.snapshot_file import SnapshotFile
+from clientctl.tools.backup.volume import Volume
 from tests.support.archives import unpack
 from tests.support.backup.uploading import cluster_from, keys_in, problems, write
 from tests.support.waiting import BOUND_S
@@ -25,7 +26,17 @@ def unpacked(tmp_path, release):
 
 @pytest.mark.parametrize(
     "release",
-    ["7c876be1", "c13b7514", "ec6bc2ec", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621"],
+    [
+        "7c876be1",
+        "c13b7514",
+        "ec6bc2ec",
+        "bd962956",
+        "129ee3a3",
+        "bc946fcd",
+        "815443fa",
+        "d6846621",
+        "4172837c",
+    ],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
 def test_it_is_restored(backup, revision):
@@ -41,7 +52,9 @@ def test_it_is_restored(backup, revision):
     assert (problems(backup), restored.guessed_ttls) == ([], {})
 
 
-@pytest.mark.parametrize("release", ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621"])
+@pytest.mark.parametrize(
+    "release", ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621", "4172837c"]
+)
 async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
     (old,) = backup.repository.timelines()
     backup.time_ms = old.last_ms
@@ -51,6 +64,11 @@ async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
                 await write(client, 1)
             await backup.assert_is_current(client)
     assert [timeline.origin for timeline in backup.repository.timelines()] == [old.id.cluster_id] * 2
+
+
+@pytest.mark.parametrize("release", ["4172837c"])
+def test_its_default_size_limit_is_kept(backup):
+    assert Volume(backup.storage).read_record() == (36_963_571_712, 16_126, 0)
 
 
 @pytest.mark.parametrize("release", ["7c876be1"])
