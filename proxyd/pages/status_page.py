@@ -10,16 +10,19 @@ from typing import Any
 
 import trio
 
+from proxyd.pages.releases import Releases
 from proxyd.pages.responses import html_page, json_page
 from proxyd.proxy import Proxy
 from raftd.shared.pb.table_pb2 import TableMember
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.monitoring import Page
+from raftd.shared.settings.installed_version import version_in
 
 
 class StatusPage:
     def __init__(self, proxy: Proxy) -> None:
         self._proxy = proxy
+        self._releases = Releases(proxy.table, proxy.endpoints)
 
     def pages(self) -> Mapping[str, Page]:
         """Return the page and its JSON by path. /status is for ports that serve something else at /."""
@@ -29,7 +32,9 @@ class StatusPage:
     async def status(self) -> dict[str, Any]:
         """Return the page's data. `alarms` is null if they are unknown. `leader` is null if none is known,
         and `reason` may then say why."""
-        alarms = await self._alarms()
+        async with trio.open_nursery() as asking:  # a hung leader delays both
+            asking.start_soon(self._releases.update)
+            alarms = await self._alarms()
         table = self._proxy.table
         members = sorted(table.members, key=lambda member: table.name_of(member.id))
         return {
@@ -70,6 +75,7 @@ class StatusPage:
             "id": f"{member.id:x}",
             "name": table.name_of(member.id),
             "client_urls": list(member.client_urls),
+            "version": version_in(self._releases.by_member.get(member.id, "")) or None,
             "role": "leader" if leads else "follower" if is_live else None,
             "state": "joining" if member.joining else table.health(view, now).value,
             "entries_behind": table.entries_behind(view) if view is not None and is_live else None,

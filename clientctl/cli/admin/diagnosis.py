@@ -19,6 +19,7 @@ from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 from raftd.shared.reasons import Reason, WarningKind
+from raftd.shared.settings.installed_version import version_in
 from raftd.shared.settings.units import format_duration, format_size
 
 SLOW_SYNC_US: Final = 128_000
@@ -109,7 +110,15 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         else "has no quorum"
     )
     summary = f"{len(healthy)} of {len(voters)} voters are healthy: the cluster {state}."
-    return Diagnosis(summary + _reach(survey) + _plaintext(survey), tolerated, problems)
+    return Diagnosis(summary + _reach(survey) + _plaintext(survey) + _versions(survey), tolerated, problems)
+
+
+def _versions(survey: Survey) -> str:
+    names: defaultdict[str, list[str]] = defaultdict(list)
+    for name, report in survey.servers():
+        names[version_in(report.release) or "unknown"].append(name)
+    listed = "; ".join(f"{version} on {', '.join(servers)}" for version, servers in sorted(names.items()))
+    return f" Version{'s' * (len(names) > 1)}: {listed}."
 
 
 def _latest_backup_report(survey: Survey) -> ServerReport:

@@ -30,3 +30,8 @@ def installed_release() -> str:
         for file in sorted((_PACKAGES / package).rglob("*.py")):
             checksum = zlib.crc32(file.read_bytes(), checksum)
     return f"{metadata.version('raftd')}+{checksum:08x}"
+
+
+def version_in(release: str) -> str:
+    """Return the version in a result of `installed_release`."""
+    return release.partition("+")[0]

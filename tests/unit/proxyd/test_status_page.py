@@ -17,11 +17,12 @@ from clientctl.client import Client
 from proxyd import config, server
 from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
+from proxyd.pages.releases import ANSWER_S, ASK_AGAIN_S
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
-from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.pb.table_pb2 import ReportReply, TableUpdate
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import connect
@@ -62,6 +63,28 @@ async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Settin
         ("n3", "follower", "silent", 7),
     ]
     assert (await status(setting))["members"][0]["heard_ago_s"] >= 0.5
+
+
+async def test_each_members_version_follows_an_upgrade(autojump_clock, setting):
+    def run(member, release):
+        reply = ReportReply(servers=[{"release": release}]).SerializeToString()
+        setting.cluster.nodes[member].unary_replies["Report"] = lambda request: reply
+
+    async def versions():
+        return [member["version"] for member in (await page.status())["members"]]
+
+    page = StatusPage(setting.proxy)
+    for member, release in enumerate(["0.2.0+aa", "0.1.0+bb", ""], 1):
+        run(member, release)
+    await trio.sleep(1)
+    assert [await versions() for _ in range(3)] == [["0.2.0", "0.1.0", None]] * 3
+    assert setting.cluster.nodes[2].unary_calls.count("Report") == 1
+    run(2, "0.2.0+aa")
+    del setting.cluster.nodes[3].unary_replies["Report"]
+    setting.cluster.nodes[3].deaf = True
+    await trio.sleep(ASK_AGAIN_S)
+    with trio.fail_after(ANSWER_S + 0.1):
+        assert await versions() == ["0.2.0", "0.2.0", None]
 
 
 async def test_a_member_that_is_cut_off_is_not_healthy(autojump_clock: MockClock, setting: Setting) -> None:

@@ -33,17 +33,24 @@ def healthy() -> Survey:
     for number in (0, 1, 2, 3):
         table = TableUpdate(cluster_id=7, member_id=number, leader=1, term=2, members=members)
         node = NodeReport(used_bytes=100 * MIB, headroom_bytes=1000 * MIB) if number else None
-        found.add("p:1", [ServerReport(release="1", table=table, node=node, backup_age_ms=1000)])
+        found.add("p:1", [ServerReport(release="0.2.0+1", table=table, node=node, backup_age_ms=1000)])
     found.nodes[1].node.entries_behind.update({2: 0, 3: 0})
     return found
 
 
 def test_all_is_well() -> None:
     assert diagnose(healthy()) == (
-        "3 of 3 voters are healthy: the cluster can tolerate 1 more failure.",
+        "3 of 3 voters are healthy: the cluster can tolerate 1 more failure. "
+        "Version: 0.2.0 on n1, n2, n3, proxy p:1.",
         1,
         [],
     )
+
+
+def test_each_servers_version_is_shown_in_a_mixed_cluster():
+    found = healthy()
+    found.nodes[2].release, found.nodes[3].release = "0.1.0+2", ""
+    assert diagnose(found).summary.endswith("Versions: 0.1.0 on n2; 0.2.0 on n1, proxy p:1; unknown on n3.")
 
 
 @pytest.mark.parametrize(
@@ -75,7 +82,9 @@ def test_a_failing_task_and_refused_certificates_are_problems():
 def test_a_member_that_is_out_of_space_votes_but_is_not_healthy():
     found = healthy()
     found.nodes[1].table.alarms.raised.add(member_id=2, alarm=rpc_pb2.NOSPACE)
-    assert diagnose(found).summary == "2 of 3 voters are healthy: the cluster can tolerate 1 more failure."
+    assert diagnose(found).summary.startswith(
+        "2 of 3 voters are healthy: the cluster can tolerate 1 more failure."
+    )
 
 
 @pytest.mark.parametrize(
