@@ -11,6 +11,7 @@ import shutil
 import sys
 from dataclasses import dataclass
 from functools import partial
+from importlib import metadata
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import unquote
@@ -24,6 +25,9 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
+VERSION = metadata.version("raftd")
+NEXT_VERSION = f"{VERSION}.1"
+"""That of `Images.next`."""
 EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "4172837c"
 BEFORE_STACK_SETTINGS, BEFORE_MASKED_NGINX = "815443fa", "d6846621"
 PYTHON = Path("/usr/bin/python3")

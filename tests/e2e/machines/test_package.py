@@ -9,6 +9,7 @@ import pytest
 from tests.e2e.kubernetes.control_plane import PROGRAMS
 from tests.e2e.machines import WITH_PACKAGE
 from tests.e2e.machines.commands import call
+from tests.e2e.machines.images import NEXT_VERSION, VERSION
 from tests.repository.deploy.stack import DEPLOY
 from tests.support.waiting import BOUND_S
 
@@ -152,11 +153,11 @@ def test_an_upgrade_leaves_the_running_services_and_their_files_alone(upgradable
     before, release = invocations(upgradable), running_release(upgradable)
     files = checksums(upgradable, release, "/etc/raftd")
     assert "rolling-restart.sh" in upgradable.shell(UPGRADE)
-    assert upgradable.shell("clientctl --version") == "clientctl 0.1.0.1\n"
+    assert upgradable.shell("clientctl --version") == f"clientctl {NEXT_VERSION}\n"
     assert invocations(upgradable) == before
     assert checksums(upgradable, release, "/etc/raftd") == files
     upgradable.shell(f"{SHARE}/rolling-restart.sh")
-    assert running_release(upgradable).startswith("/opt/raftd/releases/0.1.0.1-")
+    assert running_release(upgradable).startswith(f"/opt/raftd/releases/{NEXT_VERSION}-")
     assert upgradable.shell(f"{CLIENTCTL} get greeting") == "greeting\nhello\n"
 
 
@@ -164,7 +165,7 @@ def test_a_rollback_keeps_a_unit_of_the_administrator(upgradable):
     own = "/etc/systemd/system/proxyd.service"
     upgradable.shell(f"cp /usr/lib/systemd/system/proxyd.service {own}")
     upgradable.shell(f"{INSTALL} --allow-downgrades && {SHARE}/rolling-restart.sh")
-    assert running_release(upgradable).startswith("/opt/raftd/releases/0.1.0-")
+    assert running_release(upgradable).startswith(f"/opt/raftd/releases/{VERSION}-")
     assert upgradable.shown("proxyd", "FragmentPath") == own
     upgradable.shell(f"rm {own} && systemctl daemon-reload")
 

@@ -10,6 +10,7 @@ import pytest
 from raftd.store.files.directory import FENCE_FILE
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.fleet import Machine
+from tests.e2e.machines.images import NEXT_VERSION
 from tests.e2e.machines.load import Load
 from tests.repository.deploy.stack import DEPLOY
 from tests.support.waiting import block_until
@@ -202,7 +203,7 @@ def test_an_upgrade_and_a_rolling_restart_lose_no_request(machine: Machine, imag
     machine.shell(images.present().installer)
     assert machine.run(*state) == installed, "installing the same release again changes nothing"
     machine.shell(images.next().installer)
-    assert machine.run("clientctl", "--version") == "clientctl 0.1.0.1\n"
+    assert machine.run("clientctl", "--version") == f"clientctl {NEXT_VERSION}\n"
     units = [f"raftd@{name}" for name in NAMES] + ["proxyd"]
     assert {release_of(machine, unit) for unit in units} == {before}, "what runs goes on"
 
@@ -219,7 +220,7 @@ def test_an_upgrade_and_a_rolling_restart_lose_no_request(machine: Machine, imag
     ]
     now = {release_of(machine, unit) for unit in units}
     assert len(now) == 1
-    assert now.pop().startswith("0.1.0.1-")
+    assert now.pop().startswith(f"{NEXT_VERSION}-")
     assert len(machine.run("ls", RELEASES).split()) == 2, "the last one is kept"
 
 
