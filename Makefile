@@ -27,7 +27,7 @@ help:
 	@echo '  make wheel                a portable wheel and, with a C compiler, a compiled one, in dist'
 	@echo '  make release              source archive, wheels, Debian package and chart, in build/release'
 	@echo '  make reference            the reference pages, from the code'
-	@echo '  make figures              the figures and plots of the benchmarks, beside an etcd (50 minutes)'
+	@echo '  make figures              the figures and plots of the benchmarks, beside an etcd (an hour)'
 	@echo '  make proto                the code for proto/*.proto'
 	@echo '  make requirements         the hash-pinned lists for deploy/install.sh'
 

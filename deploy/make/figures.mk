@@ -10,8 +10,9 @@ build/etcdload: $(wildcard bench/etcdload/*.go)
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a comparison fails,
 # the others are still used, and `make missing-figures` repeats only that one.
 ROUNDS ?= 3
-COMPARISONS = production million plaintext equal-timeouts regions zones
+COMPARISONS = production million plaintext plain equal-timeouts regions zones
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
+GENERATE = RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m docs.generators.
 COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
 # A flush comes after ten seconds at the latest, so each run of the main set includes one.
 PRODUCTION = --production --sync-delay 2 --seconds 10
@@ -25,6 +26,7 @@ COMPARE_production = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS)
 COMPARE_million = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) --random-keys 1000000 --write-iops 3000 \
   --task '200 per second' --task '64 clients'
 COMPARE_plaintext = $(COMPILED_BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 5 $(PLAINTEXT_ROWS)
+COMPARE_plain = $(BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 0 --task 'put, 64' --task 'linearizable get, 256'
 COMPARE_equal-timeouts = $(COMPILED_BIN)/$(COMPARE) --rounds 1 --seconds 1 --trials 5 --task 'put, 1 client' \
   --peer-flags '--election-timeout=300 --heartbeat-interval=50'
 COMPARE_regions = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 40 --trials 3
@@ -41,8 +43,11 @@ missing-figures: $(READY) build/etcdload
 	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
 	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
 	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)
-	-@$(BIN)/python -m docs.generators.command_times $(COMPILED_BIN)/clientctl
-	-@$(BIN)/python -m docs.generators.large_store $(COMPILED_BIN)
+	-@$(GENERATE)command_times $(COMPILED_BIN)/clientctl
+	-@$(GENERATE)large_store $(COMPILED_BIN)
+	-@$(GENERATE)long_steps
+	-@$(GENERATE)nginx_hop $(COMPILED_BIN)/raftd-bench
+	-@$(GENERATE)queues
 	@$(BIN)/python -m docs.generators.figures build/figures
 
 # Only the times of whole commands, beside the etcdctl on the PATH, without compiling.

@@ -18,9 +18,8 @@ from tempfile import TemporaryDirectory
 import trio
 
 from bench.clusters.certificates import ADMIN, CLIENT, client_tls
-from docs.generators.figures import COMMANDS, LINE_WIDTH, PAGE, fill
+from docs.generators.figures import COMMANDS, LINE_WIDTH, publish
 from docs.generators.markup import table
-from docs.generators.reference import ROOT
 from tests.support.processes.cluster import lasting_cluster
 
 ROUNDS = 21
@@ -112,8 +111,7 @@ def main(clientctl):
         f"The machine has {os.cpu_count()} cores, and had a load average of {load:.1f} before."
     )
     block = f"{table(headings, measure(clientctl, ROUNDS))}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
-    fill(ROOT / PAGE, COMMANDS, block)
-    print(block)
+    publish(COMMANDS, block)
 
 
 if __name__ == "__main__":

@@ -34,12 +34,14 @@ COMPARED = ("etcd", "stock")
 FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
 BUSY_PUTS, STEADY_PUTS = "put, 64 clients", "put, 200 per second"
 FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
+FAILOVER_ROWS = ("ms without a write", "longest wait of a call, in s", "failed writes in all trials")
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
-COMMANDS = "commands"
-"""The block that `command_times.py` writes."""
-LARGE_STORE = "large store"
-"""The block that `large_store.py` writes."""
+COMMANDS, LARGE_STORE, LONG_STEPS, NGINX, QUEUES = OF_OTHER_MODULES = (
+    *("commands", "large store", "long steps", "nginx", "queues"),
+)
+"""These blocks are measured and written by the modules of their subjects."""
+PLAIN_TASKS = (BUSY_PUTS, "linearizable get, 256 clients")
 
 
 def compared(samples, decimals=0, with_ratios=False):
@@ -110,6 +112,9 @@ def production_tables(document):
         for task in task_names([run for run in document["runs"] if run["rate"]])
         for name, figure in (("p50", p50_of), ("p99", p99_of))
     ]
+    rows.append(
+        [f"{BUSY_PUTS}, p50", *medians(document, BUSY_PUTS, p50_of, PRODUCTION_PATHS, with_ratios=True)]
+    )
     latencies = table(["latency in ms", "etcd", *map(PATHS.get, PRODUCTION_PATHS)], rows)
     return f"{latencies}\n\n{rates(document, PRODUCTION_PATHS)}"
 
@@ -133,18 +138,27 @@ def busiest(document):
     return table(["µs of CPU per operation", "etcd", *map(PATHS.get, paths)], rows)
 
 
-def failovers(document):
+def failovers(document, equal_timeouts=None):
+    """With `equal_timeouts`, raftd's columns come from there, as in the README, and etcd has two."""
+    columns = {heading: (equal_timeouts or document, path) for path, heading in FAILOVER_COLUMNS.items()}
+    if equal_timeouts:
+        columns["etcd"] = document, "etcd"
+        columns = {"etcd": columns["etcd"], "etcd, with raftd's timeouts": (equal_timeouts, "etcd")} | columns
     rows, trials = [], document["flags"]["trials"]
     for fault, how in FAULTS.items():
-        results = [document["failover"][fault][path] for path in FAILOVER_COLUMNS]
-        waits = [result["summary_ms"]["longest_wait"]["max"] for result in results]
-        errors = failed_writes(document, fault, FAILOVER_COLUMNS)
-        rows += [
-            [f"leader {how}: ms without a write", *outages(document, fault, FAILOVER_COLUMNS)],
-            [f"leader {how}: longest wait of a call, in s", *(f"{ms / 1000:.1f}" for ms in waits)],
-            [f"leader {how}: failed writes in all trials", *errors],
-        ]
-    return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
+        cells = [_failover_cells(source, fault, path) for source, path in columns.values()]
+        for name, *row in zip(FAILOVER_ROWS, *cells, strict=True):
+            rows.append([f"leader {how}: {name}", *row])
+    return table([f"in {trials} trials", *columns], rows)
+
+
+def _failover_cells(document, fault, path):
+    wait_ms = document["failover"][fault][path]["summary_ms"]["longest_wait"]["max"]
+    return [
+        *outages(document, fault, [path]),
+        f"{wait_ms / 1000:.1f}",
+        *failed_writes(document, fault, [path]),
+    ]
 
 
 def distances(*documents):
@@ -154,6 +168,18 @@ def distances(*documents):
         for task in task_names(document["runs"])
     ]
     return table(["median latency in ms", "etcd", "through a proxy"], rows)
+
+
+def plain_python(compiled, plain):
+    """The two were measured at different times, so each has its own etcd beside it."""
+    rows = [
+        [f"{task}, {build}", *medians(document, task, rate_of, with_ratios=True)]
+        for task in PLAIN_TASKS
+        for build, document in (("compiled", compiled), ("plain", plain))
+    ]
+    return (
+        f"{table(['operations per second', 'etcd', 'through a proxy'], rows)}\n\n{rounds_and_errors(plain)}"
+    )
 
 
 def mebibytes(run):
@@ -210,8 +236,8 @@ BLOCKS = {
     (PAGE, "million"): (production_tables, "million"),
     (PAGE, "rates"): (rates, "plaintext"),
     (PAGE, "busiest"): (busiest, "plaintext"),
-    (PAGE, "failovers"): (failovers, "plaintext"),
-    (PAGE, "equal timeouts"): (failovers, "equal-timeouts"),
+    (PAGE, "failovers"): (failovers, "plaintext", "equal-timeouts"),
+    (PAGE, "plain python"): (plain_python, "plaintext", "plain"),
     (PAGE, "distances"): (distances, "zones", "regions"),
     (PAGE, "distant failovers"): (failovers, "regions"),
 }
@@ -224,6 +250,12 @@ def fill(page, name, block):
     content, count = re.subn(pattern, lambda _: f"\n\n{block}\n\n", page.read_text())
     assert count == 1, name
     page.write_text(content)
+
+
+def publish(name, block):
+    """Write a block into the benchmarks page, and print it."""
+    fill(ROOT / PAGE, name, block)
+    print(block)
 
 
 def fill_pages(root, documents):

@@ -20,9 +20,8 @@ import trio
 from bench.clusters import etcd
 from bench.clusters.usage import memory
 from docs.generators.command_times import output_of
-from docs.generators.figures import LARGE_STORE, LINE_WIDTH, PAGE, fill
+from docs.generators.figures import LARGE_STORE, LINE_WIDTH, publish
 from docs.generators.markup import table
-from docs.generators.reference import ROOT
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.client.channel import connect
 from tests.support import large_requests
@@ -59,10 +58,15 @@ async def write_keys(address, keys):
         await large_requests.fill(channel, keys, lease=0)
 
 
-def seconds_of(*argv):
-    began = time.monotonic()
-    subprocess.run(argv, check=True, capture_output=True)
-    return time.monotonic() - began
+def cost_of(*argv):
+    """Run a command, and return its seconds and the most MiB that it has allocated."""
+    began, most_bytes = time.monotonic(), 0
+    with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as command:
+        while command.poll() is None:
+            most_bytes = max(most_bytes, memory(command.pid)["anonymous_bytes"] or 0)
+            time.sleep(POLL_S)
+    assert command.returncode == 0, f"{argv} has failed"
+    return time.monotonic() - began, most_bytes >> 20
 
 
 def measure(server, restorer, keys):
@@ -75,7 +79,9 @@ def measure(server, restorer, keys):
         argv += [f"--{kind}-client-urls=http://{address}" for kind in ("listen", "advertise")]
         argv += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
         with running(argv, address) as pid:
+            began = time.monotonic()
             trio.run(write_keys, address, keys)
+            samples["s to write the keys"].append(time.monotonic() - began)
             samples["MiB allocated after the writes"].append(memory(pid)["anonymous_bytes"] >> 20)
         for _ in range(ROUNDS):
             began = time.monotonic()
@@ -83,12 +89,13 @@ def measure(server, restorer, keys):
                 restart_s = time.monotonic() - began
                 samples["MiB allocated after a restart"].append(memory(pid)["anonymous_bytes"] >> 20)
                 samples["s from a restart to the first read"].append(restart_s)
-                samples["s to save a snapshot"].append(
-                    seconds_of("etcdctl", f"--endpoints={address}", "snapshot", "save", snapshot)
-                )
-            samples["s to restore it"].append(
-                seconds_of(restorer, "snapshot", "restore", snapshot, f"--data-dir={restored}")
+                save_s, _ = cost_of("etcdctl", f"--endpoints={address}", "snapshot", "save", snapshot)
+                samples["s to save a snapshot"].append(save_s)
+            restore_s, restore_mib = cost_of(
+                restorer, "snapshot", "restore", snapshot, f"--data-dir={restored}"
             )
+            samples["s to restore it"].append(restore_s)
+            samples["MiB allocated by the restore"].append(restore_mib)
             shutil.rmtree(restored)
     return samples
 
@@ -110,8 +117,7 @@ def main(programs, keys=KEYS):
         f"{output_of(python, '--version').strip()}. The machine had a load average of {load:.1f} before."
     )
     block = f"{table([f'{keys:,} keys', 'etcd', 'raftd'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
-    fill(ROOT / PAGE, LARGE_STORE, block)
-    print(block)
+    publish(LARGE_STORE, block)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -14,10 +16,10 @@ import pytest
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
 from bench.main import main
 from bench.trials.comparison import PRODUCTION, order, tasks, titles
+from docs.generators import large_store
 from docs.generators.figures import (
     BLOCKS,
-    COMMANDS,
-    LARGE_STORE,
+    OF_OTHER_MODULES,
     PAGE,
     README,
     ROOT,
@@ -90,7 +92,7 @@ def blocks_in(root):
         (page, name): content
         for page in (README, PAGE)
         for name, content in re.findall(BLOCK, (root / page).read_text())
-        if name not in (COMMANDS, LARGE_STORE)
+        if name not in OF_OTHER_MODULES
     }
 
 
@@ -99,7 +101,7 @@ def test_one_run_rewrites_every_block(documents, copy):
     before, after = blocks_in(ROOT), blocks_in(copy)
     assert after.keys() == BLOCKS.keys()
     assert not [block for block in after if after[block] == before[block]]
-    assert "| leader silent: failed writes in all trials | 4 | 4 | 4 |" in after[PAGE, "failovers"]
+    assert "| leader silent: failed writes in all trials | 4 | 4 | 4 | 4 |" in after[PAGE, "failovers"]
 
 
 def test_the_readme_shows_a_rate_with_its_latency_and_its_python(documents, copy):
@@ -149,3 +151,35 @@ def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):
     unchanged = [name for (page, name), content in after.items() if content == before[page, name]]
     assert unchanged == ["distances", "distant failovers"]
     assert len(outdated) == len(unchanged)
+
+
+def test_the_page_has_a_block_for_each_generator():
+    assert {name for name, _ in re.findall(BLOCK, (ROOT / PAGE).read_text())} >= set(OF_OTHER_MODULES)
+
+
+PROGRAMS = Path(sys.executable).parent
+
+
+@pytest.mark.needs("nginx")
+@pytest.mark.parametrize(
+    ("module", "arguments", "rows"),
+    [
+        ("long_steps", "keys=1000, runs=1", 1),
+        ("queues", "{1: 100, 4: 100}, backlogs=[100], rounds=1", 1),
+        ("nginx_hop", f"{str(PROGRAMS / 'raftd-bench')!r}, rounds=1, seconds=1", 3),
+    ],
+    ids=["long steps", "queues", "nginx"],
+)
+def test_a_small_run_fills_its_table(module, arguments, rows):
+    """It has a process of its own, because `multiprocessing` leaves a child until the interpreter exits."""
+    program = f"from docs.generators.{module} import block; print(block({arguments}))"
+    printed = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)
+    assert len(re.findall(r"^\| .+ \| [\d,.]+ \| [\d,.]+ \|$", printed, re.MULTILINE)) == rows
+
+
+@pytest.mark.needs("etcdctl")
+def test_a_small_store_fills_its_column(monkeypatch):
+    monkeypatch.setattr(large_store, "ROUNDS", 1)
+    samples = large_store.measure(PROGRAMS / "raftd", PROGRAMS / "clientctl", keys=200)
+    assert {"s to write the keys", "MiB allocated by the restore"} < samples.keys()
+    assert all(value > 0 for (value,) in samples.values())
