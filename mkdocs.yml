@@ -54,6 +54,7 @@ nav:
       - Operation: guides/operate.md
       - Members: guides/members.md
       - Measuring: guides/measure.md
+      - Slow members: guides/slow-members.md
       - Misbehaving clients: guides/misbehaving-clients.md
       - Security: guides/security.md
       - Backup: guides/backup.md

@@ -41,7 +41,7 @@ class Diagnosis(NamedTuple):
 _STOP_STRANGER: Final = (
     'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
 )
-_CURE: Final = 'read its log, and see "Sick members" in the guide to operating'
+_CURE: Final = 'read its log, and see the guide "Slow and failing members"'
 _READ_UPLOADERS_LOG: Final = "see `sudo journalctl -u raftd-backup` on the uploader's machine"
 _RENEW: Final = (
     "run ",
