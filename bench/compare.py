@@ -22,6 +22,16 @@ from bench.clusters.sites import relay_ports, spread
 from bench.clusters.slow_syncs import delaying_prefixes
 from bench.clusters.users import enable_users, sign_in_flags
 from bench.clusters.write_limits import WriteLimits
+from bench.comparison import (
+    PRODUCTION,
+    RANDOM_KEYS,
+    Comparison,
+    Task,
+    order,
+    run_length_s,
+    tasks,
+    titles,
+)
 from bench.flags import (
     ETCD_COMPARISON_OPTIONS,
     ROUND_TRIP_OPTION,
@@ -46,16 +56,6 @@ from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
-from bench.trials.comparison import (
-    PRODUCTION,
-    RANDOM_KEYS,
-    Comparison,
-    Task,
-    order,
-    run_length_s,
-    tasks,
-    titles,
-)
 from bench.trials.faults import Fault, Kill, Pause, Term, spoken
 from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial, failover_run

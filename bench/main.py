@@ -23,8 +23,8 @@ from bench.load import get, mixed, put, watch
 from bench.measure import measure
 from bench.profile import profile
 from bench.report import report
-from clientctl.arguments.standard_streams import replace_standard_streams
 from clientctl.cli.parsing import summary
+from clientctl.files.standard_streams import replace_standard_streams
 from raftd.shared.settings.installed_version import installed_version
 
 _SUBJECTS = {

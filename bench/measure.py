@@ -54,9 +54,9 @@ from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, find
 from bench.tables import counted
 from bench.trials.outages import failover_figures, report_trial
 from bench.trials.trial import Trial
-from clientctl.arguments.output_file import names_standard_output
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
+from clientctl.files.output_file import names_standard_output
 from clientctl.tools.members.survey import Survey
 
 _OPERATIONS: tuple[Operation, ...] = ("put", "get")

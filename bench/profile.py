@@ -24,8 +24,8 @@ from bench.generator.connections import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
+from bench.lone_put import Counts, count_lone_put, with_recorders
 from bench.tables import aligned, markdown, number
-from bench.trials.lone_put import Counts, count_lone_put, with_recorders
 from raftd.shared.process.ports import PortGuard
 
 _STAGES = {

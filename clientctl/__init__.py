@@ -8,14 +8,15 @@ import _thread
 import sys
 from typing import TYPE_CHECKING
 
-from clientctl._old_paths import OldPaths
+from clientctl._old_paths import new_name
+from raftd.shared._old_paths import OldPaths
 
 if TYPE_CHECKING:
     from clientctl.client import Client as Client
 
 __all__ = ["Client"]
 
-sys.meta_path.insert(0, OldPaths())
+sys.meta_path.insert(0, OldPaths(new_name))
 
 # True if gevent or eventlet has monkey-patched threading.
 if not isinstance(_thread.start_new_thread, type(len)):

@@ -4,11 +4,6 @@ The units and scripts in `deploy` use those of `clientctl.tools`, because after 
 earlier release. So does the `deliver` of an operator who has another release than the machine.
 """
 
-import sys
-from importlib import import_module
-from importlib.machinery import ModuleSpec
-from types import CodeType, ModuleType
-
 _MOVED = ("backup", "machines", "members")
 _BACKUP = "clientctl.tools.backup"
 _MACHINES = "clientctl.tools.machines"
@@ -36,32 +31,13 @@ _REGROUPED |= {
     f"clientctl.recipes.job_{module}": f"clientctl.recipes.queue.{module}"
     for module in ("claims", "dispatcher", "index", "isolation", "keys", "markers", "positions", "reads")
 }
+_REGROUPED |= {
+    f"clientctl.arguments.{module}": f"clientctl.files.{module}"
+    for module in ("output_file", "spool", "standard_streams")
+}
 
 
-def _new_name(name: str) -> str:
+def new_name(name: str) -> str:
     if name.startswith("clientctl.") and name.split(".")[1] in _MOVED:
         name = name.replace("clientctl.", "clientctl.tools.", 1)
     return _REGROUPED.get(name, name)
-
-
-class OldPaths:
-    """An import finder and loader that resolves an old name to the very module that has moved."""
-
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if _new_name(name) == name:
-            return None
-        from importlib.util import find_spec
-
-        moved = find_spec(_new_name(name))
-        return moved and ModuleSpec(name, self, origin=moved.origin)  # type: ignore[arg-type]
-
-    def create_module(self, spec: ModuleSpec) -> None:
-        return None
-
-    def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(_new_name(module.__name__))
-
-    def get_code(self, name: str) -> CodeType:
-        """Return the code for `python -m`."""
-        program = f"import runpy; runpy.run_module({_new_name(name)!r}, run_name='__main__')"
-        return compile(program, name, "exec")

@@ -13,7 +13,6 @@ import os
 import sys
 from collections.abc import Sequence
 
-from clientctl.arguments.standard_streams import replace_standard_streams
 from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.output.streams import (
     DONE,
@@ -28,6 +27,7 @@ from clientctl.cli.output.streams import (
     say_error,
 )
 from clientctl.cli.settings import ETCDCTL
+from clientctl.files.standard_streams import replace_standard_streams
 from raftd.shared.crashes import log_stacks_on_crash
 
 

@@ -22,7 +22,7 @@ from bench.model.cluster import Cluster
 from bench.model.common import Disk, Flags, Heading, Kind
 from bench.model.load import LoadDocument, LoadFlags
 from bench.results import host
-from clientctl.arguments import output_file
+from clientctl.files import output_file
 
 SCHEMA = "raftd-bench"
 SCHEMA_VERSION = 2

@@ -3,11 +3,11 @@
 from pathlib import Path
 from typing import Any
 
+from bench.comparison import EQUAL_RATE, PUTS
 from bench.model.compare import CompareResults, PathFailovers
 from bench.results.compare_tables import FAULT_TITLES, Figure, cell, p99_of, rate_of, task_names
 from bench.results.plots import draw_percentiles, new_figure, save_figure
 from bench.tables import number
-from bench.trials.comparison import EQUAL_RATE, PUTS
 
 COLOURS = {
     "proxy": "#1f77b4",

@@ -1,1 +1,1 @@
-"""Parses and checks what callers pass in: durations, key ranges, endpoints, output files and settings."""
+"""Parses and checks what callers pass in: durations, key ranges, endpoints and settings."""

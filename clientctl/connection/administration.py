@@ -15,7 +15,6 @@ from google.protobuf.message import Message
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.arguments.endpoints import listed, parse_endpoint
 from clientctl.arguments.key_ranges import to_bytes
-from clientctl.arguments.output_file import OutputFile
 from clientctl.config import LEADER_SEARCH_S, MEMBER_DIALS_MAX, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
@@ -32,6 +31,7 @@ from clientctl.errors import (
     not_done,
     not_done_error,
 )
+from clientctl.files.output_file import OutputFile
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors

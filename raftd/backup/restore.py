@@ -16,9 +16,9 @@ from raftd.backup.snapshot_reader import (
     restored_rows,
 )
 from raftd.kv.schema.metadata import STATE
+from raftd.shared.bolt.restore_space import GROWTH_MAX
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
-from raftd.shared.restore_space import GROWTH_MAX
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill

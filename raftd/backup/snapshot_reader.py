@@ -49,12 +49,12 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
+from raftd.shared.bolt.restore_space import restore_bytes
+from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
 from raftd.shared.bulk import in_batches
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from raftd.shared.restore_space import restore_bytes
-from raftd.shared.scratch_map import ScratchMap, scratch_map
 from raftd.store.files.disk_usage import NO_SPACE, disk_full
 
 BATCH_ROWS: Final = 8192

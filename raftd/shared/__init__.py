@@ -8,10 +8,13 @@ import hook searches that folder after all other finders have failed.
 import sys
 from typing import TYPE_CHECKING
 
+from raftd.shared._old_paths import OldPaths
+
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
 _FOLDER = f"{__path__[0]}/../../proto"
+_MOVED = {f"{__name__}.{it}": f"{__name__}.bolt.{it}" for it in ("restore_space", "scratch_map")}
 
 
 class _AliasFinder:
@@ -25,4 +28,4 @@ class _AliasFinder:
         return PathFinder.find_spec(name, [_FOLDER])
 
 
-sys.meta_path.append(_AliasFinder)
+sys.meta_path += [_AliasFinder, OldPaths(lambda name: _MOVED.get(name, name))]

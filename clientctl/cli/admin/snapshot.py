@@ -105,7 +105,7 @@ def _save(settings: Settings, file: Path, given: Path | None) -> int:
 
     Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
     """
-    from clientctl.arguments.output_file import names_standard_output
+    from clientctl.files.output_file import names_standard_output
 
     is_piped = names_standard_output(file)
     if is_piped and sys.stdout is not None and sys.stdout.isatty():

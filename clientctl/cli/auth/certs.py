@@ -221,7 +221,7 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
     """
     import secrets
 
-    from clientctl.arguments.output_file import names_standard_output, write_output
+    from clientctl.files.output_file import names_standard_output, write_output
 
     if names_standard_output(file):
         raise click.UsageError("standard output is for the password; name a file")

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.standard_streams import input_so_far
 from clientctl.cli.command import execute_write, subcommand, try_fast_start, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
@@ -16,6 +15,7 @@ from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
 from clientctl.cli.settings import Settings
 from clientctl.config import TXN_LINE_BYTES_MAX
+from clientctl.files.standard_streams import input_so_far
 from raftd.shared.session.kinds import Kind
 
 if TYPE_CHECKING:

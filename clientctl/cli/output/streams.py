@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Self, TextIO
 from raftd.shared.systems import IS_WINDOWS
 
 if TYPE_CHECKING:
-    from clientctl.arguments.spool import Spool
+    from clientctl.files.spool import Spool
 
 DONE: Final = 0
 NEGATIVE: Final = 1
@@ -91,7 +91,7 @@ def write(data: bytes) -> None:
 def spooled() -> Iterator[None]:
     """Let `write` and `say` queue their output for a slow reader, and wait for it only at the end of the
     block. Raises `NotShown`."""
-    from clientctl.arguments.spool import Spool
+    from clientctl.files.spool import Spool
 
     token = _spool.set(spool := Spool())
     try:

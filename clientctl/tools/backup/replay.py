@@ -24,10 +24,10 @@ from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of, shortened
 from clientctl.tools.backup.storage.directory import sync
 from raftd.shared.bolt.reader import NotBolt
+from raftd.shared.bolt.scratch_map import scratch_map
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
-from raftd.shared.scratch_map import scratch_map
 
 _Value = TypeVar("_Value")
 _ROWS_PER_PROGRESS: Final = 4096

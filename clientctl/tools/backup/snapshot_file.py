@@ -14,11 +14,11 @@ from clientctl.tools.backup.config import CHUNK_BYTES
 from clientctl.tools.backup.objects import Row
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile
+from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
 from raftd.shared.bolt.writer import write_bolt
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest
-from raftd.shared.scratch_map import ScratchMap, scratch_map
 
 VERSIONS: Final = b"key"
 LEASES: Final = b"lease"

@@ -28,7 +28,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from clientctl.arguments.output_file import write_output
+from clientctl.files.output_file import write_output
 from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period, general_name
 from clientctl.tools.certificates.revocation_lists import lists_by, revoked_by
 from raftd.shared.presence import is_present

@@ -10,7 +10,7 @@ from tarfile import TarError
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from clientctl.arguments.output_file import write_output
+from clientctl.files.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
 from clientctl.tools.machines.describe.description import HOST_KEYS_FILE, DescriptionFile, ssh_destination

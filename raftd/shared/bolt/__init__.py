@@ -1,1 +1,2 @@
-"""Reading and writing etcd's database files."""
+"""etcd's database files, which are also its snapshots: reading and writing them, a temporary map for
+converting one, and the space that its restore needs."""

@@ -120,7 +120,7 @@ def test_a_snapshot_replaces_a_file_and_can_be_restored_on_linux(environment, tm
 
 
 def test_a_discarded_output_leaves_no_file(tmp_path):
-    program = "from clientctl.arguments.output_file import check_writable; check_writable(sys.argv[1])"
+    program = "from clientctl.files.output_file import check_writable; check_writable(sys.argv[1])"
     assert run(python(program, tmp_path / "file")) == (0, "")
     assert not list(tmp_path.iterdir())
 

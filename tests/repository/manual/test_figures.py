@@ -14,8 +14,8 @@ from types import SimpleNamespace
 import pytest
 
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
+from bench.comparison import PRODUCTION, order, tasks, titles
 from bench.main import main
-from bench.trials.comparison import PRODUCTION, order, tasks, titles
 from docs.generators import large_store
 from docs.generators.figures import (
     BLOCKS,

@@ -54,7 +54,7 @@ def test_every_public_class_has_a_repr(module_name):
 
 def test_the_reference_shows_no_internals():
     assert not re.findall(
-        r"on_trio|TrioThread|\bthread,|:meta|raftd\.shared|clientctl\.(arguments|connection|recipes|threads)|_MAX",
+        r"on_trio|TrioThread|\bthread,|:meta|raftd\.shared|clientctl\.(arguments|connection|files|handles|recipes|threads)|_MAX",
         PAGE,
     )
 

@@ -55,7 +55,7 @@ SHARED_LAYERS = (
 )
 # The arguments, the connection, the library, the operator's tools and the command.
 CLIENTCTL_LAYERS = (
-    ("arguments", "config", "errors", "requests", "tls"),
+    ("arguments", "files", "config", "errors", "requests", "tls"),
     ("handles",),
     ("connection", "user", "watch"),
     (
@@ -76,7 +76,8 @@ MACHINES_LAYERS = (
 # From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
 BENCH_LAYERS = (
     *("config", "model", "statistics", "tables", "signals", "flags"),
-    *("clusters", "generator", "server_options", "trials", "ranges", "live", "results"),
+    *("clusters", "generator", "server_options", "comparison", "lone_put"),
+    *("trials", "ranges", "live", "results"),
 )
 
 # Modules that the deterministic state machine and the pure core must not import.

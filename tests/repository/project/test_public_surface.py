@@ -115,6 +115,9 @@ def test_removals_are_found() -> None:
         ("clientctl.machines.checks", "clientctl.tools.machines.observe.preflight"),
         ("clientctl.machines.ssh.session", "clientctl.tools.machines.system_python.session"),
         ("clientctl.recipes.job_index", "clientctl.recipes.queue.index"),
+        ("clientctl.arguments.spool", "clientctl.files.spool"),
+        ("raftd.shared.scratch_map", "raftd.shared.bolt.scratch_map"),
+        ("bench.trials.comparison", "bench.comparison"),
         ("clientctl.members", "clientctl.tools.members"),
     ],
 )

@@ -12,8 +12,8 @@ from raftd.backup import external_sort, snapshot_reader
 from raftd.backup.__main__ import main as restore
 from raftd.kv.mvcc.revision_set import RevisionSet
 from raftd.kv.schema.version_rows import revision_key_of
+from raftd.shared.bolt.scratch_map import scratch_map
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.scratch_map import scratch_map
 from raftd.store import Store
 
 
@@ -84,7 +84,7 @@ def test_a_restore_commits_as_it_goes(tmp_path, monkeypatch):
 
 
 def test_a_map_beyond_its_cache_leaves_no_file(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftd.shared.scratch_map.CACHE_KIB", 16)
+    monkeypatch.setattr("raftd.shared.bolt.scratch_map.CACHE_KIB", 16)
     keys = [b"%d" % number for number in range(2000)]
     with scratch_map(tmp_path) as rows:
         for key in keys:

@@ -11,7 +11,7 @@ from raftd.backup.__main__ import main as fill_directory
 from raftd.backup.snapshot_reader import needed_bytes
 from raftd.kv.mvcc.store import ANCHOR_INTERVAL
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
-from raftd.shared import restore_space, scratch_map
+from raftd.shared.bolt import restore_space, scratch_map
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.store import DiskFull, Store
 from tests.support.volumes import mounted

@@ -4,8 +4,8 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+from bench.comparison import ACCESS_PATHS, EQUAL_RATE, order, rate_for, tasks
 from bench.generator.peer_load import PeerLoad
-from bench.trials.comparison import ACCESS_PATHS, EQUAL_RATE, order, rate_for, tasks
 
 
 def test_each_round_runs_every_task_on_every_access_path_that_supports_it() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.arguments.output_file import OutputFile, check_writable, write_output
+from clientctl.files.output_file import OutputFile, check_writable, write_output
 from tests.support.fifos import reading
 from tests.support.waiting import BOUND_S
 
@@ -81,7 +81,7 @@ def test_standard_output_is_written_after_what_it_has(tmp_path: Path, name: str)
     """Also if it is named as the file to which the shell has directed it."""
     program = f"""
 import sys
-from clientctl.arguments.output_file import names_standard_output, write_output
+from clientctl.files.output_file import names_standard_output, write_output
 print("before", flush=True)
 assert names_standard_output({name!r}) and not names_standard_output("other")
 write_output({name!r}, b"new")

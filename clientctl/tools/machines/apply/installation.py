@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from clientctl.arguments.output_file import write_output
+from clientctl.files.output_file import write_output
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.software import (
     ARCHIVE,

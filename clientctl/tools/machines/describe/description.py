@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from clientctl.arguments.output_file import write_output
+from clientctl.files.output_file import write_output
 from clientctl.tools.backup.config import parse_max_size
 from clientctl.tools.certificates.authority import DAYS_MAX, CertificatesRefused
 from clientctl.tools.certificates.issuing import (

@@ -14,7 +14,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.arguments.output_file import write_output
+from clientctl.files.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
 from clientctl.tools.certificates.revocation_lists import are_foreign
 from clientctl.tools.machines.describe.description import Description

@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from clientctl.arguments.output_file import write_output
+from clientctl.files.output_file import write_output
 from clientctl.tools.backup.config import MAX_SIZE_VARIABLE
 from clientctl.tools.certificates.issuing import (
     HOLDINGS,

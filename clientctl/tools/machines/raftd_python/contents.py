@@ -14,8 +14,8 @@ import msgpack
 
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
+from raftd.shared.bolt.restore_space import restore_bytes
 from raftd.shared.bolt.writer import write_bolt
-from raftd.shared.restore_space import restore_bytes
 
 HexBuckets = dict[str, dict[str, str]]
 """Rows by the name of their bucket, with keys and values in hexadecimal."""

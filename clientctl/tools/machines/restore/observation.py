@@ -28,7 +28,7 @@ from raftd.shared.tls.identity import Role
 CLIENTCTL: Final = "/opt/raftd/venv/bin/clientctl"
 DATABASE_TIMEOUT_S: Final = 12 * 60 * 60
 """For a step that handles the whole database."""
-_SHARED_MODULES: Final = ("bolt/layout", "bolt/reader", "bolt/writer", "restore_space")
+_SHARED_MODULES: Final = ("bolt/layout", "bolt/reader", "bolt/writer", "bolt/restore_space")
 """Those that `contents` imports."""
 
 

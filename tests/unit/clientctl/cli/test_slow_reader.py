@@ -10,10 +10,10 @@ from itertools import pairwise
 
 import pytest
 
-from clientctl.arguments import spool
-from clientctl.arguments.output_file import OutputFile
 from clientctl.cli.output import streams
 from clientctl.client import Client as TrioClient
+from clientctl.files import spool
+from clientctl.files.output_file import OutputFile
 from clientctl.main import run
 from clientctl.sync import Client
 from raftd.testing import Cluster

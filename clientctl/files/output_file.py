@@ -15,7 +15,7 @@ from os import PathLike
 from pathlib import Path
 from typing import Final, Self
 
-from clientctl.arguments.spool import Spool
+from clientctl.files.spool import Spool
 from raftd.shared.systems import IS_WINDOWS
 
 _STANDARD_OUTPUT: Final = 1
