@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.tools.machines.observe.preflight import PYTHON_MINORS
+from clientctl.tools.machines.system_python.host import PYTHON_MINORS
 from tests.harness.tiers import steps
 from tests.support.waiting import BOUND_S
 
@@ -34,9 +34,6 @@ def test_the_package_and_the_scripts_follow_the_classifiers():
     assert " ".join(f"python{version}" for version in versions) in installer
     assert f"(3, {OLDEST}) <= sys.version_info[:2] <= (3, {NEWEST})" in installer
     assert (list(PYTHON_MINORS), steps.NEWEST) == (MINORS, f"PY=3.{NEWEST}")
-    on_machines = "".join(it.read_text() for it in ROOT.glob("clientctl/tools/machines/system_python/*.py"))
-    for text in f"<= (3, {NEWEST})", f"range({NEWEST}, {OLDEST - 1}, -1)", f"range({OLDEST}, {NEWEST + 1})":
-        assert text in on_machines
 
 
 def test_the_manual_and_the_messages_follow_the_classifiers():

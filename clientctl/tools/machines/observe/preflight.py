@@ -13,7 +13,7 @@ from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.raftd_python.nginx import instances
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import inspection, renewer
-from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.host import PYTHON_MINORS, Refused
 from clientctl.tools.machines.system_python.inspection import Attempt, Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.members.survey import Problem
@@ -28,7 +28,6 @@ MEMORY_FOR_UPDATES_MIB: Final = 850
 """What the kernel leaves of 1 GiB, at least. With less, the updates of all but Debian may exhaust it."""
 DISK_MIN_MIB: Final = 500
 SYSTEMD_MIN: Final = 250
-PYTHON_MINORS: Final = range(11, 16)
 PROCESSORS: Final = ("x86_64", "aarch64")
 THIS_COMPUTER: Final = "(this computer)"
 _PORTS: Final = {Role.NODE: (CLIENT_PORT, PEER_PORT), Role.PROXY: (PROXY_PORT,)}

@@ -18,7 +18,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.system_python.host import STREAM_MODULES, Refused, memory_mib, read_text, run
+from clientctl.tools.machines.system_python.host import (
+    PYTHON_MINORS,
+    STREAM_MODULES,
+    Refused,
+    memory_mib,
+    read_text,
+    run,
+)
 from clientctl.tools.machines.system_python.session import login_user, ssh_port
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 
@@ -274,7 +281,7 @@ def _attempt(number: int, text: str) -> Attempt:
 
 
 def _newest_python() -> str:
-    minors = [minor for minor in range(11, 16) if shutil.which(f"python3.{minor}")]
+    minors = [minor for minor in PYTHON_MINORS if shutil.which(f"python3.{minor}")]
     offered = [11] if shutil.which("dnf") else []
     return f"3.{max([*minors, *offered] or [sys.version_info.minor])}"
 

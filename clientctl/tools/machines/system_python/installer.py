@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.system_python.host import Refused, run, write_text
+from clientctl.tools.machines.system_python.host import PYTHON_MINORS, Refused, run, write_text
 from clientctl.tools.machines.system_python.inspection import (
     CURRENT_RELEASE,
     NGINX,
@@ -49,7 +49,7 @@ _APT_INSTALL: Final = (
     *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
     *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
 )
-_HAS_VENV: Final = "import sys, venv, ensurepip; assert (3, 11) <= sys.version_info[:2] <= (3, 15)"
+_HAS_VENV: Final = f"import sys, venv, ensurepip; assert sys.version_info.minor in {PYTHON_MINORS}"
 _HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include') + '/Python.h')"
 
 
@@ -151,7 +151,7 @@ def join_group(user: str) -> None:
 
 
 def _python() -> str:
-    candidates = (f"python3.{minor}" for minor in range(15, 10, -1))
+    candidates = (f"python3.{minor}" for minor in reversed(PYTHON_MINORS))
     return next((candidate for candidate in candidates if _succeeds(candidate, "-c", _HAS_VENV)), "")
 
 
