@@ -21,6 +21,7 @@ class FakeApplier:
 
     def __init__(self):
         self.tables = self
+        self.page_cache = SimpleNamespace(counting_faults=nullcontext)
         self.is_in_memory = self.is_lent = False
         self.rows_touched = self.views = self.open_views = 0
         self.has_sorted_keys = False

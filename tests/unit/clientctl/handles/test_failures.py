@@ -177,12 +177,20 @@ def test_a_callback_gets_the_failure_of_its_client(cluster):
 
 @pytest.fixture
 def no_new_threads(monkeypatch):
-    def refuse(*_, **__):
-        raise RuntimeError("can't start new thread")
+    """It limits only the test's own thread, because the servers are in this process too."""
+    limited = threading.get_ident()
+
+    def refusing(start):
+        def refuse(*arguments, **options):
+            if threading.get_ident() == limited:
+                raise RuntimeError("can't start new thread")
+            return start(*arguments, **options)
+
+        return refuse
 
     def apply():
-        monkeypatch.setattr(threading.Thread, "start", refuse)
-        monkeypatch.setattr(trio._threads, "start_thread_soon", refuse)
+        monkeypatch.setattr(threading.Thread, "start", refusing(threading.Thread.start))
+        monkeypatch.setattr(trio._threads, "start_thread_soon", refusing(trio._threads.start_thread_soon))
 
     return apply
 
