@@ -868,7 +868,7 @@ class BackupSpace(_message.Message):
     is_paused: _builtins.bool
     """Changes cannot be stored, for lack of space."""
     fitting_limit_bytes: _builtins.int
-    """A lower limit that would free the missing space; 0 if none would."""
+    """A lower limit that the volume can hold, and that frees any missing space; 0 if none is needed, or none would."""
     def __init__(
         self,
         *,
