@@ -6,6 +6,7 @@ programs.
 
 import _thread
 import sys
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from clientctl._old_paths import new_name
@@ -20,7 +21,7 @@ sys.meta_path.insert(0, OldPaths(new_name))
 
 # True if gevent or eventlet has monkey-patched threading.
 if not isinstance(_thread.start_new_thread, type(len)):
-    from clientctl.threads import greenlets as greenlets
+    greenlets = import_module("clientctl.threads.greenlets")  # at once, even if imports are lazy
 
 
 def _import_lazily(name: str) -> object:

@@ -58,13 +58,27 @@ def _originals(*names: str) -> Iterator[dict[str, ModuleType]]:
         sys.modules.update(replaced)
 
 
+@contextmanager
+def _eager_imports() -> Iterator[None]:
+    """Turn off the lazy imports of Python 3.15, which would find the patched modules when they are used."""
+    mode, set_mode = vars(sys).get("get_lazy_imports", lambda: None)(), vars(sys).get("set_lazy_imports")
+    if set_mode is None or mode != "all":
+        yield
+        return
+    set_mode("normal")
+    try:
+        yield
+    finally:
+        set_mode(mode)
+
+
 _real_epoll: Any = None
 _IS_TRIO_READY: Final = are_threads_replaced() and "clientctl.threads.trio_thread" not in sys.modules
 if _IS_TRIO_READY:
     # Trio may already have been imported, for example by eventlet.
     for imported in [name for name in sys.modules if name.partition(".")[0] == "trio"]:
         del sys.modules[imported]
-    with _originals("_thread", "threading", "select", "socket") as modules:
+    with _originals("_thread", "threading", "select", "socket") as modules, _eager_imports():
         _real_epoll = getattr(modules["select"], "epoll", None)
         vars(modules["select"])["epoll"] = _Epoll
         # Trio keeps its references to the unpatched modules.

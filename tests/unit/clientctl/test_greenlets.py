@@ -65,6 +65,15 @@ def test_others_run_while_the_client_waits(kind: str, endpoint: str, tmp_path: o
 
 
 @pytest.mark.slow
+def test_trio_gets_the_real_threads_even_if_imports_are_lazy(endpoint, tmp_path, monkeypatch):
+    """Python 3.15 is the first to read this variable."""
+    monkeypatch.setenv("PYTHON_LAZY_IMPORTS", "all")
+    with running(PATCHES["gevent"] + USE, endpoint, tmp_path) as process:
+        _, complaints = process.communicate(timeout=BOUND_S)
+        assert process.returncode == 0, complaints
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PATCHES)
 def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> None:
     """Whichever greenlet runs gets the interrupt, so one may be lost, as without this client."""
