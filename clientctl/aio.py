@@ -89,6 +89,9 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _T = TypeVar("_T")
 
+_opening = PerProcess(threading.RLock)
+"""Held while a client opens or begins to close, because the event loops of several threads may share it."""
+
 
 async def _wait(thread: TrioThread, function: Callable[[], Awaitable[_R]]) -> _R:
     """Run an async function on the client's thread and return its result. Cancellation propagates to it."""
@@ -168,6 +171,17 @@ async def _result(promise: Promise[_T]) -> _T:
     _when_set(promise, is_set.set)
     await is_set.wait()
     return promise.result()
+
+
+async def _until_closed(closing: list[Promise[None]]) -> None:
+    try:
+        for promise in closing:
+            await _result(promise)
+    except asyncio.CancelledError:
+        # `asyncio.run` waits for its executor, so the process does not exit before the locks are released.
+        with suppress(RuntimeError):  # no thread can be started
+            asyncio.get_running_loop().run_in_executor(None, closing[0].result)
+        raise
 
 
 async def _enter(context: HeldContext[_T]) -> _T:
@@ -305,13 +319,11 @@ class Client(AsyncOnly):
         self._background: Background | None = None
         self._is_closed = False
         self._blocks = OpenBlocks()
-        self._opening = PerProcess(threading.RLock)
-        """Guards these three, because the event loops of several threads may share the client."""
 
     def _require_background(self) -> Background:
         if (background := self._background) is not None:
             return background
-        with self._opening.get():
+        with _opening.get():
             if self._background is None:
                 if self._is_closed:
                     raise ClientClosed("this client is closed")
@@ -356,7 +368,7 @@ class Client(AsyncOnly):
         return self._require_background().client
 
     async def __aenter__(self) -> Self:
-        with self._opening.get():
+        with _opening.get():
             if self._is_closed:
                 self._background, self._is_closed = None, False
             background = self._require_background()
@@ -370,10 +382,9 @@ class Client(AsyncOnly):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        with self._opening.get():
+        with _opening.get():
             closing = self._begin_closing() if self._blocks.end() else []
-        for promise in closing:
-            await _result(promise)
+        await _until_closed(closing)
 
     async def close(self) -> None:
         """Close the client, failing any operations that other tasks are waiting for. Idempotent.
@@ -381,12 +392,11 @@ class Client(AsyncOnly):
         A lock that is still held is not released, because its holder may be working: it is `lost` at once,
         and expires after its `ttl`.
         """
-        for promise in self._begin_closing():
-            await _result(promise)
+        await _until_closed(self._begin_closing())
 
     def _begin_closing(self) -> list[Promise[None]]:
-        with self._opening.get():
-            self._is_closed = True
+        with _opening.get():
+            self._is_closed, self._blocks = True, OpenBlocks()
             return [] if self._background is None else self._background.begin_closing()
 
     put = _wrap_call(trio_client.Client.put)
@@ -472,13 +482,17 @@ class Client(AsyncOnly):
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
         refuse_generator(function)
-        election, terms, task = self.election(name, ttl=ttl), Terms(name), asyncio.current_task()
+        election, terms, task = (
+            self.election(name, ttl=ttl),
+            Terms(name, lambda task: self.thread.start(task)),
+            asyncio.current_task(),
+        )
         assert task is not None
         cancellations = task.cancelling()
         while True:
             with terms:
                 async with election.campaign(value) as leadership:
-                    terms.on_elected()
+                    terms.on_elected(leadership)
                     return await function(leadership)
             if task.cancelling() > cancellations:  # an error in the function's cleanup has replaced it
                 raise asyncio.CancelledError

@@ -225,7 +225,6 @@ class _Follower:
         name = f"the cache {quoted(prefix)}"
         refusals = FailureLog(f"{name} is no longer updated", f"{name} is updated again")
         self._follow_attempts, self._confirm_attempts = Attempts(refusals), Attempts(refusals)
-        self._outage = Attempts(client.outages.failures)
 
     def __repr__(self) -> str:
         if (snapshot := self._snapshot) is None:
@@ -248,7 +247,6 @@ class _Follower:
     def close(self) -> None:
         self.is_closed = True
         self._running.cancel()
-        self._outage.abandoned()
 
     def snapshot(self) -> Snapshot:
         if self._snapshot is None:
@@ -288,7 +286,7 @@ class _Follower:
                     nursery.start_soon(self._follow, is_loaded)
                     while True:
                         await trio.sleep(self._stale_after / 3)
-                        await self._confirm()
+                        await self._confirm_through_outages()
         except* trio.ClosedResourceError:
             pass  # the client has closed first
         finally:
@@ -300,7 +298,6 @@ class _Follower:
         values = {kv.key: kv.value for page in pages for kv in page.kvs}
         self._publish(Snapshot(values, pages[0].header.revision, pages[0].header.cluster_id))
         self._confirmed_at, self.error = requested_at, None
-        self._outage.succeeded()
 
     async def _follow(self, is_loaded: bool) -> None:
         """Apply watch events. Reload if events were compacted or the cluster has another lineage."""
@@ -313,7 +310,8 @@ class _Follower:
                     await self._watch()
                 is_loaded = False
             except KeyValueError as error:
-                self._on_failed(self._follow_attempts, error)
+                self.error = error
+                self._follow_attempts.failed(error.text)
                 is_loaded = is_loaded and not isinstance(error, Compacted)
                 await trio.sleep(CACHE_RETRY_S)
 
@@ -330,6 +328,14 @@ class _Follower:
                     return
                 self._publish(self.snapshot().after(responses))
 
+    async def _confirm_through_outages(self) -> None:
+        with self._client.outages.retries() as retries:
+            await self._confirm()
+            while self.error is not None and is_outage(self.error):
+                retries.failed(self.error)
+                await trio.sleep(CACHE_RETRY_S)
+                await self._confirm()
+
     async def _confirm(self) -> None:
         """Check with a linearizable read whether the prefix has changed since the snapshot. If not, advance
         the snapshot to the server's revision; otherwise the watch will deliver the change."""
@@ -339,9 +345,10 @@ class _Follower:
                 self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
             )
         except KeyValueError as error:
-            self._on_failed(self._confirm_attempts, error)
+            self.error = error
+            if not is_outage(error):  # that is logged once for the whole client
+                self._confirm_attempts.failed(error.text)
             return
-        self._outage.succeeded()
         self._confirm_attempts.succeeded()
         self.error, revision = None, changed.header.revision
         if snapshot.cluster_id != self.snapshot().cluster_id:
@@ -354,12 +361,6 @@ class _Follower:
         self._pending_confirmation = revision, requested_at
         current = self.snapshot()
         self._publish(snapshot.at(revision) if is_unchanged and current.revision < revision else current)
-
-    def _on_failed(self, attempts: Attempts, error: KeyValueError) -> None:
-        """An outage is logged once for the whole client. Any other failure concerns this cache."""
-        self.error = error
-        if not self.is_closed:
-            (self._outage if is_outage(error) else attempts).failed(error.text)
 
     def _publish(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

@@ -685,11 +685,11 @@ class Client(Administration, Keys, AsyncOnly):
         resigns and passes that on. A generator function raises TypeError, because it would run too late.
         """
         refuse_generator(function)
-        election, terms = self.election(name, ttl=ttl), Terms(name)
+        election, terms = self.election(name, ttl=ttl), Terms(name, self._open_nursery().start_soon)
         while True:
             with terms:
                 async with election.campaign(value) as leadership:
-                    terms.on_elected()
+                    terms.on_elected(leadership)
                     return await function(leadership)
             await trio.sleep(self._lease_limits.renewal_pause_min_s)
 

@@ -373,10 +373,10 @@ class Client:
     ) -> _T:
         refuse_async(function)
         refuse_generator(function)
-        election, terms = self.election(name, ttl=ttl), Terms(name)
+        election, terms = self.election(name, ttl=ttl), Terms(name, lambda task: self.thread.start(task))
         while True:
             with terms, election.campaign(value) as leadership:
-                terms.on_elected()
+                terms.on_elected(leadership)
                 return finished(function, function(leadership))
             # Without a pause, a function that fails at once would campaign in a tight loop.
             time.sleep(LeaseLimits().renewal_pause_min_s)

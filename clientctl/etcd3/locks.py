@@ -42,6 +42,7 @@ class Lock:
         self.lease: Lease | None = None
         self.uuid = uuid.uuid1().bytes
         self._finalizer: Finalizer | None = None
+        self._is_released = True
 
     def __repr__(self) -> str:
         return f"<Lock {self.name!r}>"
@@ -57,7 +58,7 @@ class Lock:
                 success=[parts.put(self.key, self.uuid, lease=lease)],
             )
             if reply.succeeded:
-                self.lease = lease
+                self.lease, self._is_released = lease, False
                 self._warn_if_dropped_within(lease.ttl)
                 return True
             lease.revoke()
@@ -76,6 +77,7 @@ class Lock:
 
     def release(self) -> bool:
         """Release the lock. Return True if it was held."""
+        self._is_released = True
         self._warn_if_dropped_within(0)
         parts = self.etcd_client.transactions
         is_ours = parts.value(self.key) == self.uuid
@@ -86,7 +88,7 @@ class Lock:
         if self.lease is None:
             raise ValueError("the lock has no lease: acquire it first")
         replies = self.lease.refresh()
-        if self._finalizer is not None:
+        if not self._is_released:
             self._warn_if_dropped_within(replies[0].TTL)
         return replies
 
@@ -105,7 +107,7 @@ class Lock:
         return self
 
     def __exit__(self, *_: object) -> None:
-        was_acquired = self._finalizer is not None
+        was_acquired = not self._is_released
         if not self.release() and was_acquired:  # python-etcd3 raises nothing here
             log.warning("the lock %r has expired before the end of its block", self.name)
 

@@ -58,17 +58,17 @@ def finished(function: object, result: _Result) -> _Result:
         result.close()
         raise _cannot_guard(function)
     body = getattr(result, "gen", result) if type(result).__module__ == "contextlib" else result
-    # A generator expression only hands out what the function has computed.
-    if (inspect.isgenerator(body) or inspect.isasyncgen(body)) and body.__name__ != "<genexpr>":
+    is_deferred = (inspect.isgenerator(body) or inspect.isasyncgen(body)) and body.__name__ != "<genexpr>"
+    if is_deferred and _only_passes_on(function):
         raise _cannot_guard(function)
     return result
 
 
-def _wraps_a_deferred_body(function: Callable[..., Any]) -> bool:
-    """True if other decorators hide a coroutine function or a generator function. Only the result of a call
-    shows whether they run it to its end, as `asyncio.run` does, or pass it on."""
+def _only_passes_on(function: Any) -> bool:
+    """True for a lambda, and for a decorator around a generator function. Any other function has run its own
+    body, and may return an iterator over its results."""
     inner = inspect.unwrap(function)
-    return _is_async(inner) or _is_generator(inner)
+    return _is_generator(inner) or getattr(inner, "__name__", "") == "<lambda>"
 
 
 class Guard(ContextDecorator):
@@ -82,7 +82,6 @@ class Guard(ContextDecorator):
     def __call__(self, func: _Function) -> _Function:
         guard = self._for_each_call()
         refuse_async(func)
-        must_check = _wraps_a_deferred_body(func)
 
         def generate(*args: Any, **kwargs: Any) -> Any:
             with guard():
@@ -90,8 +89,7 @@ class Guard(ContextDecorator):
 
         def call(*args: Any, **kwargs: Any) -> Any:
             with guard():
-                result = func(*args, **kwargs)
-                return finished(func, result) if must_check else result
+                return finished(func, func(*args, **kwargs))
 
         return cast(_Function, wraps(func)(generate if _is_generator(func) else call))
 

@@ -42,13 +42,16 @@ def _call_in_process(pid: int, callback: Callable[[], object]) -> None:
 
 
 def close_when_dropped(reader: object, close: Callable[[], object]) -> Finalizer:
-    """Call `close` in the current Trio run once `reader` is garbage collected."""
-    return when_dropped(reader, partial(_call_soon, trio.lowlevel.current_trio_token(), close))
+    """Call the bound method `close` in the current Trio run once `reader` is garbage collected."""
+    # Weakly, because its object may store an exception, whose traceback refers to `reader`.
+    method = weakref.WeakMethod(close)
+    return when_dropped(reader, partial(_call_soon, trio.lowlevel.current_trio_token(), method))
 
 
-def _call_soon(token: trio.lowlevel.TrioToken, function: Callable[[], object]) -> None:
-    with suppress(trio.RunFinishedError):
-        token.run_sync_soon(function)
+def _call_soon(token: trio.lowlevel.TrioToken, method: Callable[[], Callable[[], object] | None]) -> None:
+    if (function := method()) is not None:
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(function)
 
 
 def warn_of_drop(text: str, category: type[Warning] = ResourceWarning) -> None:

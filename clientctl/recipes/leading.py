@@ -1,7 +1,13 @@
 """Decides when `Client.lead` campaigns again, for all three clients."""
 
 import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Protocol
 
+import trio
+
+from clientctl.config import FAILURE_LOGGED_S
 from clientctl.errors import KeyValueError
 from clientctl.handles.failures import Attempts, FailureLog
 from clientctl.recipes.outages import is_loss, is_temporary
@@ -9,15 +15,25 @@ from clientctl.requests import Data, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 
 
+class _Leadership(Protocol):
+    @property
+    def lost(self) -> bool: ...
+
+
 class Terms:
     """A block around each campaign and the leader's function. It suppresses an error that an outage, a lack
     of space or the loss of the leadership explains, even if the function's own tasks have wrapped that in a
-    group. It logs the first such error, and the next victory."""
+    group. It logs the first such error, and the next term that lasts. `start_soon` starts a task of the
+    client."""
 
-    def __init__(self, name: Data) -> None:
+    def __init__(self, name: Data, start_soon: Callable[[Callable[[], Awaitable[None]]], object]) -> None:
         election = f"election {quoted(to_bytes(name))}"
-        failures = FailureLog(f"{election}: campaigning again after", f"{election}: elected", time.monotonic)
+        failures = FailureLog(
+            f"{election}: campaigning again after", f"{election}: leading again", time.monotonic
+        )
         self._attempts = Attempts(failures)
+        self._start_soon = start_soon
+        self._has_failed = False
 
     def __enter__(self) -> None:
         return None
@@ -27,10 +43,19 @@ class Terms:
             raise interrupt
         if is_explained := _is_explained(error):
             self._attempts.failed(str(error), is_lasting=True)
+            self._has_failed = True
+        elif error is None:
+            self._attempts.succeeded()
         return is_explained
 
-    def on_elected(self) -> None:
-        self._attempts.succeeded()
+    def on_elected(self, leadership: _Leadership) -> None:
+        if self._has_failed:
+            self._start_soon(partial(self._note_if_lasting, leadership))
+
+    async def _note_if_lasting(self, leadership: _Leadership) -> None:
+        await trio.sleep(FAILURE_LOGGED_S)
+        if not leadership.lost:
+            self._attempts.succeeded()
 
 
 def _interrupt_before(error: BaseException | None) -> BaseException | None:

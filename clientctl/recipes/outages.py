@@ -3,7 +3,7 @@
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import TypeVar
+from typing import Self, TypeVar
 
 import trio
 
@@ -49,9 +49,31 @@ def is_loss(error: KeyValueError) -> bool:
     return isinstance(error, LeaseLost) or errors.LEASE_NOT_FOUND.matches(error)
 
 
-def note_failure(attempts: Attempts, error: KeyValueError) -> None:
-    """Note a failed attempt that will be repeated. No failover explains a lack of space."""
-    attempts.failed(error.text, is_lasting=isinstance(error, NoSpace))
+class Retries:
+    """Reports the failures of one operation that its block repeats. A lack of space has a log of its own: no
+    failover explains it, and only an operation that it has refused shows that it is over."""
+
+    def __init__(self, outages: FailureLog, lack_of_space: FailureLog) -> None:
+        self._outage = Attempts(outages)
+        self._lack_of_space = lack_of_space
+        self._refused: Attempts | None = None
+
+    def __enter__(self) -> Self:
+        self._outage.__enter__()
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        self._outage.__exit__(kind)
+        if self._refused is not None:
+            self._refused.__exit__(kind)
+
+    def failed(self, error: KeyValueError) -> None:
+        if isinstance(error, NoSpace):
+            self._outage.succeeded()  # a server has answered
+            self._refused = self._refused or Attempts(self._lack_of_space)
+            self._refused.failed(error.text, is_lasting=True)
+        else:
+            self._outage.failed(error.text)
 
 
 class Outages:
@@ -61,23 +83,28 @@ class Outages:
     def __init__(
         self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits, failures: FailureLog
     ) -> None:
-        self.failures = failures
+        self._failures = failures
+        self._lack_of_space = FailureLog("waiting for the cluster", "the cluster has space again")
         self._is_worth_waiting = is_worth_waiting
         self._pause_s = limits.renewal_pause_min_s
+
+    def retries(self) -> Retries:
+        """Return a block for the attempts of one operation."""
+        return Retries(self._failures, self._lack_of_space)
 
     async def retry(self, operate: Callable[[], Awaitable[_Value]]) -> _Value:
         """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
 
         The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
         """
-        with Attempts(self.failures) as attempts:
+        with self.retries() as retries:
             while True:
                 try:
                     return await operate()
                 except InvalidRequest:
                     raise
                 except KeyValueError as error:
-                    note_failure(attempts, error)
+                    retries.failed(error)
                 await trio.sleep(self._pause_s)
 
     async def outlast(
@@ -88,7 +115,7 @@ class Outages:
     ) -> _Value:
         """Repeat an idempotent operation until it is served, and tell `on_trouble` of each failure. Raises
         the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
-        with Attempts(self.failures) as attempts:
+        with self.retries() as retries:
             while True:
                 try:
                     return await operate()
@@ -100,7 +127,7 @@ class Outages:
                     if trio.current_time() + self._pause_s >= deadline:
                         raise timeout_error(error) from error
                     on_trouble(error)
-                    note_failure(attempts, error)
+                    retries.failed(error)
                 await trio.sleep(self._pause_s)
 
     @asynccontextmanager

@@ -10,10 +10,9 @@ import trio
 
 from clientctl.config import JOB_MOVED_BYTES_MAX, LeaseLimits
 from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
-from clientctl.handles import failures
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.outages import is_loss, is_outage, is_temporary, note_failure
+from clientctl.recipes.outages import is_loss, is_outage, is_temporary
 from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys
 from clientctl.requests import Operation
 from raftd.shared import errors
@@ -45,7 +44,7 @@ class JobClaims:
 
         async def transact(request: TxnRequest) -> TxnResponse:
             nonlocal is_uncertain
-            with failures.Attempts(self._client.outages.failures) as attempts:
+            with self._client.outages.retries() as retries:
                 while True:
                     try:
                         reply = await self._client.execute_txn(request)
@@ -54,7 +53,7 @@ class JobClaims:
                             raise
                         is_uncertain |= isinstance(error, OutcomeUnknown)
                         self._on_trouble(error)
-                        note_failure(attempts, error)
+                        retries.failed(error)
                         await trio.sleep(self._limits.renewal_pause_min_s)
                     else:
                         lease.confirm(reply.header)

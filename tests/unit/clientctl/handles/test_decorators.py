@@ -53,6 +53,8 @@ class AsyncCallable:
 HIDDEN = {
     "coroutine": passing_on(coroutine),
     "generator": passing_on(generator),
+    "coroutine behind a lambda": lambda: coroutine(),
+    "generator behind a lambda": lambda: generator(),
     "async generator": passing_on(async_generator),
     "context manager": contextmanager(generator),
     "async context manager": asynccontextmanager(async_generator),
@@ -81,6 +83,16 @@ def test_a_wrapper_that_runs_its_body_is_guarded(blocking):
 
     assert lock(wraps(is_locked)(lambda: asyncio.run(is_locked())))()
     assert list(lock(lambda: iter(number for number in range(2)))()) == [0, 1]
+
+
+def test_a_plain_function_may_return_an_iterator_over_its_results(blocking):
+    def each(rows):
+        yield from rows
+
+    def read(*_):
+        return each([1, 2])
+
+    assert list(blocking.lock("name")(read)()) == list(blocking.lead("election", read)) == [1, 2]
 
 
 def test_a_generator_holds_from_its_first_step_until_it_is_closed(blocking):

@@ -1,6 +1,7 @@
 """What the table does not show of dropped and shared handles."""
 
 import asyncio
+import copy
 import gc
 import subprocess
 import sys
@@ -12,11 +13,11 @@ from contextlib import ExitStack
 import pytest
 
 from clientctl import aio, etcd3, sync
-from clientctl.errors import WaitTimeout
+from clientctl.errors import ClientClosed, Compacted, WaitTimeout
 from raftd.testing import Cluster
 from tests.support.interruptions import at_line
 from tests.support.waiting import BOUND_S, block_until
-from tests.unit.clientctl.three_clients import block, done, each_client
+from tests.unit.clientctl.three_clients import block, done, each_client, following
 
 
 @pytest.fixture(scope="module")
@@ -135,6 +136,51 @@ def test_a_dropped_watch_or_cache_needs_no_collection(other):
         block_until(lambda: [it() for it in handles] == [None] * 2 and not other.on_trio._watches._watches)
     finally:
         gc.enable()
+
+
+@each_client
+async def test_a_watch_that_has_raised_is_collected(client, cluster, other):
+    async def fail():
+        watch = client.watch("k", start_revision=1)
+        with pytest.raises(Compacted):
+            await following(watch)
+        return weakref.ref(watch)
+
+    other.put("k", "v")
+    other.compact(other.put("k", "v").header.revision)
+    left = await fail()
+    await done(client.get("k"))  # the client's thread has finished with it
+    gc.collect()
+    assert left() is None
+
+
+def test_a_cancelled_close_is_finished_before_its_event_loop_ends(cluster):
+    async def main():
+        await client.get("k")
+        thread, may_close = client.thread, threading.Event()
+        thread.call_soon(lambda: may_close.wait(BOUND_S))
+        closing = asyncio.ensure_future(client.close())
+        await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.wait([closing])
+        asyncio.get_running_loop().call_soon(may_close.set)
+        return thread
+
+    client = aio.Client(cluster.endpoints, timeout=BOUND_S)
+    assert asyncio.run(main()).over.is_set
+
+
+def test_the_blocks_of_an_asyncio_client_count_from_its_last_opening(cluster):
+    async def main():
+        await client.__aenter__()
+        await client.close()
+        async with client:
+            await client.get("k")
+        await client.get("k")
+
+    client = copy.deepcopy(aio.Client(cluster.endpoints, timeout=BOUND_S))  # as for a spawned process
+    with pytest.raises(ClientClosed):
+        asyncio.run(main())
 
 
 def test_a_loop_that_is_running_ends_with_its_client(cluster, other):

@@ -1,5 +1,6 @@
 """Work that keeps failing logs one warning and one line of recovery; a failover logs nothing."""
 
+import asyncio
 import threading
 
 import pytest
@@ -8,11 +9,12 @@ import trio
 from clientctl import aio, etcd3, sync
 from clientctl.client import Client
 from clientctl.config import FAILURE_FORGOTTEN_S, FAILURE_LOGGED_S
-from clientctl.errors import ClientClosed, InvalidRequest, NoSpace
+from clientctl.errors import ClientClosed, InvalidRequest, NoSpace, NotDone, WaitTimeout
 from clientctl.handles.failures import Attempts, cluster_failures
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb.rpc_pb2 import RangeResponse
 from raftd.shared.transport.client.addresses import resolve
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S, block_until
@@ -130,8 +132,8 @@ async def test_a_refused_cache_says_so_once(cluster, caplog, monkeypatch):
 
 @each_client
 @pytest.mark.slow
-async def test_lead_logs_a_failed_term_and_the_next_victory(client, cluster, caplog):
-    failures = [NoSpace(*errors.NO_SPACE)]
+async def test_lead_logs_failed_terms_once_and_then_one_that_lasts(client, cluster, caplog):
+    failures = [NoSpace(*errors.NO_SPACE) for _ in range(3)]
 
     def work(leadership):
         if failures:
@@ -143,7 +145,75 @@ async def test_lead_logs_a_failed_term_and_the_next_victory(client, cluster, cap
     await done(client.lead("e", work if isinstance(client, sync.Client) else work_in_a_task))
     first, second = (it.getMessage() for it in caplog.records if it.name == "clientctl")
     assert first.endswith(f"campaigning again after: {errors.NO_SPACE.text}")
-    assert second == "election 'e': elected"
+    assert second == "election 'e': leading again"
+
+
+@each_client
+@pytest.mark.slow
+async def test_lead_logs_its_recovery_while_the_function_still_runs(client, cluster, caplog, monkeypatch):
+    monkeypatch.setattr("clientctl.recipes.leading.FAILURE_LOGGED_S", 0)
+    failures = [NoSpace(*errors.NO_SPACE)]
+
+    def work(leadership):
+        if failures:
+            raise failures.pop()
+        block_until(lambda: "leading again" in caplog.text)
+
+    async def work_in_a_thread(leadership):
+        await (asyncio.to_thread if isinstance(client, aio.Client) else trio.to_thread.run_sync)(
+            work, leadership
+        )
+
+    await done(client.lead("e", work if isinstance(client, sync.Client) else work_in_a_thread))
+    assert len(logged(caplog)) == 2
+
+
+async def test_only_a_refused_operation_shows_that_there_is_space_again(autojump_clock, server, caplog):
+    async def write():
+        if is_full:
+            raise NoSpace(*errors.NO_SPACE)
+
+    is_full = True
+    async with client_of(server) as client, client.keep_lease(7, 9):
+        for _ in range(5):
+            with trio.move_on_after(1):
+                await client.outages.retry(write)
+            await trio.sleep(5)
+        assert logged(caplog) == [WARNING]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.outages.retry, write)
+            await trio.sleep(1)
+            is_full = False
+    assert logged(caplog) == [WARNING, "the cluster has space again"]
+
+
+async def test_a_failed_wait_of_a_cache_does_not_hide_later_outages(
+    autojump_clock, server, caplog, monkeypatch
+):
+    async def one_page(*_, **__):
+        yield RangeResponse(header=server.header())
+
+    async def time_out(*_, **__):
+        raise NotDone(*errors.TIMEOUT)
+
+    async with client_of(server) as client:
+        monkeypatch.setattr(client, "get_pages", one_page)
+        monkeypatch.setattr(client, "get", time_out)
+        async with client.cache("c/", stale_after=3600) as cache:
+            with pytest.raises(WaitTimeout):
+                await cache.wait(2, timeout=2)
+            for _ in range(2):
+                await outage(server, 10)
+    assert logged(caplog) == [WARNING, RECOVERY] * 2
+
+
+@pytest.mark.parametrize("refreshes", [False, True])
+def test_a_lock_of_etcd3_that_has_expired_in_its_block_is_logged(cluster, caplog, refreshes):
+    with etcd3.client(cluster.host, cluster.port) as client, client.lock("name") as lock:
+        lock.lease.revoke()
+        if refreshes:
+            lock.refresh()
+    assert "the lock 'name' has expired" in caplog.text
 
 
 def crash(client):
