@@ -230,7 +230,7 @@ class LeaderWatch:
         with scope:
             async with trio.open_nursery() as nursery:
                 measured = partial(self._table.on_measured, link.address)
-                measure = partial(measure_round_trips, channel.ping, measured)
+                measure = partial(measure_round_trips, channel.ping, measured, notices_slowness=True)
                 start_supervised(nursery, measure, partial(self._check_path, link))
 
     async def _check_path(self, link: NodeLink) -> None:

@@ -5,6 +5,7 @@ starts at its own `next_revision`, so clients notice only a delay. The feeds sta
 the others have compacted that revision.
 """
 
+import math
 import random
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -30,6 +31,7 @@ from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, re
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.reasons import Reason
+from raftd.shared.transport.client.round_trips import SLOW_AFTER_S
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (
@@ -42,6 +44,10 @@ STABLE_AFTER_S: Final = 30.0
 """A stream that has lasted this long resets that backoff."""
 STAY_LAG_MAX_S: Final = 60.0
 """Watches leave a node that lags by more than this, even if that cancels some of them as compacted."""
+SLOWED_WITHIN_S: Final = 2 * SLOW_AFTER_S
+STAY_AT_SLOWED_S: Final = 300.0
+"""If watches have left one distant node, and the next becomes distant this soon, their own events fill its
+link. They then stay for this long: they would fill any node's, and each move starts a large revision over."""
 
 
 class Sources:
@@ -52,6 +58,7 @@ class Sources:
         self._table = table
         self._links = links
         self._choice = NodeSelector(table, links)
+        self._left_distant_at = -math.inf
 
     def choose(self, besides: str = "") -> NodeView | None:
         """Return one of the best nodes, excluding the address `besides` unless it is the only one. Raises
@@ -73,8 +80,13 @@ class Sources:
         is_behind = self._table.health(view, trio.current_time()) is NodeHealth.BEHIND
         return is_behind and bool(view.leader) and view.lag_s < STAY_LAG_MAX_S
 
-    def _should_leave(self, view: NodeView, feeds: Iterable[Feed]) -> bool:
+    def _is_merely_distant(self, view: NodeView) -> bool:
+        return self._choice.ranks().get(view) in (Rank.FOLLOWER, Rank.LEADER)
+
+    def _should_leave(self, view: NodeView, feeds: Iterable[Feed], stays_until: float) -> bool:
         if not self.has_better_node(view.address):
+            return False
+        if self._is_merely_distant(view) and trio.current_time() < stays_until:
             return False
         compacted_revision = self._table.compacted_revision
         return not self.merely_lags(view) or all(feed.next_revision >= compacted_revision for feed in feeds)
@@ -133,14 +145,19 @@ class Sources:
     async def _leave_for_better_node(
         self, view: NodeView, feeds: Iterable[Feed], scope: trio.CancelScope, patience_s: float
     ) -> None:
-        is_over = False
+        is_over, stays_until, left_distant_at = False, -math.inf, self._left_distant_at
         while not is_over:
-            while not self._should_leave(view, feeds):
-                await self._table.wait_change()
+            while not self._should_leave(view, feeds, stays_until):
+                with trio.move_on_at(stays_until if stays_until > trio.current_time() else math.inf):
+                    await self._table.wait_change()
+            if trio.current_time() < left_distant_at + SLOWED_WITHIN_S:
+                stays_until = left_distant_at + STAY_AT_SLOWED_S
             with trio.move_on_after(patience_s) as waiting:
-                while self._should_leave(view, feeds):
+                while self._should_leave(view, feeds, stays_until):
                     await self._table.wait_change()
             is_over = waiting.cancelled_caught
+        if self._is_merely_distant(view):
+            self._left_distant_at = trio.current_time()
         scope.cancel()
 
 

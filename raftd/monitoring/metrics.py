@@ -162,7 +162,7 @@ class NodeMetrics:
         trips = {
             self._membership.name_of(peer): seconds for peer, seconds in self._links.round_trips_s().items()
         }
-        about = "The shortest round trip to a peer in five minutes, or in seconds while it is slow."
+        about = "The shortest round trip to a peer in the last five minutes."
         yield gauges("raftd_peer_round_trip_seconds", about, "peer", trips)
         counted = self._links.counters
         about = "Messages to peers that found no stream, or a full one."

@@ -52,7 +52,7 @@ async def test_a_lookup_without_an_answer_names_dns(autojump_clock):
             await link.ping()
 
 
-async def round_trips_of(delays_s):
+async def round_trips_of(delays_s, notices_slowness=True):
     """Return what is reported for pings that take these times, by the time of the report."""
     delays_s, reported = iter(delays_s), {}
 
@@ -61,7 +61,10 @@ async def round_trips_of(delays_s):
             raise Status(14, "lost")
         await trio.sleep(delay_s)
 
-    await measure_round_trips(ping, lambda value_s: reported.update({trio.current_time(): round(value_s, 6)}))
+    def report(value_s):
+        reported[trio.current_time()] = round(value_s, 6)
+
+    await measure_round_trips(ping, report, notices_slowness=notices_slowness)
     return reported
 
 
@@ -87,6 +90,12 @@ async def test_a_slow_server_is_known_within_ten_seconds_and_its_recovery_at_onc
     assert known_at - min(reported) < 10
     *during, last = (value_s for at, value_s in reported.items() if at >= known_at)
     assert (set(during), last) == ({delay_s}, 0.002)
+
+
+async def test_a_full_link_between_members_is_no_distance(autojump_clock):
+    """Their round trip decides the advice on timers, which an import must not change."""
+    reported = await round_trips_of([0.002] * FIRST_PINGS + [0.25] * 100, notices_slowness=False)
+    assert set(reported.values()) == {0.002}
 
 
 async def test_a_widened_window_stays_wide(nursery):

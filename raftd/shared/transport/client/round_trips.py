@@ -24,11 +24,14 @@ async def measure_round_trips(
     ping: Callable[[], Awaitable[None]],
     measured: Callable[[float], None],
     sampled: Callable[[float], None] | None = None,
+    *,
+    notices_slowness: bool = False,
 ) -> None:
     """Report the round trip in seconds after each ping, until one fails or this is cancelled.
 
     The value is the minimum of minutes of samples, because a busy process at either end only ever adds to
-    them. While the server is slow, it is the minimum of the last few. `sampled` gets the regular samples.
+    them. If it `notices_slowness`, it is the minimum of the last few while the server is slow, or its link is
+    full. `sampled` gets the regular samples.
     """
     samples: deque[float] = deque(maxlen=PINGS_KEPT)
     slow_samples: deque[float] = deque(maxlen=FIRST_PINGS)
@@ -46,7 +49,7 @@ async def measure_round_trips(
             if len(samples) < FIRST_PINGS:
                 await trio.sleep(POLL_S)
                 continue
-            if sample_s <= min(samples) + BUSY_S:
+            if not notices_slowness or sample_s <= min(samples) + BUSY_S:
                 slow_samples.clear()
             else:
                 slow_since = slow_since if slow_samples else now
