@@ -186,6 +186,8 @@ make_release() {
     install -m 755 "$here"/{configure,rolling-restart,renew-certificates}.sh "$share"
     cp --recursive --no-preserve=mode "$here"/{grafana,nginx,prometheus} "$share"
     [[ ! -d $here/../docs ]] || cp --recursive --no-preserve=mode "$here/../docs" "$share"
+    # The machine gets the manual, without the programs that write it.
+    rm -rf "$share"/docs/{generators,__init__.py,__pycache__}
     # renew-certificates.sh needs this module, also after a rollback with --wheel.
     if ! grep -qF raftd_python/certificate_files.py "$1"; then
         [[ -d $here/../clientctl ]] || fail "$1 is of an earlier release; install it with that release's install.sh"

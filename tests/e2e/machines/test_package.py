@@ -114,6 +114,7 @@ def test_the_package_and_the_installer_set_a_machine_up_alike(machine, fleet, im
     other.shell(f"{release.installer} & {release.installer} && wait $!")
     assert set_up(other) == set_up(machine)
     assert "override_rc" in set_up(other)[-1]
+    assert other.shell(f"find {SHARE}/docs -name '*.py*'") == ""
     other.halt()
 
 
