@@ -143,7 +143,7 @@ class CertificateDirectory:
         period = Period.from_now(authority_days)
         Period.from_now(days)  # validates `days` before any file is created
         _private_directory(self.directory)
-        self.hide_from_git()
+        self._hide_from_git(())
         _private_directory(self.directory / "authorities")
         for name in AUTHORITIES:
             # The kind comes first, because a long common name is truncated.
@@ -157,10 +157,19 @@ class CertificateDirectory:
             self.issue(holder, days)
 
     def hide_from_git(self) -> None:
-        """Keep the keys out of any repository around the directory, unless the operator has put a .gitignore
-        or a repository into it."""
-        if not any(is_present(self.directory / name) for name in (".gitignore", ".git")):
-            write_output(self.directory / ".gitignore", b"# This directory has private keys.\n*\n", 0o644)
+        """Keep the keys out of any repository, unless the operator has emptied the directory's .gitignore."""
+        self._hide_from_git(self._load()["holders"])
+
+    def _hide_from_git(self, holders: Iterable[str]) -> None:
+        path, own = self.directory / ".gitignore", ["authorities", REGISTER_FILE, EDITION_FILE, *holders]
+        if not is_present(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *own}:
+            write_output(path, b"# This directory has private keys.\n*\n", 0o644)
+        text = path.read_bytes() if is_present(path) else b"# These have private keys, or belong with them.\n"
+        lines = set(text.decode(errors="replace").splitlines())
+        # Among the operator's other files, only ours are hidden.
+        missing = "".join(f"/{name}\n" for name in own if f"/{name}" not in lines)
+        if missing and text.strip() and "*" not in lines:
+            write_output(path, text.removesuffix(b"\n") + b"\n" + missing.encode(), 0o644)
 
     def issue(self, holder: Holder, days: float) -> None:
         """Write all files that `holder` needs to its folder, replacing any existing ones."""
@@ -535,7 +544,7 @@ class CertificateDirectory:
         return register
 
     def _save(self, register: dict[str, Any]) -> None:
-        self.hide_from_git()  # earlier releases did not
+        self._hide_from_git(register["holders"])
         write_output(self._register, (json.dumps(register, indent=2) + "\n").encode(), 0o600)
 
 

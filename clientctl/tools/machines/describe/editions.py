@@ -75,6 +75,10 @@ class Edition:
     def as_json(self) -> str:
         return json.dumps(asdict(self), indent=2) + "\n"
 
+    def has_keys_of(self, name: str) -> bool:
+        """True if this holder was valid, as a retiring node is although it is not among the `holders`."""
+        return f"the keys of {name}" in self.digests
+
     def has_content_of(self, other: "Edition") -> bool:
         return replace(other, history=self.history, author=self.author) == self
 

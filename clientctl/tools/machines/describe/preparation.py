@@ -61,6 +61,7 @@ from raftd.shared.presence import is_present
 from raftd.shared.tls.identity import Role
 
 SSH_FILE: Final = "ssh-destination"
+_UNUSED_FILE: Final = f"{BACKUP_FILE}.unused"
 _PLACES: Final = {"BACKUP_URL": "backup", MAX_SIZE_VARIABLE: "backup-max-size"}
 """The keys of cluster.toml from which these variables follow."""
 _SERVERS: Final = (Role.NODE, Role.PROXY)
@@ -174,10 +175,7 @@ class MachineFolders:
                         f"{node.name} may still be a member at {node.hosts[0]}; remove it and run "
                         f"`clientctl deliver` before you add {machine.name} there"
                     )
-        # Sorted, so that neither a retirement nor the order in the file restarts the nodes.
-        nodes = sorted((*self.description.of(Role.NODE), *retiring), key=lambda machine: machine.name)
-        others = [machine for machine in self.description.machines if machine.role is not Role.NODE]
-        return replace(self.description, machines=[*nodes, *others])
+        return _with_retiring(self.description, retiring)
 
     def _machine(self, holder: Holder) -> Machine:
         ssh = _read(self._directory / holder.name / SSH_FILE) or ""
@@ -261,10 +259,45 @@ class MachineFolders:
             elif content is not None and content != _read(path):
                 mode = 0o600 if path.name == BACKUP_FILE else 0o644
                 write = partial(write_output, path, content.encode(), mode)
-                yield Change(path.parent.name, f"wrote {path.name}", write, _overwritten(path, content, last))
-        for path in (self._directory / machine.name / BACKUP_FILE for machine in description.machines):
-            if path not in wanted and is_present(path):
-                yield self._removal_of_backup(path, wanted, last)
+                warning = ", and ".join(filter(None, self._warnings(path, content, last)))
+                yield Change(path.parent.name, f"wrote {path.name}", write, warning)
+        names = [machine.name for machine in description.machines]
+        for name in dict.fromkeys(filter(None, [*names, str(last.settings.get("backup-on", ""))])):
+            if (path := self._directory / name / BACKUP_FILE) not in wanted and is_present(path):
+                removal = self._removal_of_backup(path, wanted, last)
+                if name in names or removal.warning:  # a revoked machine's folder otherwise stays as it is
+                    yield removal
+
+    def _warnings(self, path: Path, content: str, last: editions.Edition) -> Iterator[str]:
+        """Say which of the operator's lines a file will lack once it has this content."""
+        name = path.parent.name
+        if path.name == BACKUP_FILE:
+            written = "".join(f"{key}={last.settings.get(place)}\n" for key, place in _PLACES.items())
+            yield _overwritten(path, content, written)
+            unused = ", ".join(map(str, sorted(self._directory.glob(f"*/{_UNUSED_FILE}"))))
+            if unused and name != last.settings.get("backup-on"):
+                yield f"the backup does not read {unused}; move the lines that still apply to {path}"
+        elif path.suffix == ".toml" and name != OPERATOR and editions.is_edited(path, last):
+            earlier = self._in_service_at(last)
+            files = next((settings_of(it, earlier) for it in earlier.machines if it.name == name), {})
+            yield _overwritten(path, content, as_toml(files.get(path.name, {})))
+
+    def _in_service_at(self, edition: editions.Edition) -> Description:
+        """Return the description with the machines that `in_service` had in this edition."""
+        certificates = self.certificates
+        machines = [
+            Machine(name, Role(listed["role"]), tuple(listed["hosts"]), "")
+            for name, listed in edition.holders.items()
+            if listed["hosts"]
+        ]
+        retiring = [
+            self._machine(holder)
+            for holder in (*certificates.holders(), *certificates.holders(revoked=True))
+            if holder.role is Role.NODE
+            and holder.name not in edition.holders
+            and edition.has_keys_of(holder.name)
+        ]
+        return _with_retiring(replace(self.description, machines=machines), retiring)
 
     def _backup_settings(self, last: editions.Edition) -> str:
         """Return the text of backup.env. The operator's lines follow the backup to another machine."""
@@ -285,7 +318,7 @@ class MachineFolders:
         written = (f"{variable}={last.settings.get(key)}" for variable, key in _PLACES.items())
         if {"", *written, *(wanted.get(place) or "").splitlines()}.issuperset(text.splitlines()):
             return Change(path.parent.name, f"removed {path.name}", path.unlink)
-        aside = path.with_name(f"{BACKUP_FILE}.unused")
+        aside = path.with_name(_UNUSED_FILE)
 
         def set_aside() -> None:
             write_output(aside, "\n".join(filter(None, (_read(aside), text))).encode(), 0o600)
@@ -335,22 +368,25 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
     return file
 
 
-def _overwritten(path: Path, content: str, last: editions.Edition) -> str:
-    """Say which settings of an edited file the content replaces, and where to change them instead."""
-    if path.suffix not in (".toml", ".env") or path.parent.name == OPERATOR or not (text := _read(path)):
-        return ""
-    keys = differences(path.name, content, text)
-    if path.name == BACKUP_FILE:
-        written = "".join(f"{key}={last.settings.get(place)}\n" for key, place in _PLACES.items())
-        keys = [key for key in keys if key in differences(path.name, written, text)]
-    elif not editions.is_edited(path, last):
-        return ""
+def _overwritten(path: Path, content: str, written: str) -> str:
+    """Say which of the operator's settings the content replaces, and where to change them instead. `written`
+    has the settings that the last edition gave the file."""
+    text = _read(path) or ""
+    typed = differences(path.name, written, text)
+    keys = [key for key in differences(path.name, content, text) if key in typed]
     if not keys:
         return ""
     places = dict.fromkeys(_PLACES.get(key, "the machines' addresses") for key in keys)
     return (
         f"replaced {', '.join(keys)} in {path}; to change that, edit {' and '.join(places)} in cluster.toml"
     )
+
+
+def _with_retiring(description: Description, retiring: Iterable[Machine]) -> Description:
+    # Sorted, so that neither a retirement nor the order in the file restarts the nodes.
+    nodes = sorted((*description.of(Role.NODE), *retiring), key=lambda machine: machine.name)
+    others = [machine for machine in description.machines if machine.role is not Role.NODE]
+    return replace(description, machines=[*nodes, *others])
 
 
 def _has_keys(folder: Path, *kinds: str) -> bool:

@@ -426,6 +426,46 @@ def test_a_replaced_line_is_named_with_the_place_where_it_belongs(made, capsys, 
     assert re.search(f"Warning: {words}", capsys.readouterr().err)
 
 
+def test_an_unrelated_edit_does_not_pass_for_an_edit_of_the_addresses(made, capsys):
+    for number, command in enumerate(
+        [
+            "setup --node=a4=10.0.0.14",
+            "setup --remove=n3",
+            "setup --node=n5=10.0.0.15",  # while n3 is retiring
+            "certs revoke n3",
+            "setup --node=n1=10.0.0.7 --proxy=p2=10.0.0.8",
+        ]
+    ):
+        for file in ("n1/n1.toml", "p1/proxyd.toml", "app/clientctl.toml"):
+            append(made / file, f"own-{number} = 1\n")
+        assert run([*command.split(), f"--dir={made}"]) == 0
+        assert "replaced" not in capsys.readouterr().err
+    (made / "p1/proxyd.toml").write_text((made / "p1/proxyd.toml").read_text().replace(":5379", ":6000"))
+    assert setup(made, "--node=n6=10.0.0.16") == 0
+    assert "replaced listen-addr in" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("flags", [[], ["--backup="]])
+def test_lines_that_cannot_follow_the_backup_from_a_revoked_machine_are_named(made, capsys, flags):
+    append(made / "p1/backup.env", "BACKUP_FLAGS=--keep 30d\n")
+    (made / "n1/backup.env").write_text("# ours\n")
+    text = re.sub(r"(?m)^p1 =.*", "", (made / "cluster.toml").read_text())
+    (made / "cluster.toml").write_text(text.replace('"p1"', '"n1"'))
+    assert setup(made, *flags) == 0
+    assert f"moved {made}/p1/backup.env to backup.env.unused" in capsys.readouterr().err
+    assert "--keep 30d" in (made / "p1/backup.env.unused").read_text()
+
+
+@pytest.mark.parametrize("flags", [[], ["--remove=p1"]])
+def test_a_backup_that_returns_names_the_lines_that_were_set_aside(made, capsys, flags):
+    append(made / "p1/backup.env", "BACKUP_FLAGS=--keep 30d\n")
+    assert setup(made, "--backup=", *flags) == 0
+    for url, is_named in (("s3://bucket/one", True), ("s3://bucket/two", False)):
+        capsys.readouterr()
+        assert setup(made, f"--backup={url}") == 0
+        assert (f"does not read {made}/p1/backup.env.unused" in capsys.readouterr().err) == is_named
+
+
 @pytest.mark.parametrize("way", ["backup-on", "--remove"])
 def test_the_operators_lines_follow_the_backup_to_another_machine(made, way):
     append(made / "p1/backup.env", "# ours\nBACKUP_FLAGS=--keep 30d\n")
@@ -479,8 +519,24 @@ def test_a_directory_with_keys_ignores_itself_in_git(tmp_path, command):
     assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
 
 
-@pytest.mark.parametrize("own", [".gitignore", ".git"])
-def test_the_operators_own_arrangement_with_git_stays(tmp_path, own):
-    (tmp_path / own).write_text("ours")
-    assert setup(tmp_path, *NODES) == 0
-    assert {path.name: path.read_text() for path in tmp_path.glob(".git*")} == {own: "ours"}
+@pytest.mark.parametrize("command", ["setup", "certs init"])
+@pytest.mark.parametrize("folder", [".", "inner"])
+@pytest.mark.parametrize("rules", [None, "*.log", "*.log\r\n"])
+def test_among_other_files_git_ignores_only_the_certificates(tmp_path, command, folder, rules):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    (directory := tmp_path / folder).mkdir(exist_ok=True)
+    (directory / "notes").touch()
+    if rules:
+        (directory / ".gitignore").write_text(rules)
+        (directory / "a.log").touch()
+    assert run([*command.split(), f"--dir={directory}", *NODES]) == 0
+    assert run(["certs", "issue", f"--dir={directory}", "--client=late"]) == 0
+    listed = subprocess.check_output(["git", "ls-files", "--others", "--exclude-standard"], cwd=directory)
+    assert set(listed.split()) - {b"cluster.toml"} == {b".gitignore", b"notes"}
+    assert (directory / ".gitignore").read_text().count("/n1\n") == 1
+
+
+def test_an_emptied_gitignore_stays_empty(made):
+    (made / ".gitignore").write_text("")
+    assert setup(made, "--node=n4=10.0.0.14") == 0
+    assert (made / ".gitignore").read_text() == ""
