@@ -129,6 +129,16 @@ async def test_a_limit_that_the_volume_cannot_hold_is_reported_once(backup, chos
     assert sum("cannot hold" in line for line in backup.said) == bool(fitting)
 
 
+@pytest.mark.parametrize("copies", range(4))
+async def test_the_guides_volume_holds_its_limit_during_a_verification_and_a_restore(backup, copies):
+    volume, work_bytes = Volume(backup.storage), 3_700_000_000
+    volume.usage = lambda: Usage(21 * 10**9, 21 * 10**9 - 40 * BLOCK_BYTES - copies * work_bytes // 3, 0)
+    volume.work_bytes = lambda _: work_bytes
+    await limit_of(backup, Policy(max_size_bytes=16 * 10**9), volume).apply(OWN)
+    status = backup.status
+    assert (status.space.limit_bytes, status.space.fitting_limit_bytes, status.missing_bytes) == (16e9, 0, 0)
+
+
 async def test_the_reach_does_not_count_what_is_left_of_an_earlier_timeline(backup):
     later = TimelineId(2, 1)
     for at, kind in product((10, 11), (SNAPSHOT, VERIFIED)):
