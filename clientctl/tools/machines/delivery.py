@@ -37,6 +37,7 @@ from clientctl.tools.machines.plan.planning import (
 from clientctl.tools.machines.plan.steps import Plan
 from clientctl.tools.machines.raftd_python.folder import read_folder
 from clientctl.tools.machines.raftd_python.receiver import LEFT_ALONE, Request
+from clientctl.tools.machines.raftd_python.retention import BACKUP
 from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import claim, installer
@@ -187,6 +188,9 @@ class Delivery:
         is_still_required = self._seen.last_seen.requires_auth and not self._options.accepts_open
         if is_still_required or self.plan.names_in(Phase.ENABLE_AUTH):
             seen = seen._replace(requires_auth=True)
+        name = self._description.backup_on
+        coming = {} if name in self.outcomes.dropped else self._seen.coming_retention(name)
+        seen = seen._replace(backup=coming.get(BACKUP, self._seen.last_seen.backup))
         self._folders.note_last_seen(seen)
         self._each(
             lambda machine: self._logins.to(machine).call(claim.record_last_seen, text=seen.as_json()),

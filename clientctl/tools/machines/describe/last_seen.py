@@ -4,8 +4,10 @@ the loss of either, and of all data."""
 import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from clientctl.tools.machines.raftd_python.retention import Settings
 from clientctl.tools.members.survey import Survey
 
 LAST_SEEN_FILE: Final = "last-seen.json"
@@ -16,6 +18,8 @@ class LastSeen(NamedTuple):
     """True from when authentication was on until the operator accepts that it is off; None if unknown."""
     lineage: Sequence[int] = ()
     """The cluster's id, and that of its oldest ancestor, which may be the same; empty if unknown."""
+    backup: Settings = MappingProxyType({})
+    """The URL and the retention of the last backup, whose files outlast its uploader; empty if unknown."""
 
     @classmethod
     def of_texts(cls, texts: Iterable[str]) -> "LastSeen":
@@ -24,7 +28,9 @@ class LastSeen(NamedTuple):
         for text in texts:
             with suppress(ValueError, KeyError, TypeError):
                 fields = json.loads(text)
-                copies.append(cls(bool(fields["requires_auth"]), [int(id_, 16) for id_ in fields["lineage"]]))
+                lineage = [int(id_, 16) for id_ in fields["lineage"]]
+                backup = {key: str(value) for key, value in dict(fields.get("backup", {})).items()}
+                copies.append(cls(bool(fields["requires_auth"]), lineage, backup))
         return cls.combined(copies)
 
     @classmethod
@@ -40,14 +46,16 @@ class LastSeen(NamedTuple):
 
     @classmethod
     def combined(cls, copies: Sequence["LastSeen"]) -> "LastSeen":
-        """Return the strictest requirement, and the first lineage."""
+        """Return the strictest requirement, and the first lineage and backup."""
         known = [copy.requires_auth for copy in copies if copy.requires_auth is not None]
-        return cls(max(known, default=None), next((copy.lineage for copy in copies if copy.lineage), ()))
+        lineage = next((copy.lineage for copy in copies if copy.lineage), ())
+        return cls(
+            max(known, default=None), lineage, next((copy.backup for copy in copies if copy.backup), {})
+        )
 
     def as_json(self) -> str:
-        return json.dumps(
-            {"requires_auth": self.requires_auth, "lineage": [f"{id_:x}" for id_ in self.lineage]}
-        )
+        fields = {"requires_auth": self.requires_auth, "lineage": [f"{id_:x}" for id_ in self.lineage]}
+        return json.dumps(fields | {"backup": dict(self.backup)} if self.backup else fields)
 
 
 def is_open(found: Survey) -> bool:

@@ -19,7 +19,7 @@ from clientctl.tools.machines.observe.software import Choice, Offer, offer_for
 from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
 from clientctl.tools.machines.raftd_python.receiver import Request
-from clientctl.tools.machines.raftd_python.retention import Settings, retention_in
+from clientctl.tools.machines.raftd_python.retention import BACKUP, Settings, retention_in
 from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import restorer
@@ -77,6 +77,11 @@ class Observation:
         """Return a command for this cluster, in backquotes."""
         return self.place.format((Command(command, *arguments),))
 
+    def coming_retention(self, name: str) -> Mapping[str, Settings]:
+        """Return how much a machine's services will keep once it has its folder."""
+        preview = self.previews.get(name)
+        return (preview.coming_retention if preview else {}) or self.retention.get(name, {})
+
     @property
     def in_service(self) -> list[Machine]:
         return [*self.description.machines, *self.retiring]
@@ -113,6 +118,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
 
     logins.each(preview, in_service.machines)
     cluster = survey_cluster(folders, logins) if claimed or not unreachable else Survey()
+    running = (LastSeen(backup=reply.retention.get(BACKUP, {})) for reply in previews.values())
     return Observation(
         folders.description,
         folders.edition(),
@@ -137,7 +143,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         cluster=cluster,
         volumes=read_volumes(in_service, logins, found),
         last_seen=LastSeen.combined(
-            [LastSeen.of_survey(cluster), folders.last_seen(claimed[name] for name in previews)]
+            [LastSeen.of_survey(cluster), *running, folders.last_seen(claimed[name] for name in previews)]
         ),
     )
 

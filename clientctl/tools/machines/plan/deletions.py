@@ -6,8 +6,9 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from clientctl.tools.backup.config import Policy, parse_max_size
+from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.observe.observation import Observation
-from clientctl.tools.machines.raftd_python.retention import BACKUP, DEFAULT_LIMIT, HISTORY, Settings
+from clientctl.tools.machines.raftd_python.retention import BACKUP, DEFAULT_LIMIT, HISTORY, URL, Settings
 from raftd.shared.settings.units import format_duration, format_size, parse_duration, parse_size
 
 
@@ -28,10 +29,11 @@ def deletions(seen: Observation, name: str) -> Iterator[str]:
     node, is compared with the others: it takes over their files, or compacts for all when it leads."""
     preview = seen.previews.get(name)
     present = preview.retention if preview else {}
-    coming = (preview.coming_retention if preview else {}) or seen.retention.get(name, {})
-    for subject, settings in coming.items():
+    for subject, settings in seen.coming_retention(name).items():
         others = [other.retention[subject] for other in seen.previews.values() if subject in other.retention]
         earlier = [present[subject]] if subject in present else others
+        if subject == BACKUP and not earlier:
+            earlier = _of_stopped_backup(seen, name, settings)
         for title, bound_of in _BOUNDS[subject].items():
             try:
                 new, olds = bound_of(settings), list(map(bound_of, earlier))
@@ -40,6 +42,21 @@ def deletions(seen: Observation, name: str) -> Iterator[str]:
             if olds and all(map(new.is_below, olds)):
                 old = min(olds, key=lambda bound: bound.amount)
                 yield f"change {title} from {old.text} to {new.text}, which deletes {_LOSSES[subject]}"
+
+
+def _of_stopped_backup(seen: Observation, name: str, coming: Settings) -> list[Settings]:
+    """Return what is on record of the settings with which the backup at the coming URL has last run."""
+    if recorded := seen.last_seen.backup:
+        default = {key: value for key, value in coming.items() if key == DEFAULT_LIMIT}
+        return [{**recorded, **default}] if recorded.get(URL) == coming.get(URL) else []
+    # Earlier releases have recorded only the limit of cluster.toml, and only while the backup ran.
+    delivered = (Edition.parse(claim["edition"]).settings for claim in seen.claims.values())
+    return [
+        {**coming, "max-size": str(settings.get("backup-max-size", ""))}
+        for settings in delivered
+        if str(settings.get("backup", "")).rstrip("/") == coming.get(URL)
+        and settings.get("backup-on") != name
+    ]
 
 
 def _size_limit(settings: Settings) -> _Bound:

@@ -18,12 +18,16 @@ Settings = Mapping[str, str]
 BACKUP, HISTORY = "backup", "history"
 DEFAULT_LIMIT: Final = "default-limit"
 """Among a backup's settings: the default size limit that its uploader has recorded, in bytes."""
+URL: Final = "url"
+"""Among a backup's settings: where it is stored."""
 _VARIABLES: Final = {
-    "max-size": "BACKUP_MAX_SIZE",
-    "keep": "CLIENTCTL_BACKUP_RUN_KEEP_S",
-    "keep-daily": "CLIENTCTL_BACKUP_RUN_KEEP_DAILY",
-    "keep-weekly": "CLIENTCTL_BACKUP_RUN_KEEP_WEEKLY",
+    "CLIENTCTL_BACKUP_RUN_MAX_SIZE_BYTES": "max-size",
+    "BACKUP_MAX_SIZE": "max-size",
+    "CLIENTCTL_BACKUP_RUN_KEEP_S": "keep",
+    "CLIENTCTL_BACKUP_RUN_KEEP_DAILY": "keep-daily",
+    "CLIENTCTL_BACKUP_RUN_KEEP_WEEKLY": "keep-weekly",
 }
+"""The flag that each variable sets. Of two variables for one flag, the later takes precedence."""
 _OF_NODE: Final = ("auto-compaction-mode", "auto-compaction-retention", "quota-backend-bytes")
 
 
@@ -44,12 +48,14 @@ def retention_in(files: Mapping[str, str], root: str | None = None) -> dict[str,
 def _of_backup(text: str) -> dict[str, str]:
     """A flag overrides its variable, and the last of several counts."""
     variables = environment_of(text)
-    found = {flag: variables[name] for flag, name in _VARIABLES.items() if variables.get(name)}
+    found = {flag: variables[name] for name, flag in _VARIABLES.items() if variables.get(name)}
     words = iter(shlex.split(variables.get("BACKUP_FLAGS", "")))
     for word in words:
         flag, equals, value = word.removeprefix("--").partition("=")
-        if word.startswith("--") and flag in _VARIABLES:
+        if word.startswith("--") and flag in _VARIABLES.values():
             found[flag] = value if equals else next(words, "")
+    if url := backup_url(text).rstrip("/"):
+        found[URL] = url
     return found
 
 

@@ -101,7 +101,7 @@ def test_only_the_operator_opens_a_cluster(file):
 
 def test_any_readable_record_of_authentication_counts():
     texts = ["", "[]", '{"lineage": 1}', LastSeen(False, [1, 2]).as_json(), LastSeen(True, [3, 3]).as_json()]
-    assert LastSeen.of_texts(texts) == (True, [1, 2])
+    assert LastSeen.of_texts(texts) == LastSeen(True, [1, 2])
 
 
 def test_a_proxy_of_the_replaced_cluster_does_not_decide_who_the_members_are():
@@ -185,4 +185,4 @@ def test_the_data_of_one_node_is_evidence_of_authentication(recorded, directory,
 
 def test_the_record_of_an_earlier_release_is_read():
     text = (TESTS / "releases/d6846621-last-seen.json").read_text()
-    assert LastSeen.of_texts([text]) == (True, [0x9F8405433283BA7B, 0x2108094220ED5C71])
+    assert LastSeen.of_texts([text]) == LastSeen(True, [0x9F8405433283BA7B, 0x2108094220ED5C71])

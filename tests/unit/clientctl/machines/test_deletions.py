@@ -4,13 +4,15 @@ from dataclasses import replace
 
 import pytest
 
+from clientctl.tools.machines.describe.last_seen import LastSeen
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, Receiver
 from clientctl.tools.machines.raftd_python.retention import retention_in
 from clientctl.tools.machines.ssh.remote import Reply
-from tests.unit.clientctl.machines.observations import observed, plan
+from tests.unit.clientctl.machines.observations import EDITION, observed, plan
 
 URL = "BACKUP_URL=/backup\n"
 LIMIT, FLAGS, HISTORY = "BACKUP_MAX_SIZE=", "BACKUP_FLAGS=", "auto-compaction-retention = "
+AUTOMATIC = "CLIENTCTL_BACKUP_RUN_MAX_SIZE_BYTES="
 REVISIONS = '\nauto-compaction-mode = "revision"'
 
 
@@ -44,6 +46,8 @@ def change(tmp_path):
         ("", f"{LIMIT}20MB", "size limit from its default of 2.0 GB to 20MB"),
         (f"{LIMIT}20GB", "", "size limit from 20GB to its default of 2.0 GB"),
         (f"{LIMIT}9GB", f"{LIMIT}9GB\n{FLAGS}--max-size 8GB", "size limit from 9GB to 8GB"),
+        (f"{LIMIT}9GB", f"{AUTOMATIC}20MB", "size limit from 9GB to 20MB"),
+        (f"{AUTOMATIC}9GB", f"{LIMIT}8GB\n{AUTOMATIC}9GB", "size limit from 9GB to 8GB"),
         ("", f"{FLAGS}--new-timeline --keep=3h", "--keep from 3d to 3h"),
         (f"{FLAGS}'--keep 1h --keep 30d'", "", "--keep from 30d to 3d"),
         ("", "CLIENTCTL_BACKUP_RUN_KEEP_S=1d", "--keep from 3d to 1d"),
@@ -117,6 +121,40 @@ def test_a_new_machine_is_compared_with_the_others(file, texts, marks):
     for name, retention in zip(("n1", "n2"), others, strict=False):
         seen.previews[name] = seen.previews[name]._replace(retention=retention)
     assert [text[text.index("from") :] for text in marked(seen)] == marks
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "marks"),
+    [
+        (f"{URL}{LIMIT}20GB", f"{URL}{LIMIT}20MB", ["from 20GB to 20MB"]),
+        (f"{URL}{FLAGS}--keep 30d", "BACKUP_URL=/backup/", ["from 30d to 3d"]),
+        (f"{URL}{LIMIT}20MB", f"{URL}{LIMIT}20GB", []),
+        (f"{URL}{LIMIT}20GB", f"BACKUP_URL=/other\n{LIMIT}20MB", []),
+        ("", f"{URL}{LIMIT}20MB", []),
+    ],
+)
+def test_a_backup_that_runs_nowhere_is_compared_with_its_record(old, new, marks):
+    record = LastSeen(False, backup=retention_in({"backup.env": old})["backup"]).as_json()
+    seen = observed(
+        last_seen=LastSeen.of_texts([record]), retention={"p1": retention_in({"backup.env": new})}
+    )
+    assert [text[text.index("from") :] for text in marked(seen)] == marks
+
+
+@pytest.mark.parametrize(
+    ("url", "machine", "limit", "is_marked"),
+    [
+        ("/backup", "gone", "20MB", True),
+        ("/backup", "gone", "30GB", False),
+        ("/other", "gone", "20MB", False),
+        ("/backup", "p1", "20MB", False),  # a first backup whose installation has failed
+    ],
+)
+def test_without_a_record_the_delivered_description_tells_the_limit(url, machine, limit, is_marked):
+    seen = observed(retention={"p1": retention_in({"backup.env": f"{URL}{LIMIT}{limit}"})})
+    settings = {"backup": url, "backup-on": machine, "backup-max-size": "20GB"}
+    seen.claims["n1"]["edition"] = replace(EDITION, settings=settings).as_json()
+    assert marked(seen) == ["p1: change the backup's size limit from 20GB to 20MB"] * is_marked
 
 
 @pytest.mark.parametrize("is_founded", [False, True])

@@ -208,3 +208,20 @@ def test_a_new_directory_advises_authentication_only_where_it_is_off(
     seen = LastSeen()._replace(requires_auth=has_auth)
     assert run(["deliver", f"--dir={made}"]) == 0
     assert ("--enable-auth" in capsys.readouterr().err) != has_auth
+
+
+@pytest.mark.parametrize("was_off", [False, True])
+@pytest.mark.slow
+def test_a_backups_retention_outlasts_its_machine(made, deliver, monkeypatch, capsys, was_off):
+    monkeypatch.setattr(LastSeen, "of_survey", lambda _: LastSeen(False))
+    with (made / "p1/backup.env").open("a") as file:
+        file.write("BACKUP_FLAGS=--keep 30d\n")
+    assert run(["setup", f"--dir={made}"]) == deliver()[0] == 0
+    if was_off:
+        assert run(["setup", f"--dir={made}", "--backup="]) == deliver("--yes")[0] == 0
+    assert run(["setup", f"--dir={made}", "--remove=p1", "--backup=s3://bucket/one"]) == 0
+    (made / "n1/backup.env").write_text("BACKUP_URL=s3://bucket/one\n")
+    (made / "founded").touch()
+    assert run(["setup", f"--dir={made}"]) == 0
+    run(["deliver", f"--dir={made}", "--dry-run"])
+    assert "change the backup's --keep from 30d to 3d" in "".join(capsys.readouterr())
