@@ -77,7 +77,7 @@ class Edition:
 
     def has_keys_of(self, name: str) -> bool:
         """True if this holder was valid, as a retiring node is although it is not among the `holders`."""
-        return f"the keys of {name}" in self.digests
+        return _keys_label(name) in self.digests
 
     def has_content_of(self, other: "Edition") -> bool:
         return replace(other, history=self.history, author=self.author) == self
@@ -102,10 +102,15 @@ class Conflict(Enum):
     DIVERGED = "this directory has diverged from what runs on"
 
 
+def _keys_label(holder: str) -> str:
+    """Return the label of the holder's keys in `Edition.digests`. It is stored, so it must not change."""
+    return f"the keys of {holder}"
+
+
 def of_directory(certificates: CertificateDirectory, description: Description) -> Edition:
     """Return the directory's present edition. Raises CertificatesRefused or OSError."""
     described = {person.name: f"a person ({person.role})" for person in description.people}
-    digests = {f"the keys of {name}": _digest(serials) for name, serials in certificates.serials().items()}
+    digests = {_keys_label(name): _digest(serials) for name, serials in certificates.serials().items()}
     digests["the revocations"] = _digest(certificates.revoked_serials())
     for machine in description.machines:
         hosts = ",".join(machine.hosts)
