@@ -25,7 +25,9 @@ import outcome
 import trio
 
 from raftd.node.page_cache import major_faults
+from raftd.shared.pb.table_pb2 import ServerResources
 from raftd.shared.process.allocator import release_memory
+from raftd.shared.settings.resources import own_resources
 from raftd.shared.transport.server.listener import listen
 from raftd.shared.transport.sockets import detach_socket
 from raftd.store.files.directory import sync_data
@@ -51,6 +53,7 @@ def install(world: World, network: Network, disks: Disks) -> None:
     """Let the product's modules that have been imported run in this world."""
     gc.disable()  # it would finalize generators at times that the seed does not determine
     _replace(release_memory, tuple)
+    _replace(own_resources, ServerResources)  # the real CPU times would get into the traffic
     time.monotonic = time.perf_counter = threading._time = lambda: world.running.current_time()
     time.time_ns = lambda: round((EPOCH_S + world.now) * 1e9)
     _install_chance(world)
