@@ -23,8 +23,10 @@ JOBS_BY_WORKERS: Final = {1: 500, 100: 5000}
 IDLE_WORKERS: Final = 200
 PRODUCERS: Final = 100
 SETTLING_S: Final = 2
+"""For idle workers to begin their wait. If they need longer, the measured time includes the rest."""
 TIMEOUT_S: Final = 60
 POLL_S: Final = 0.005
+"""How often the progress of the workers' processes is read, and so the resolution of the times."""
 
 
 async def fill(endpoints: Sequence[str], name: str, count: int) -> None:

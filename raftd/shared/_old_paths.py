@@ -20,6 +20,7 @@ class OldPaths:
         from importlib.util import find_spec
 
         moved = find_spec(self._new_name(name))
+        # The import system accepts any object with a loader's methods, but the stubs require a subclass.
         return moved and ModuleSpec(name, self, origin=moved.origin)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:

@@ -45,6 +45,7 @@ class _Messages(WholeOutput):
 def replace_standard_error() -> None:
     """Call this before anything is written. A stream that a program has replaced stays as it is."""
     if sys.stderr is None:  # it was closed, and `print` would take standard output instead
+        # It serves until the process ends, so no block closes it.
         sys.stderr = open(_null_descriptor(), "w", errors="backslashreplace", closefd=False)  # noqa: SIM115
     elif sys.stderr is sys.__stderr__ and not IS_WINDOWS:  # its console needs Python's own stream
         stream = cast(TextIO, sys.stderr)
