@@ -102,6 +102,7 @@ class Cluster:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Start all processes, and kill them at last. Raises ClusterFailed if one ends without a reason."""
+        await self.links.use_cubic()
         try:
             async with self.operator, AsyncExitStack() as stack:
                 dial = dialling(self.tls)

@@ -10,6 +10,7 @@ from tests.e2e.torture.delay_line import TAP, DelayLine, Delays
 
 HUB = "hub"
 """Stands for proxies and clients, beside the names of nodes."""
+SUBNET = f"{Network.address(0)}/24"
 NARROW = ("rate", "256kbit", "burst", "4kb", "latency", "300ms")
 
 Way = tuple[str, str]
@@ -22,6 +23,16 @@ class Links:
     def __init__(self, network: Network) -> None:
         self._network = network
         self.delay_line = DelayLine(network.hub)
+
+    async def use_cubic(self) -> None:
+        """Give all new connections the congestion control of Debian and Ubuntu, whatever this host's is.
+
+        BBR takes a narrow link for a traffic policer, and keeps to its rate for 48 more round trips. That can
+        be 15 s after the link has healed, in which no program gets more through the connection."""
+        network = self._network
+        nodes = [(network.namespace(number), "eth0") for number in range(1, network.nodes + 1)]
+        for namespace, device in [(network.hub, "br0"), *nodes]:
+            await _within(namespace, "ip", "route", "replace", SUBNET, "dev", device, "congctl", "cubic")
 
     def dropping(self, ways: Iterable[Way], condition: str = "") -> AbstractAsyncContextManager[None]:
         """Drop the packets on these links that match an nftables condition."""
