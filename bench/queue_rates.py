@@ -70,9 +70,14 @@ def working(
     """Start the workers together, and yield a function that waits until they have taken a number of jobs."""
 
     def wait_for(count: int) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
         while taken.value < count:
             if not all(process.is_alive() for process in processes):
                 sys.exit("a worker has failed: see its error above")
+            if time.monotonic() > deadline:
+                sys.exit(
+                    f"the workers took {taken.value} of {count} jobs in {TIMEOUT_S} s: run clientctl doctor"
+                )
             time.sleep(POLL_S)
 
     context, count = multiprocessing.get_context("spawn"), min(PROCESSES, workers)

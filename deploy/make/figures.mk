@@ -7,12 +7,17 @@ build/etcdload: $(wildcard bench/etcdload/*.go)
 	  { echo 'make: this needs: sudo apt-get install golang-go golang-etcd-server-dev' >&2; exit 1; }
 	@GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o $@ ./bench/etcdload
 
-# Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a comparison fails,
+# Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a measurement fails,
 # the others are still used, and `make missing-figures` repeats only that one.
 ROUNDS ?= 3
 COMPARISONS = production million plaintext plain equal-timeouts regions zones
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
-GENERATE = RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m docs.generators.
+# A generator and the servers that it starts import the installation's packages, and only `docs` and `tests` from this checkout.
+ON_INSTALLATION = PYTHONSAFEPATH=1 PYTHONPATH="$$(realpath $(INSTALLED)/opt/raftd/venv/lib/python*/site-packages):$(CURDIR)"
+GENERATORS = command_times large_store long_steps nginx_hop queues
+ARGUMENT_command_times = $(COMPILED_BIN)/clientctl
+ARGUMENT_large_store = $(COMPILED_BIN)
+ARGUMENT_nginx_hop = $(COMPILED_BIN)/raftd-bench
 COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
 # A flush comes after ten seconds at the latest, so each run of the main set includes one.
 PRODUCTION = --production --sync-delay 2 --seconds 10
@@ -38,17 +43,14 @@ figures:
 
 missing-figures: $(READY) build/etcdload
 	@$(BIN)/python -c 'from bench.clusters import etcd; print("make figures: beside etcd", etcd.version(etcd.find()))'
+	@for program in etcdctl etcdutl nginx strace; do command -v $$program >/dev/null || \
+	  { echo "make figures: this needs $$program on the PATH: see docs/design/benchmarks.md" >&2; exit 1; }; done
 	@$(PIP_INSTALL) 'matplotlib >= 3.8'
 	$(AGAIN) installed
 	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
 	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
-	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)
-	-@$(GENERATE)command_times $(COMPILED_BIN)/clientctl
-	-@$(GENERATE)large_store $(COMPILED_BIN)
-	-@$(GENERATE)long_steps
-	-@$(GENERATE)nginx_hop $(COMPILED_BIN)/raftd-bench
-	-@$(GENERATE)queues
-	@$(BIN)/python -m docs.generators.figures build/figures
+	@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json) $(GENERATORS:%=build/figures/%.done); \
+	  status=$$?; $(BIN)/python -m docs.generators.figures build/figures && exit $$status
 
 # Only the times of whole commands, beside the etcdctl on the PATH, without compiling.
 command-figures: $(READY)
@@ -59,3 +61,8 @@ build/figures/%.json:
 	@mkdir -p $(@D)
 	@$(COMPARE_$*) --json $@.part
 	@mv $@.part $@
+
+build/figures/%.done:
+	@mkdir -p $(@D)
+	@$(ON_INSTALLATION) $(BIN)/python -m docs.generators.$* $(ARGUMENT_$*)
+	@touch $@

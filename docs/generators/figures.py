@@ -291,7 +291,7 @@ def main(folder):
     if "plaintext" in documents:
         draw(ROOT / IMAGES, documents["plaintext"])
     if outdated:
-        sys.exit("\n".join([*outdated, "`make missing-figures` repeats only the comparisons that failed."]))
+        sys.exit("\n".join([*outdated, "`make missing-figures` repeats only what has failed."]))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import sys
 import textwrap
 import time
 from collections import defaultdict
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -29,6 +29,8 @@ from tests.support.waiting import BOUND_S
 
 KEYS, ROUNDS = 4_000_000, 3
 POLL_S = 0.02
+SAMPLE_S = 0.25
+"""A sample of a large process's memory takes milliseconds, which would slow down what is timed."""
 
 
 @contextmanager
@@ -64,7 +66,8 @@ def cost_of(*argv):
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as command:
         while command.poll() is None:
             most_bytes = max(most_bytes, memory(command.pid)["anonymous_bytes"] or 0)
-            time.sleep(POLL_S)
+            with suppress(subprocess.TimeoutExpired):
+                command.wait(SAMPLE_S)
     assert command.returncode == 0, f"{argv} has failed"
     return time.monotonic() - began, most_bytes >> 20
 

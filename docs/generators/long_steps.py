@@ -1,7 +1,4 @@
-"""Measures the longest step of the servers' event loops under large requests, for the benchmarks page.
-
-The servers are those of RAFTD_INSTALLED.
-"""
+"""Measures the longest step of the servers' event loops under large requests, for the benchmarks page."""
 
 from pathlib import Path
 from statistics import median

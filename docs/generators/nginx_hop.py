@@ -1,6 +1,6 @@
 """Measures what NGINX adds to a put, for the benchmarks page.
 
-The argument is the path of `raftd-bench`. The servers are those of RAFTD_INSTALLED.
+The argument is the path of `raftd-bench`.
 """
 
 import json

@@ -1,5 +1,4 @@
-"""Measures a queue's rates through a proxy, for the benchmarks page. The servers are those of
-RAFTD_INSTALLED."""
+"""Measures a queue's rates through a proxy, for the benchmarks page."""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
