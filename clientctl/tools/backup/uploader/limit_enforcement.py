@@ -129,7 +129,7 @@ class SizeLimit:
         if limit_bytes is None and status.space.is_paused:  # resuming needs no reserve
             wanted_bytes = missing_bytes - reserve_bytes + floor_bytes(usage.total_bytes)
             limit_bytes = plan.limit_that_frees(wanted_bytes)
-        # The default limit is nobody's mistake, so it is too high only if it would fill the whole volume.
+        # The operator has not chosen the default limit, so it is reported only if it exceeds the volume.
         growth_bytes = usage.free_bytes - (reserve_bytes if self._context.policy.max_size_bytes else 0)
         is_too_high = (plan.limit_bytes or 0) > plan.size_bytes + growth_bytes
         if is_too_high and not (missing_bytes or status.space.is_paused):

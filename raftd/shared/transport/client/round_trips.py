@@ -42,7 +42,7 @@ async def measure_round_trips(
             await ping()
             now = trio.current_time()
             sample_s = now - sent_at
-            if not is_in_doubt:  # the extra pings would crowd out the others
+            if not is_in_doubt:  # at that faster pace, the window would cover too short a time
                 samples.append(sample_s)
                 if sampled is not None:
                     sampled(sample_s)
