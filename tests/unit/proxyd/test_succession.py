@@ -214,3 +214,50 @@ def test_a_path_that_breaks_as_its_node_stops_is_not_broken_after_the_restart(en
     table.on_path_checked(N1, is_broken=True)
     table.observe(N1, update_of(FIRST, N1), 1.0)
     assert table.reaches_leader
+
+
+@pytest.mark.parametrize(
+    ("address", "is_followed"),
+    [(N2, True), ("tunnel:1", True), ("elsewhere:1", False)],
+    ids=["advertised", "where a member has answered", "neither"],
+)
+def test_a_restored_cluster_that_ran_beside_this_one_is_followed_only_in_a_members_place(
+    address, is_followed
+):
+    table, own = LeaderTable(endpoints=(N1, address)), update_of(FIRST, N1, N2, ADDED)
+    table.observe("tunnel:1", update_of(FIRST, ADDED, N1, N2), 0.0)
+    table.on_lost("tunnel:1")
+    table.observe(N1, own, 0.0)
+    copy = update_of(STRANGER.forked(8, 5), N1)
+    with pytest.raises(ForeignCluster):
+        table.observe(address, copy, 1.0)
+    table.observe(N1, own, 60.0)
+    table.on_lost(N1)
+    with pytest.raises(ForeignCluster) as raised:
+        table.observe(address, copy, 61.0)
+    assert (raised.type is Replaced) == is_followed
+
+
+def test_half_of_the_members_are_no_majority():
+    table = LeaderTable(endpoints=ENDPOINTS)
+    table.observe(N1, update_of(FIRST, N1, N2, ADDED, "127.0.0.1:2374"), 0.0)
+    table.on_lost(N1)
+    assert [follows(table, address, STRANGER) for address in ENDPOINTS] == [False, True]
+
+
+def test_a_stranger_displaces_nobody_while_no_member_has_an_address():
+    table, own = LeaderTable(endpoints=ENDPOINTS), update_of(FIRST, N1)
+    own.members[0].ClearField("client_urls")
+    table.observe(N1, own, 0.0)
+    table.on_lost(N1)
+    assert not follows(table, N2, STRANGER)
+
+
+def test_a_node_has_not_left_an_address_whose_next_report_was_not_yet_due():
+    table = LeaderTable(endpoints=(N1, "alias:2379"))
+    table.observe("alias:2379", update_of(FIRST, N1), 0.0)
+    table.observe(N1, update_of(FIRST, N1), table.pause_s("alias:2379") + table.election_timeout_s)
+    for address in table.endpoints:
+        table.on_lost(address)
+    with pytest.raises(Replaced):
+        table.observe("alias:2379", update_of(STRANGER, N1), 60.0)
