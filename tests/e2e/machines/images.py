@@ -29,6 +29,7 @@ VERSION = metadata.version("raftd")
 NEXT_VERSION = f"{VERSION}.1"
 """That of `Images.next`."""
 EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "4172837c"
+LAST_VERSION = "0.1.0"
 BEFORE_STACK_SETTINGS, BEFORE_MASKED_NGINX = "815443fa", "d6846621"
 PYTHON = Path("/usr/bin/python3")
 """The host's own builds the layers, because earlier releases may not support the one that runs the tests."""
@@ -133,6 +134,19 @@ class Images:
             call(ROOT / "deploy/debian/build.sh", wheel, directory, "--wheels", release / "wheels")
 
         return Download(self._cached("upgrade", _sources(), build))
+
+    def package_of(self, commit):
+        """The package of an earlier release, in a folder named by its commit."""
+
+        def build(layer):
+            release = self.of_commit(commit).layer / "releases" / commit
+            (wheel,) = release.glob("raftd-*.whl")
+            with TemporaryDirectory(dir=self._cache) as scratch:
+                tree = unpack_release(commit, Path(scratch), (*INSTALLABLE, "CHANGELOG.md", "docs"))
+                directory = Download(layer).files / commit
+                call(tree / "deploy/debian/build.sh", wheel, directory, "--wheels", release / "wheels")
+
+        return Download(self._cached(f"package_{commit}", [], build))
 
     def earlier(self):
         def build(layer):

@@ -47,6 +47,7 @@ RECOVERIES = (
 UPGRADES = (
     "e2e/machines/test_cluster_life.py",
     "e2e/machines/test_later_deliveries.py",
+    "e2e/machines/test_package_upgrade.py",
     "e2e/machines/test_upgrade_behind_nginx.py",
     "e2e/machines/test_upkeep.py",
 )

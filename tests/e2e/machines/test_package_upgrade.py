@@ -1,0 +1,64 @@
+"""Five machines go from the last release's Debian package to this one's and back, by apt and without
+`deliver`, while a client writes."""
+
+import json
+
+import pytest
+
+from tests.e2e.machines import WITH_PACKAGE
+from tests.e2e.machines.images import LAST, LAST_VERSION, VERSION
+from tests.e2e.machines.load import Load
+from tests.e2e.machines.manual import NODES
+from tests.e2e.machines.site import FIVE, INSTALL, Site
+
+pytestmark = WITH_PACKAGE
+
+_, SETUP, *_ = INSTALL["Five machines"]
+INSTALL_LAST = f"apt-get install --yes --allow-downgrades /checkout/{LAST}/raftd_*.deb"
+INSTALL_PRESENT = "apt-get install --yes /checkout/raftd_*.deb"
+RESTART = "/opt/raftd/venv/share/raftd/rolling-restart.sh && systemctl try-restart raftd-backup"
+
+
+@pytest.fixture(scope="module")
+def site(fleet, images, tmp_path_factory):
+    made = Site(fleet, images, images.packaged(), images.package_of(LAST), installer=INSTALL_LAST)
+    made.launch(FIVE)
+    made.pause_daily_renewal()
+    made.trust_host_keys()
+    made.laptop.shell(f"{SETUP.command} && clientctl deliver --enable-auth")
+    made.load = Load(made["app"], tmp_path_factory.mktemp("site"), "app/load/")
+    made.load.start()
+    yield made
+    made["app"].cut_power()
+    made.load.stop()
+
+
+def is_leader(machine):
+    (first, *_) = json.loads(machine.shell("clientctl endpoint status -w json"))
+    members = json.loads(machine.shell("clientctl member list -w json"))["members"]
+    return any((it["name"], it["ID"]) == (machine.name, first["Status"]["leader"]) for it in members)
+
+
+def restart_in_turn(site, version):
+    """Yield each server's name once it runs this version, the leader's last."""
+    for name in ["p1", *sorted(NODES, key=lambda it: is_leader(site[it]))]:
+        site[name].shell(RESTART)
+        pid = site[name].shown(f"raftd@{name}" if name in NODES else "proxyd", "MainPID")
+        assert site[name].run("cat", f"/proc/{pid}/cmdline").startswith(f"/opt/raftd/releases/{version}-")
+        site.load.check()
+        yield name
+
+
+def test_the_upgrade(site):
+    for machine in site.machines.values():
+        machine.run("sh", "-c", INSTALL_PRESENT)
+    reports = [site.laptop.attempt("clientctl doctor").stdout for _ in restart_in_turn(site, VERSION)]
+    assert [(VERSION in it, LAST_VERSION in it) for it in reports] == [*[(True, True)] * 3, (True, False)]
+    site.check_that_all_is_well()
+
+
+def test_the_rollback(site):
+    for machine in site.machines.values():
+        machine.run("sh", "-c", INSTALL_LAST)
+    assert sorted(restart_in_turn(site, LAST_VERSION)) == [*NODES, "p1"]
+    site.check_that_all_is_well()
