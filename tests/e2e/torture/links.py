@@ -1,16 +1,18 @@
 """Drops, delays and slows packets at the bridge of a run. Every command names a namespace of that run."""
 
+import json
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 import trio
 
-from bench.clusters.netns import HUB_ADDRESS, PEER_PORT, Network, run_tool
+from bench.clusters.netns import COMMAND_TIMEOUT_S, HUB_ADDRESS, PEER_PORT, Network, run_tool
 from tests.e2e.torture.delay_line import TAP, DelayLine, Delays
 
 HUB = "hub"
 """Stands for proxies and clients, beside the names of nodes."""
 SUBNET = f"{Network.address(0)}/24"
+UNLIMITED = "10gbit"
 NARROW = ("rate", "256kbit", "burst", "4kb", "latency", "300ms")
 
 Way = tuple[str, str]
@@ -66,9 +68,15 @@ class Links:
     async def _shaping(self, node: str, rate: str, hook: str, condition: str) -> AsyncIterator[None]:
         hub, device = self._network.hub, ("dev", _port(node))
         await _within(hub, "tc", "qdisc", "add", *device, "root", "handle", "1:", "htb")
-        await _within(hub, "tc", "class", "add", *device, "classid", "1:1", "htb", "rate", rate)
+        at_rate = (*device, "classid", "1:1", "htb", "rate")
+        await _within(hub, "tc", "class", "add", *at_rate, rate)
         async with self._filtering("bridge", [hook], f'{condition} meta priority set "1:1"'):
             yield
+            await _within(hub, "tc", "class", "change", *at_rate, UNLIMITED)
+        # Deleting the queue would drop a whole window of packets, and TCP would be silent for seconds.
+        with trio.fail_after(COMMAND_TIMEOUT_S):
+            while await _queued_packets(hub, _port(node)):
+                pass
         await _within(hub, "tc", "qdisc", "delete", *device, "root")
 
     async def reset_connections(self, name: str) -> None:
@@ -88,6 +96,12 @@ class Links:
 
 async def _within(namespace: str, *command: str) -> None:
     await trio.to_thread.run_sync(run_tool, "ip", "netns", "exec", namespace, *command)
+
+
+async def _queued_packets(namespace: str, device: str) -> int:
+    command = ["tc", "-netns", namespace, "-json", "-statistics", "qdisc", "show", "dev", device]
+    shown = await trio.run_process(command, capture_stdout=True)
+    return sum(queue["qlen"] for queue in json.loads(shown.stdout))
 
 
 def _number(node: str) -> int:
