@@ -152,7 +152,9 @@ def _with_majority(situation: Situation, column: Column) -> Cell:
             ):
                 return NO_PROMISE  # it must first apply the writes that it has acknowledged as the leader
             return Cell(FAILOVER_S, FAILOVER_S) if column.call in SERVED_WHILE_BEHIND else NO_PROMISE
-        if is_silent or column.call == "lock":
+        # A member that lags but reaches the leader now and then refuses no call: it lets them wait.
+        is_waiting = situation.lags and column.call not in (*SERVED_WHILE_BEHIND, "readyz")
+        if is_silent or is_waiting or column.call == "lock":
             return NO_PROMISE
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE}))
     if situation.effect is Effect.SLOW_NETWORK and (column.call, column.route) == ("watch", PROXY):

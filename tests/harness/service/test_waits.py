@@ -10,6 +10,7 @@ ALL_FULL = Situation(Effect.FULL_DISK, frozenset({"n1", "n2", "n3"}), True, Fals
 ALL_SLOW = ALL_FULL._replace(effect=Effect.SLOW_DISK, sync_s=1.2)
 MILD = ONE_OUT._replace(effect=Effect.MILD)
 THIN_LINK = MILD._replace(lags=True)
+FLAPPING = ONE_OUT._replace(recurs=True, lags=True)
 REBOOTED = ALL_SLOW._replace(reboots=True, is_over=True)
 ONE_LATE = ONE_OUT._replace(effect=Effect.SLOW_NETWORK, recurs=True)
 GET = Column("get", PROXY)
@@ -48,6 +49,10 @@ def waits_of(situation, column, *attempts):
         (THIN_LINK, Column("put", NODE, "n1"), [(0, 1, UNAVAILABLE), (1, 2, SERVED)], False),
         (THIN_LINK, Column("put", NODE, "n2"), [(0, 5, SERVED)], False),
         (THIN_LINK, Column("short keepalive", NODE, "n1"), [(0, 5, SERVED)], False),
+        (FLAPPING, Column("get", NODE, "n1"), [(3, 8, SERVED)], True),
+        (FLAPPING, Column("short keepalive", NODE, "n1"), [(3, 8, SERVED)], False),
+        (FLAPPING, Column("readyz", NODE, "n1"), [(3, 8, SERVED)], False),
+        (FLAPPING, GET, [(3, 8, SERVED)], False),
         (ONE_LATE, Column("watch", PROXY), [(0, 9, SERVED)], True),
         (ONE_LATE, Column("watch", PROXY), [(0, 16, SERVED)], False),
         (ONE_LATE, GET, [(0, 9, SERVED)], False),

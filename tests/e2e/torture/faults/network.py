@@ -157,7 +157,7 @@ FAULTS = (
     _cut(one_link_cut, ONE_NODE),
     *(_cut(ways, ANY_NODES, (), Effect.SILENT) for ways in (clients_cut, answers_lost)),
     *(_cut(ways, SHAPE) for ways in (bridge, chain, ring, star)),
-    Fault(flapping, ONE_NODE, recurs=True),
+    Fault(flapping, ONE_NODE, recurs=True, lags=True),
     Fault(large_packets_lost, ANY_NODES, (), effect=Effect.SILENT),
     *(
         Fault(act, ANY_NODES, (), effect=Effect.SLOW_NETWORK, recurs=True)
