@@ -17,6 +17,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.stream import StreamEnded
 from tests.harness.service.table import (
+    EXPIRING_TTL_S,
     FAILOVER_S,
     LIBRARY,
     NO_SPACE,
@@ -39,7 +40,7 @@ TIMEOUT_S = 2.5
 SLOW_WRITE_BYTES_PER_S = 100_000
 """Of each route, so that all together fit into a thin link."""
 SET_UP_S = 60.0
-EXPIRING_TTL_S, LOCK_TTL_S, SHORT_TTL_S, LONG_TTL_S = 2, 10, 60, 3600
+LOCK_TTL_S, SHORT_TTL_S, LONG_TTL_S = 10, 60, 3600
 FAILURES = (KeyValueError, Status, StreamEnded, OSError, trio.BrokenResourceError)
 
 

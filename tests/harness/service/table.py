@@ -17,6 +17,8 @@ SLOWNESS_S = 10.0
 """For a proxy to tell a member that answers late from one that is busy."""
 RESTART_S = 20.0
 """To start all members and replay their logs, or for TCP to end its backoff."""
+EXPIRING_TTL_S = 2
+"""The TTL of the leases whose expiry is timed."""
 SYNCS_PER_WRITE = 4
 """A write may wait behind a commit of the log, which takes two syncs, and behind another write."""
 
@@ -159,7 +161,9 @@ def _with_majority(situation: Situation, column: Column) -> Cell:
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE}))
     if situation.effect is Effect.SLOW_NETWORK and (column.call, column.route) == ("watch", PROXY):
         return Cell(SLOWNESS_S + PROMPT_S)  # it shares a stream with the load's watch, which falls behind
-    return Cell(SILENCE_S if is_silent and column.route == LIBRARY else FAILOVER_S)
+    # A new leader gives a lease its full TTL again, which runs out only after the failover.
+    prolonged_s = EXPIRING_TTL_S if column.call == "expiry" and situation.strikes_leader else 0
+    return Cell(SILENCE_S if is_silent and column.route == LIBRARY else FAILOVER_S, PROMPT_S + prolonged_s)
 
 
 def _at_all(situation: Situation, column: Column) -> Cell:

@@ -11,6 +11,7 @@ ALL_SLOW = ALL_FULL._replace(effect=Effect.SLOW_DISK, sync_s=1.2)
 MILD = ONE_OUT._replace(effect=Effect.MILD)
 THIN_LINK = MILD._replace(lags=True)
 FLAPPING = ONE_OUT._replace(recurs=True, lags=True)
+LEADER_OUT = ONE_OUT._replace(strikes_leader=True)
 REBOOTED = ALL_SLOW._replace(reboots=True, is_over=True)
 ONE_LATE = ONE_OUT._replace(effect=Effect.SLOW_NETWORK, recurs=True)
 GET = Column("get", PROXY)
@@ -52,6 +53,10 @@ def waits_of(situation, column, *attempts):
         (FLAPPING, Column("get", NODE, "n1"), [(3, 8, SERVED)], True),
         (FLAPPING, Column("short keepalive", NODE, "n1"), [(3, 8, SERVED)], False),
         (FLAPPING, Column("readyz", NODE, "n1"), [(3, 8, SERVED)], False),
+        (LEADER_OUT, Column("expiry", PROXY), [(4, 6, SERVED)], True),
+        (LEADER_OUT, Column("expiry", PROXY), [(4, 8, SERVED)], False),
+        (LEADER_OUT, GET, [(4, 6, SERVED)], False),
+        (ONE_OUT, Column("expiry", PROXY), [(4, 6, SERVED)], False),
         (FLAPPING, GET, [(3, 8, SERVED)], False),
         (ONE_LATE, Column("watch", PROXY), [(0, 9, SERVED)], True),
         (ONE_LATE, Column("watch", PROXY), [(0, 16, SERVED)], False),
