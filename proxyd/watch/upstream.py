@@ -8,7 +8,7 @@ the others have compacted that revision.
 import math
 import random
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -112,7 +112,7 @@ class Sources:
         patience_s: float = 0.0,
         *,
         wants_large_read: bool = False,
-        feeds: Iterable[Feed] = (),
+        feeds: Collection[Feed] = (),
     ) -> bool:
         """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has ranked
         better for `patience_s` and can resume the `feeds`. Return True if the node has died, and not just
@@ -143,7 +143,7 @@ class Sources:
         return (failure is not None and failure.code == errors.UNAVAILABLE) or not view.live
 
     async def _leave_for_better_node(
-        self, view: NodeView, feeds: Iterable[Feed], scope: trio.CancelScope, patience_s: float
+        self, view: NodeView, feeds: Collection[Feed], scope: trio.CancelScope, patience_s: float
     ) -> None:
         is_over, stays_until, left_distant_at = False, -math.inf, self._left_distant_at
         while not is_over:
@@ -152,7 +152,9 @@ class Sources:
                     await self._table.wait_change()
             if trio.current_time() < left_distant_at + SLOWED_WITHIN_S:
                 stays_until = left_distant_at + STAY_AT_SLOWED_S
-            with trio.move_on_after(patience_s) as waiting:
+            # A node that has served every feed is no longer collecting their history.
+            has_served = bool(feeds) and all(feed.is_served for feed in feeds)
+            with trio.move_on_after(0 if has_served else patience_s) as waiting:
                 while self._should_leave(view, feeds, stays_until):
                     await self._table.wait_change()
             is_over = waiting.cancelled_caught
@@ -196,9 +198,9 @@ class Upstream:
         self._served = 0
         """The number of responses that have advanced a feed."""
         self._patience_s = 0.0
-        """How long to stay with a node although another ranks better. It grows while no node advances the
-        feeds: a node that is collecting very many events is slow to respond, and the next one would have to
-        start over."""
+        """How long to stay with a node that has yet to serve the feeds, although another ranks better. It
+        grows while no node advances them: a node that is collecting very many events is slow to respond, and
+        the next one would have to start over."""
 
     def add(self, feed: Feed) -> None:
         self._feeds[feed] = None

@@ -10,7 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from proxyd import config
 from proxyd.watch.events import EventBatch, Part
 from proxyd.watch.feed import ClientWatch, Feed, Kept
-from proxyd.watch.upstream import LOST_TEXT
+from proxyd.watch.upstream import LOST_TEXT, PATIENCE_MAX_S
 from raftd.shared.errors import NO_ANSWER
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
@@ -224,6 +224,22 @@ async def test_a_follower_that_hears_no_leader_serves_no_watches(
     revision = setting.cluster.write(b"a")
     await client.until_revision(revision)
     assert cut_off not in serving(setting)
+
+
+@pytest.mark.parametrize("has_served", [True, False])
+async def test_patience_ends_once_a_node_has_served_all_watches(autojump_clock, setting, has_served):
+    for node in setting.cluster.nodes.values():
+        node.watching.holds_progress = not has_served
+    setting.proxy.anonymous.shared_watches.upstream._patience_s = PATIENCE_MAX_S
+    client = WatchClient(setting)
+    await client.create(b"a")
+    await wait_all_tasks_blocked()
+    (stalled,) = serving(setting)
+    stalled.watching.frozen, stalled.leader = True, 0
+    stalled.tell()
+    began_at = trio.current_time()
+    await client.until_revision(setting.cluster.write(b"a"))
+    assert trio.current_time() - began_at == pytest.approx(0 if has_served else PATIENCE_MAX_S, abs=1)
 
 
 async def test_the_next_node_may_be_behind(autojump_clock: MockClock, setting: Setting) -> None:
