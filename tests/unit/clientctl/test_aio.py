@@ -1,7 +1,9 @@
 """The client for asyncio, against a server in this process."""
 
 import asyncio
+import threading
 from collections.abc import Coroutine, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -79,6 +81,56 @@ def test_a_lost_lock_cancels_its_block(cluster: Cluster) -> None:
             assert task.cancelling() == 0
             async with client.lock("name"):
                 await client.put("k", "v")
+
+    run(main())
+
+
+async def until_cancelled_by_a_loss(client: Client, lock) -> None:
+    """Return when the task has been cancelled, as a block that catches the cancellation does."""
+    with suppress(asyncio.CancelledError):
+        await client.lease_revoke(lock.lease.id)
+        await asyncio.Event().wait()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("raised", [ZeroDivisionError, asyncio.CancelledError])
+def test_a_lost_lock_hides_no_error_and_no_other_cancellation(cluster: Cluster, raised) -> None:
+    async def hold(client: Client) -> None:
+        async with client.lock("name", ttl=2) as lock:
+            await until_cancelled_by_a_loss(client, lock)
+            if raised is not asyncio.CancelledError:
+                raise raised
+            asyncio.current_task().cancel()
+            await asyncio.Event().wait()
+
+    async def main() -> None:
+        async with Client([cluster.endpoint]) as client:
+            with pytest.raises(raised):
+                await asyncio.create_task(hold(client))
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_block_ends_with_its_lease_even_if_the_clients_thread_is_stuck(cluster: Cluster) -> None:
+    may_continue = threading.Event()
+
+    async def hold(client: Client) -> None:
+        async with client.lock("name", ttl=2) as lock:
+            lease = lock.lease.on_trio
+            first_deadline = lease._deadline
+            while lease._deadline == first_deadline:
+                await client.get("k")
+            client.thread.call_soon(may_continue.wait)
+            try:
+                await asyncio.Event().wait()
+            finally:
+                may_continue.set()
+
+    async def main() -> None:
+        async with Client([cluster.endpoint]) as client:
+            with pytest.raises(LeaseLost):
+                await hold(client)
 
     run(main())
 

@@ -83,6 +83,21 @@ async def test_it_reloads_when_its_events_are_compacted(endpoint_of_either, writ
             assert await cache.wait(revision, timeout=BOUND_S) == {b"c/new": b"2"}
 
 
+async def test_a_confirmation_undoes_no_event_that_has_overtaken_it(endpoint_of_either, writer, monkeypatch):
+    async with Client([endpoint_of_either]) as client, client.cache("c/", stale_after=BOUND_S) as cache:
+        get = client.get
+
+        async def overtaken_get(*arguments, **options):
+            reply = await get(*arguments, **options)
+            monkeypatch.undo()
+            await cache.wait((await client.put("c/a", "1")).header.revision, timeout=BOUND_S)
+            return reply
+
+        monkeypatch.setattr(client, "get", overtaken_get)
+        await cache._follower._confirm()
+        assert cache == {b"c/a": b"1"}
+
+
 def test_asyncio(endpoint_of_either, writer):
     async def follow():
         async with aio.Client([endpoint_of_either]) as client, client.cache("c/") as cache:
