@@ -85,6 +85,23 @@ def test_a_lost_lock_cancels_its_block(cluster: Cluster) -> None:
     run(main())
 
 
+def test_closing_the_client_cancels_the_block_of_its_lock(cluster: Cluster) -> None:
+    async def hold(client: Client, is_held: asyncio.Event) -> None:
+        async with client.lock("name", ttl=3600):
+            is_held.set()
+            await asyncio.Event().wait()
+
+    async def main() -> None:
+        client, is_held = Client([cluster.endpoint]), asyncio.Event()
+        holder = asyncio.create_task(hold(client, is_held))
+        await is_held.wait()
+        await client.close()
+        with pytest.raises(ClientClosed):
+            await holder
+
+    run(main())
+
+
 async def until_cancelled_by_a_loss(client: Client, lock) -> None:
     """Return when the task has been cancelled, as a block that catches the cancellation does."""
     with suppress(asyncio.CancelledError):

@@ -7,6 +7,7 @@ import trio
 
 from clientctl import aio, sync
 from clientctl.client import Client
+from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, WaitTimeout
 from clientctl.requests import delete_request, put_request
 from raftd.testing import Cluster
@@ -96,6 +97,17 @@ async def test_a_confirmation_undoes_no_event_that_has_overtaken_it(endpoint_of_
         monkeypatch.setattr(client, "get", overtaken_get)
         await cache._follower._confirm()
         assert cache == {b"c/a": b"1"}
+
+
+async def test_it_is_not_trusted_once_its_client_has_seen_another_lineage(endpoint_of_either, monkeypatch):
+    async with Client([endpoint_of_either]) as client, client.cache("c/", stale_after=BOUND_S) as cache:
+        snapshot, seen = cache.snapshot(), Seen()
+        assert not cache.is_stale
+        seen.on_lineage(snapshot.cluster_id ^ 1)
+        monkeypatch.setattr(cache._follower, "_seen", seen)
+        assert cache.is_stale
+        with pytest.raises(WaitTimeout):
+            await cache.wait(snapshot.revision, timeout=0)
 
 
 def test_asyncio(endpoint_of_either, writer):
