@@ -109,7 +109,9 @@ async def test_the_program_with_tls_runs_twice(monkeypatch, tmp_path):
 
 @pytest.mark.slow
 def test_no_program_has_an_any(tmp_path: Path):
-    for name, program in PROGRAMS.items():
+    # The reader generates `stubs` from the same files as the package `proto`.
+    follower = PROGRAMS[FOLLOWER].replace("from stubs import", "from proto import")
+    for name, program in (PROGRAMS | {FOLLOWER: follower}).items():
         settings = "# mypy: allow-any-expr\n" * (name == SERVICE)  # FastAPI's own types have `Any`
         (tmp_path / f"{name}.py").write_text(f"{settings}ENDPOINTS: list[str] = []\n{program}")
     (tmp_path / "typo.py").write_text("from clientctl import Cleint\n")
