@@ -123,6 +123,18 @@ def test_a_new_machine_is_compared_with_the_others(file, texts, marks):
     assert [text[text.index("from") :] for text in marked(seen)] == marks
 
 
+@pytest.mark.parametrize("is_returning", [False, True])
+def test_settings_that_a_moved_backup_has_left_behind_count_only_if_it_returns(tmp_path, is_returning):
+    low, high = (f"{URL}{LIMIT}{size}\n" for size in ("20MB", "20GB"))
+    (tmp_path / "etc/raftd").mkdir(parents=True)
+    (tmp_path / "etc/raftd/backup.env").write_text(low)
+    preview = Reply(**Receiver({"backup.env": low} if is_returning else {}, str(tmp_path)).preview())
+    seen = observed()
+    seen.previews["p1"] = preview._replace(node=seen.previews["p1"].node)
+    seen.previews["n1"] = seen.previews["n1"]._replace(retention=retention_in({"backup.env": high}))
+    assert marked(seen) == ["p1: change the backup's size limit from 20GB to 20MB"] * is_returning
+
+
 @pytest.mark.parametrize(
     ("old", "new", "marks"),
     [
