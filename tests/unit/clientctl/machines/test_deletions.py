@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from clientctl.tools.machines.describe.last_seen import LastSeen
-from clientctl.tools.machines.raftd_python.receiver import EMPTY, Receiver
+from clientctl.tools.machines.raftd_python.receiver import EMPTY, MEMBER, Receiver
 from clientctl.tools.machines.raftd_python.retention import retention_in
 from clientctl.tools.machines.ssh.remote import Reply
 from tests.unit.clientctl.machines.observations import EDITION, observed, plan
@@ -169,12 +169,12 @@ def test_without_a_record_the_delivered_description_tells_the_limit(url, machine
     assert marked(seen) == ["p1: change the backup's size limit from 20GB to 20MB"] * is_marked
 
 
-@pytest.mark.parametrize("is_founded", [False, True])
-def test_a_first_delivery_that_is_resumed_asks_nothing(is_founded):
-    seen = observed(EMPTY, is_founded=is_founded)
+@pytest.mark.parametrize(("state", "is_founded"), [(EMPTY, False), (EMPTY, True), (MEMBER, False)])
+def test_only_a_first_delivery_that_is_resumed_asks_nothing(state, is_founded):
+    seen = observed(state, is_founded=is_founded)
     more, less = (retention_in({"backup.env": f"{LIMIT}{size}"}) for size in ("9GB", "1GB"))
     seen.previews["p1"] = Reply(node=EMPTY, retention=more, coming_retention=less)
-    assert bool(marked(seen)) == is_founded
+    assert bool(marked(seen)) == (is_founded or state == MEMBER)
 
 
 def test_no_secret_leaves_the_machine():
