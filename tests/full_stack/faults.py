@@ -96,10 +96,15 @@ class Faults:
 
     @means("swaps addresses with {node}", feature=SCRIPTED)
     def swap_addresses(self, server: Server, node: str) -> None:
-        other = self._cluster.servers[self._cluster.server_in(node)]
-        server.address, other.address = other.address, server.address
-        self.kill(server, 0)
-        self.kill(other, 0)
+        """Both stay unless the proxies know two members' addresses: none follows if all members move."""
+        cluster = self._cluster
+        other = cluster.servers[cluster.server_in(node)]
+        tables = [table for name in cluster.proxies if (table := cluster.servers[name].table)]
+        if tables and all(sum(bool(it.client_urls) for it in table.members) > 1 for table in tables):
+            cluster.story.tell(f"{server.name} and {other.name} have swapped")
+            server.address, other.address = other.address, server.address
+            self.kill(server, 0)
+            self.kill(other, 0)
 
     @means("freezes for {seconds} s", 2)
     def freeze(self, server: Server, seconds: float) -> None:

@@ -106,6 +106,12 @@ def test_an_unsafe_change_of_members_is_noticed(name, bug, failure):
 def test_a_running_proxy_follows_nodes_that_move():
     story = simulate("--replay", STORIES / "moves.txt")
     assert len(re.findall(r"n\d moves to 127", story)) == 3
+    assert "have swapped" in story
+
+
+@pytest.mark.slow
+def test_the_only_member_keeps_its_address():
+    assert "have swapped" not in simulate("--replay", STORIES / "lone_member.txt")
 
 
 @pytest.mark.slow
