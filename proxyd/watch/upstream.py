@@ -31,6 +31,7 @@ from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, re
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.reasons import Reason
+from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.client.round_trips import SLOW_AFTER_S
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -113,17 +114,20 @@ class Sources:
         *,
         wants_large_read: bool = False,
         feeds: Collection[Feed] = (),
+        caught_up: trio.Event | None = None,
     ) -> bool:
-        """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has ranked
-        better for `patience_s` and can resume the `feeds`. Return True if the node has died, and not just
-        stopped or stalled. Raises Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`.
-        """
+        """Drive a watch stream to the node until `drive` returns, the stream ends, or another node ranks
+        better and can resume the `feeds`; until `caught_up` is set, it must do so for `patience_s`. Return
+        True if the node has died, and not just stopped or stalled. Raises Status for a permanent refusal. For
+        `wants_large_read`, see `ClientWatch`."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
         failure: Status | None = None
+        caught_up = trio.Event() if caught_up is None else caught_up
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._leave_for_better_node, view, feeds, nursery.cancel_scope, patience_s)
+            scope = nursery.cancel_scope
+            nursery.start_soon(self._leave_for_better_node, view, feeds, scope, patience_s, caught_up)
             try:
                 metadata = {CLIENT_API_VERSION: API_VERSION} if wants_large_read else None
                 async with link.stream(WATCH, metadata=metadata) as stream:
@@ -132,7 +136,7 @@ class Sources:
                 failure = status
             except (StreamEnded, OSError):
                 pass  # the node has ended the stream, or was never reached: the caller chooses the next
-            nursery.cancel_scope.cancel()
+            scope.cancel()
         if failure is not None and is_permanent(failure):
             self._refused(failure)
             raise failure
@@ -143,7 +147,12 @@ class Sources:
         return (failure is not None and failure.code == errors.UNAVAILABLE) or not view.live
 
     async def _leave_for_better_node(
-        self, view: NodeView, feeds: Collection[Feed], scope: trio.CancelScope, patience_s: float
+        self,
+        view: NodeView,
+        feeds: Collection[Feed],
+        scope: trio.CancelScope,
+        patience_s: float,
+        caught_up: trio.Event,
     ) -> None:
         is_over, stays_until, left_distant_at = False, -math.inf, self._left_distant_at
         while not is_over:
@@ -152,12 +161,10 @@ class Sources:
                     await self._table.wait_change()
             if trio.current_time() < left_distant_at + SLOWED_WITHIN_S:
                 stays_until = left_distant_at + STAY_AT_SLOWED_S
-            # A node that has served every feed is no longer collecting their history.
-            has_served = bool(feeds) and all(feed.is_served for feed in feeds)
-            with trio.move_on_after(0 if has_served else patience_s) as waiting:
-                while self._should_leave(view, feeds, stays_until):
-                    await self._table.wait_change()
-            is_over = waiting.cancelled_caught
+            with trio.move_on_after(patience_s):
+                while not caught_up.is_set() and self._should_leave(view, feeds, stays_until):
+                    await any_of(self._table.changed, caught_up)
+            is_over = self._should_leave(view, feeds, stays_until)
         if self._is_merely_distant(view):
             self._left_distant_at = trio.current_time()
         scope.cancel()
@@ -198,9 +205,11 @@ class Upstream:
         self._served = 0
         """The number of responses that have advanced a feed."""
         self._patience_s = 0.0
-        """How long to stay with a node that has yet to serve the feeds, although another ranks better. It
+        """How long to stay with a node that has yet to catch the feeds up, although another ranks better. It
         grows while no node advances them: a node that is collecting very many events is slow to respond, and
         the next one would have to start over."""
+        self._caught_up = trio.Event()
+        """Set once the current node has reported progress for all feeds."""
 
     def add(self, feed: Feed) -> None:
         self._feeds[feed] = None
@@ -255,8 +264,10 @@ class Upstream:
                 continue
             if view.address == failed:
                 await trio.sleep(redial_pause_s())
-            served, began_at = self._served, trio.current_time()
-            if await self._sources.use(view, self._drive, self._patience_s, feeds=self._feeds):
+            served, began_at, self._caught_up = self._served, trio.current_time(), trio.Event()
+            if await self._sources.use(
+                view, self._drive, self._patience_s, feeds=self._feeds, caught_up=self._caught_up
+            ):
                 self._note_loss(view.address)
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
@@ -402,6 +413,8 @@ class Upstream:
                 if feed.is_confirmed:
                     feed.on_served()
                     feed.on_progress(response.header.revision)
+            if all(feed.is_confirmed for feed in self._feeds):
+                self._caught_up.set()
             self._answered = self._sent
             if self._asked > self._sent:
                 self._work.set()

@@ -226,20 +226,50 @@ async def test_a_follower_that_hears_no_leader_serves_no_watches(
     assert cut_off not in serving(setting)
 
 
-@pytest.mark.parametrize("has_served", [True, False])
-async def test_patience_ends_once_a_node_has_served_all_watches(autojump_clock, setting, has_served):
+async def patient_client(setting, *, is_caught_up):
+    """Return a client whose proxy has the most patience with its node, and that node."""
     for node in setting.cluster.nodes.values():
-        node.watching.holds_progress = not has_served
+        node.watching.holds_progress = not is_caught_up
     setting.proxy.anonymous.shared_watches.upstream._patience_s = PATIENCE_MAX_S
     client = WatchClient(setting)
     await client.create(b"a")
+    await client.until_revision(setting.cluster.write(b"a"))
     await wait_all_tasks_blocked()
-    (stalled,) = serving(setting)
-    stalled.watching.frozen, stalled.leader = True, 0
-    stalled.tell()
+    (node,) = serving(setting)
+    return client, node
+
+
+async def seconds_until_an_event(setting, client):
     began_at = trio.current_time()
     await client.until_revision(setting.cluster.write(b"a"))
-    assert trio.current_time() - began_at == pytest.approx(0 if has_served else PATIENCE_MAX_S, abs=1)
+    return trio.current_time() - began_at
+
+
+@pytest.mark.parametrize("has_new_watch", [False, True])
+@pytest.mark.parametrize("is_caught_up", [True, False])
+async def test_patience_lasts_until_a_node_has_caught_the_watches_up(
+    autojump_clock, setting, is_caught_up, has_new_watch
+):
+    client, stalled = await patient_client(setting, is_caught_up=is_caught_up)
+    stalled.watching.frozen = True
+    if has_new_watch:
+        await WatchClient(setting).create(b"other")
+        await wait_all_tasks_blocked()
+    stalled.leader = 0
+    stalled.tell()
+    expected_s = 0 if is_caught_up else PATIENCE_MAX_S
+    assert await seconds_until_an_event(setting, client) == pytest.approx(expected_s, abs=1)
+
+
+async def test_catching_up_ends_a_patience_that_is_already_running(autojump_clock, setting):
+    client, stalled = await patient_client(setting, is_caught_up=False)
+    stalled.leader = 0
+    stalled.tell()
+    await wait_all_tasks_blocked()
+    stalled.watching.release_progress()
+    await wait_all_tasks_blocked()
+    stalled.watching.frozen = True
+    assert await seconds_until_an_event(setting, client) < 1
 
 
 async def test_the_next_node_may_be_behind(autojump_clock: MockClock, setting: Setting) -> None:
