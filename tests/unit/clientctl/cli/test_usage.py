@@ -1,6 +1,7 @@
 """`top`, `du` and members' names, against a real node."""
 
 import json
+import re
 
 import pytest
 
@@ -60,9 +61,11 @@ def test_du_lists_the_largest_first(ask):
 def test_members_are_named_except_by_etcdctl(ask, node):
     (status,) = json.loads(ask("endpoint", "status", "-w", "json"))
     name, member = status["Name"], status["Status"]["header"]["member_id"]
-    assert ask("endpoint", "status") == ask("endpoint", "status", as_etcdctl=True).replace(
-        "\n", f", {name}\n"
+    # The node's first flush can come between the two commands, and grow the database.
+    named, unnamed = (
+        re.sub(r", \d+ kB,", ", SIZE,", ask("endpoint", "status", as_etcdctl=it)) for it in (False, True)
     )
+    assert named == unnamed.replace("\n", f", {name}\n")
     with node.client() as client:
         request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=member, alarm="NOSPACE")
         client.call_once(ALARM, request)
