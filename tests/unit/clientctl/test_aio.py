@@ -87,7 +87,7 @@ def test_a_lost_lock_cancels_its_block(cluster: Cluster) -> None:
 
 def test_closing_the_client_cancels_the_block_of_its_lock(cluster: Cluster) -> None:
     async def hold(client: Client, is_held: asyncio.Event) -> None:
-        async with client.lock("name", ttl=3600):
+        async with client.lock("never released", ttl=3600):  # the other tests share the cluster
             is_held.set()
             await asyncio.Event().wait()
 
