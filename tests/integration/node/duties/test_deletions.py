@@ -25,6 +25,8 @@ def may_resume(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     take_step = machine.background_step
     machine.background_step = lambda transaction: bool(allowed) and take_step(transaction)
     monkeypatch.setattr(core, "StateMachine", lambda: machine)
+    # `is_deleting` reads the disk, which shows the progress only after a flush.
+    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1000)
     return allowed
 
 
@@ -101,10 +103,7 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_resume
 
 
 @pytest.mark.slow
-async def test_a_lease_with_interleaved_keys_is_revoked(
-    tmp_path: Path, may_resume: list[bool], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1000)
+async def test_a_lease_with_interleaved_keys_is_revoked(tmp_path: Path, may_resume: list[bool]) -> None:
     left = len(KEYS) // 2
     async with serving(tmp_path, 3) as members:
         leader, (follower, _) = await members.leader(), await members.followers()

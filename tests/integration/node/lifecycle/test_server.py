@@ -169,6 +169,7 @@ async def test_a_storage_error_while_writing_fences(
     tmp_path: Path, ports: PortGuard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazards 61–63: the node ends, nothing is acknowledged, and it does not start again before a reboot."""
+    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 100)
     async with about_to_end(tmp_path, ports, Fenced, "is fenced by a storage error") as member:
 
         def fail(*arguments: object) -> None:
@@ -311,6 +312,7 @@ async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> Non
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(store.data, "commit", hang)
             await (await members.leader()).put(b"k", b"v")
+            await member.get(b"k")  # the follower has now applied the put, so there is something to flush
             member.node.tables.request_flush(member.node.answered_index)
             await until(is_hanging.is_set)
             assert member.process.why_not_alive() == ""
