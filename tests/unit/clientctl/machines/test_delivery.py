@@ -201,6 +201,7 @@ def test_the_choice_not_to_compile_is_remembered(deliver, monkeypatch):
 
 
 @pytest.mark.parametrize("has_auth", [True, False])
+@pytest.mark.slow
 def test_a_new_directory_advises_authentication_only_where_it_is_off(
     made, deliver, monkeypatch, capsys, has_auth
 ):
