@@ -136,14 +136,20 @@ def test_gunicorn_with_preload(save, tmp_path):
 
 
 def test_a_fork_without_pythons_hooks(save):
-    """As uWSGI makes it."""
+    """As uWSGI makes it. The child must give no work to an idle Trio worker of its parent.
+
+    That worker is a stand-in. A real one waits for a lock, and from Python 3.14 on, such a wait can make the
+    child crash in `_PyParkingLot_Unpark`, with or without a client.
+    """
     program = """
-import ctypes, threading
+import ctypes, threading, unittest.mock
+from trio._core import _thread_cache
+_thread_cache.IDLE_TIMEOUT = 0.01
 client.put("parent", "")
 client.close()
-for thread in threading.enumerate():
-    if thread.name == "clientctl":
-        thread.join()  # only Trio's idle workers remain, and they do not want the GIL
+while others := set(threading.enumerate()) - {threading.main_thread()}:
+    others.pop().join()
+_thread_cache.THREAD_CACHE._idle_workers[unittest.mock.Mock()] = None
 if ctypes.PyDLL(None).fork():
     sys.exit(os.wait()[1] != 0)
 connect().put("child", "")
