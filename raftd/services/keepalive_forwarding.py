@@ -75,29 +75,33 @@ class KeepAliveForwarder:
         while True:
             while not self._waiting:
                 await self._arrival.park()
-            batch = self._next_batch()
-            try:
-                answers = await self._exchange(batch)
-            except Exception as error:  # fail only this batch's callers
-                for pending in batch:
-                    self._pending -= len(pending.ids)
-                    pending.call.fail(error)
-                continue
-            if answers is None:
-                self._waiting.extendleft(reversed(batch))
-                with trio.move_on_after(POLL_S):
-                    await self._node.soft_state_changed.wait()
-                self._drop_abandoned()
-                continue
-            start = 0
+            await self._forward_next_batch()
+
+    async def _forward_next_batch(self) -> None:
+        """Answer a batch, or queue it again. In `run`, these variables would keep it while the node idles."""
+        batch = self._next_batch()
+        try:
+            answers = await self._exchange(batch)
+        except Exception as error:  # fail only this batch's callers
             for pending in batch:
-                end = start + len(pending.ids)
-                self._pending -= end - start
-                try:
-                    pending.done(answers[start:end])
-                except Exception as error:
-                    pending.call.fail(error)
-                start = end
+                self._pending -= len(pending.ids)
+                pending.call.fail(error)
+            return
+        if answers is None:
+            self._waiting.extendleft(reversed(batch))
+            with trio.move_on_after(POLL_S):
+                await self._node.soft_state_changed.wait()
+            self._drop_abandoned()
+            return
+        start = 0
+        for pending in batch:
+            end = start + len(pending.ids)
+            self._pending -= end - start
+            try:
+                pending.done(answers[start:end])
+            except Exception as error:
+                pending.call.fail(error)
+            start = end
 
     def _next_batch(self) -> list[_Pending]:
         batch = [self._waiting.popleft()]

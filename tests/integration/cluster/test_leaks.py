@@ -24,6 +24,7 @@ from raftd.duties.health.waits import Waits
 from raftd.kv import TABLES
 from raftd.kv.limits import LIMITS
 from raftd.kv.mvcc.version_cache import VersionCache
+from raftd.services.keepalive_forwarding import _Pending
 from raftd.shared.backlog import Backlog
 from raftd.shared.pb import lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -288,6 +289,22 @@ async def leaks_of(kind, directory):
 @pytest.mark.parametrize("kind", KINDS)
 async def test_nothing_is_left_behind(kind, tmp_path, cheap_hashes):
     assert await leaks_of(kind, tmp_path) == {}
+
+
+async def test_an_idle_node_keeps_no_answered_keepalive_or_ttl_query(tmp_path):
+    """The census finds the last batch only if it happens to be a large one."""
+
+    def count_requests():
+        return sum(type(each) is _Pending for each in gc.get_objects())
+
+    async with serving(tmp_path, 1) as members:
+        member, before = members.all[0], count_requests()
+        granted = await member.call(LEASE["LeaseGrant"], rpc.LeaseGrantRequest(TTL=MONTH_S))
+        await member.call(LEASE["LeaseTimeToLive"], rpc.LeaseTimeToLiveRequest(ID=granted.ID))
+        async with member.channel.stream(LEASE["LeaseKeepAlive"]) as stream:
+            await stream.send(rpc.LeaseKeepAliveRequest(ID=granted.ID))
+            await stream.receive_all()
+            assert count_requests() <= before
 
 
 @pytest.mark.slow
