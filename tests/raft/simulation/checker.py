@@ -258,7 +258,7 @@ class Checker:
         if raft.commit_index != view.commit_index:
             self._commit_advanced(node, view, raft.commit_index)
         for envelope in ready.messages_after_write:
-            self._check_match_claim(node, view, envelope)
+            self._check_match_claim(node, view, envelope, ready.entries)
 
     def _hard_state_changed(self, node: "Node", view: View, new: HardState) -> None:
         old = view.hard_state
@@ -381,12 +381,16 @@ class Checker:
             if other_view.role is Role.LEADER and other_view.term > view.term:
                 self._require_complete(other_view, other, other_view.term)
 
-    def _check_match_claim(self, node: "Node", view: View, envelope: Envelope) -> None:
+    def _check_match_claim(self, node: "Node", view: View, envelope: Envelope, written: list[Entry]) -> None:
         """A success says "equal to yours up to here" (hazard 23): compare with the log of that leader."""
         message = envelope.message
         if type(message) is not AppendEntriesReply or not message.success:
             return
         index = message.match_index
+        if written and message.term < view.term:
+            # A newer leader may have replaced the entries later in this turn. It was elected without them, so
+            # they have no majority; `_newly_committed` would find it if they were committed all the same.
+            index = min(index, written[0].index - 1)
         require(index <= len(view.log), "Match", node, "claims", index, "of", len(view.log))
         leader = self.views[envelope.to]
         if index and leader.role is Role.LEADER and leader.term == message.term:

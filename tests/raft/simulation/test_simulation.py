@@ -119,3 +119,25 @@ def test_a_late_transfer_is_not_blamed_on_removed_nodes(seed: int) -> None:
 
 def test_a_late_snapshot_is_not_blamed_on_removed_nodes() -> None:
     assert run_seed(250046276211299, 1500).marks["snapshots installed"]
+
+
+@pytest.mark.parametrize("payloads", ["x", "x y"], ids=["as long as the new log", "longer than the new log"])
+def test_an_acknowledgement_that_a_newer_leader_overtakes_commits_nothing(payloads: str) -> None:
+    """In one turn, n2 takes entries from n1, and replaces them with those of n3."""
+    cluster = Script()
+    cluster.run(
+        f"> cluster nodes=5\n> elect n1\n> propose n1 {payloads}\n> partition n1 n2 | n3 n4 n5\n"
+        "> tick n4 60\n> tick n5 60\n"
+    )
+    stage = cluster.stage
+    old_leader, follower = stage.nodes[1], stage.nodes[2]
+    committed, overtaken = old_leader.core.commit_index, stage.flight
+    stage.flight = []
+    cluster.run("> campaign n3\n" + "> deliver\n" * 3 + "> heal\n> deliver\n")
+    for item in overtaken + stage.flight:
+        if item.to == follower.node_id:
+            follower.receive(item.sender, item.message)
+    cluster.run("> turn n2\n> deliver n2 n1\n")
+    assert [entry.term for entry in follower.disk.log[committed:]] == [stage.nodes[3].core.term]
+    assert old_leader.core.status().followers[0].match_index == old_leader.core.last_index
+    assert old_leader.core.commit_index == committed
