@@ -96,7 +96,7 @@ class _Unwatched(Checker):
     def _nothing(self, *_arguments: object) -> None:
         pass
 
-    started = stepped = heard = ticked = changes = turned = departs = applied = _nothing
+    started = stepped = heard = ticked = changes = changed = turned = departs = applied = _nothing
 
 
 class NodeStates:

@@ -68,6 +68,8 @@ class View:
     """In ticks since the start, as `heard`, which says when each peer was last heard."""
     heard: dict[int, int] = field(default_factory=dict)
     elected_at: int = 0
+    proposed_members: Members | None = None
+    """The members after a change that the leader has appended since its last turn."""
 
     @property
     def members(self) -> Members:
@@ -225,11 +227,12 @@ class Checker:
         self.stepped(node)
         if view.role is Role.LEADER:
             oldest = view.now - node.config.election_timeout_ticks
+            voters = (view.proposed_members or view.members).voters
             heard = sum(
                 voter == node.node_id or max(view.elected_at, view.heard.get(voter, 0)) > oldest
-                for voter in view.members.voters
+                for voter in voters
             )
-            require(2 * heard > len(view.members.voters), "Contact", node, "leads, but has heard only", heard)
+            require(2 * heard > len(voters), "Contact", node, "leads, but has heard only", heard)
 
     def changes(self, node: "Node") -> None:
         """The node is about to append a membership change; everything committed so far used the old
@@ -237,6 +240,14 @@ class Checker:
         view = self.views[node.node_id]
         if node.core.commit_index != view.commit_index:
             self._commit_advanced(node, view, node.core.commit_index)
+
+    def changed(self, node: "Node", members: Members) -> None:
+        """The node has appended a membership change, which takes effect before it is written (thesis §4.1).
+        A newcomer has an election timeout to answer."""
+        view = self.views[node.node_id]
+        before, view.proposed_members = view.members, members
+        for newcomer in {*members.voters, *members.learners} - {*before.voters, *before.learners}:
+            view.heard[newcomer] = view.now
 
     def turned(self, node: "Node", ready: Ready) -> None:
         """A Ready was taken; nothing of it has been done yet."""
@@ -250,6 +261,7 @@ class Checker:
                 node, view, ready.entries, append_only=leads != 0 and leads == view.led_at_last_turn
             )
         view.led_at_last_turn = leads
+        view.proposed_members = None
         if leads:
             self._check_matches(node, view)
         require(
@@ -309,10 +321,6 @@ class Checker:
             )
             term = view.log[commit_index - 1].term if commit_index else 0
             require(term == view.term, "One Change", node, entry, "before a commit in its term, but in", term)
-            before = view.members
-            for _, members in changes_in((entry,)):
-                for newcomer in {*members.voters, *members.learners} - {*before.voters, *before.learners}:
-                    view.heard[newcomer] = view.now
         view.changes += changes_in((entry,))
 
     def _commit_advanced(self, node: "Node", view: View, commit_index: int) -> None:

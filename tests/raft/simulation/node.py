@@ -18,7 +18,7 @@ from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, ReadState, Ready
 from tests.raft.simulation.checker import Checker, digest_after, require
 from tests.raft.simulation.disk import Disk, Job, Snapshot
-from tests.raft.simulation.members import Membership
+from tests.raft.simulation.members import Membership, read_members
 
 MakeRaft = Callable[[RaftConfig, Random, HardState, int, int, Sequence[Entry], int], Raft]
 
@@ -156,7 +156,10 @@ class Node:
         self._checker.changes(self)
         answer = self.core.change_members(payload)
         self._checker.stepped(self)
-        return (answer.index, answer.term) if isinstance(answer, Proposed) else None
+        if not isinstance(answer, Proposed):
+            return None
+        self._checker.changed(self, read_members(payload))
+        return answer.index, answer.term
 
     def admit(self, peer: int) -> bool:
         """Hears a member that no entry here names yet; False if it does so already."""

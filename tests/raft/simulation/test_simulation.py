@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftd.core.ready import Role
 from tests.raft.scripts.runner import Script
 from tests.raft.simulation.bugs import BUGS, Bug, TakesAHeartbeatReplyForAMatch
 from tests.raft.simulation.campaign import HistoryFailed, run_seed, run_seeds, script
@@ -141,3 +142,31 @@ def test_an_acknowledgement_that_a_newer_leader_overtakes_commits_nothing(payloa
     assert [entry.term for entry in follower.disk.log[committed:]] == [stage.nodes[3].core.term]
     assert old_leader.core.status().followers[0].match_index == old_leader.core.last_index
     assert old_leader.core.commit_index == committed
+
+
+@pytest.mark.parametrize(
+    ("setup", "members"),
+    [
+        pytest.param(
+            "> cluster nodes=2\n> elect n1\n> newcomer n3\n> change n1 1,2+3\n> stabilize\n> fetch n3 n1\n"
+            "> install n3\n> start n3\n> restore-stream n1 n3\n> stabilize\n> crash n2\n",
+            b"2:1,2,3",
+            id="a learner that answers is promoted",
+        ),
+        pytest.param(
+            "> cluster nodes=4\n> elect n1\n> crash n3\n> crash n4\n",
+            b"1:1,2,3",
+            id="a silent voter is removed",
+        ),
+    ],
+)
+def test_check_quorum_counts_the_new_voters_before_the_change_is_written(setup: str, members: bytes) -> None:
+    """The election timeout of 60 ticks ends between the change and the leader's next turn."""
+    cluster = Script()
+    cluster.run(setup + "> tick n1 50\n> stabilize\n")
+    leader = cluster.stage.nodes[1]
+    assert leader.change(members)
+    leader.tick(20)
+    assert leader.core.role is Role.LEADER
+    leader.tick(40)
+    assert leader.core.role is Role.FOLLOWER
