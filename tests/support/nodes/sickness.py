@@ -73,6 +73,9 @@ async def kept_behind(members, member):
         with delayed, pytest.MonkeyPatch.context() as patch:
             patch.setattr(links, "_receive", receive)
             patch.setattr(node, "stand_aside", lambda *_, **__: None)
+            # The member tells the attempts of one call by their deadline. That of etcdctl is in real time, so
+            # it drifts on our clock, which stops while this process waits for a core.
+            patch.setattr("raftd.services.deflection.RETRY_S", BOUND_S)
             yield
 
 
