@@ -1,8 +1,9 @@
 """A member that is behind has one timeline, and its clients keep what they have."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,13 +15,15 @@ from clientctl.user import User
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import encode_payload, single
 from raftd.node.log_replay import LogReplay
-from raftd.services.deflection import NO_CONNECTION
+from raftd.services.deflection import NO_CONNECTION, REFUSALS_PER_CALL, Deflection
 from raftd.shared import errors
 from raftd.shared.metadata import CLIENT_API_VERSION, PROXY_METADATA
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.session.messages import Kind
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.method import Method
 from tests.support.methods import AUTH, KV, MAINTENANCE
 from tests.support.nodes.calls import refused
 from tests.support.nodes.every_call import CALLS, made
@@ -282,6 +285,20 @@ async def test_only_unary_calls_of_go_are_deflected_and_none_of_a_proxy(tmp_path
         assert await suspect.get(b"k", metadata=OF_GO | {PROXY_METADATA: "true"}) is None
         async with suspect.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
             assert (await create_watch(stream, b"k")).created
+
+
+@pytest.mark.parametrize("is_one_call", [True, False], ids=["a call that is retried", "a program that polls"])
+async def test_the_attempts_of_one_call_are_told_by_their_deadline(autojump_clock, is_one_call):
+    served, put = [], Method.of(KV["Put"], raw=False)
+    deflection = Deflection(SimpleNamespace(is_standing_aside=True), watch=None)
+    start = deflection.guarded(put, lambda attempt, _: served.append(attempt))
+    for attempt in range(REFUSALS_PER_CALL + 1):
+        call = Call(put, start, tuple(OF_GO.items()), "ipv4:127.0.0.1:1")
+        call.deadline = 60 + (0 if is_one_call else trio.current_time())
+        with suppress(errors.Status):
+            start(attempt, call)
+        await trio.sleep(0.03)
+    assert served == ([REFUSALS_PER_CALL] if is_one_call else [])
 
 
 async def test_a_first_write_is_executed_while_another_users_reply_is_held(
