@@ -67,7 +67,7 @@ class AppendEntries(NamedTuple):
 
 class AppendEntriesReply(NamedTuple):
     """On success, the sender's log is durable and matches the leader's up to `match_index`, unless a newer
-    leader has replaced some of these entries since. Those can never be committed.
+    leader has replaced some of these entries since. Those can never be committed by that leader.
 
     On rejection, `rejected_index` is the append's prev_log_index, and `conflict_index` and `conflict_term`
     say where to probe next (§5.3: the first index of the conflicting term; term 0 if the follower's log is
