@@ -93,6 +93,8 @@ class LeaderTable:
     """The addresses in --endpoints."""
     _views: dict[str, NodeView] = field(default_factory=dict)
     _sightings: Sightings = field(default_factory=Sightings)
+    _places: set[tuple[int, str]] = field(default_factory=set)
+    """Members, each with an address at which it has answered, or to which it has changed its URLs."""
     _first_heard_at: float = math.inf
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
@@ -159,6 +161,7 @@ class LeaderTable:
         self.on_compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
         notable |= self._update_members(update)
+        self._places.add((view.member_id, address))
         self._first_heard_at = min(self._first_heard_at, now)
         if not self.knows_users and self._settles_users(update, now):
             self.knows_users = notable = True
@@ -334,11 +337,17 @@ class LeaderTable:
         return None
 
     def addresses_of_missing_members(self, besides: Sequence[str]) -> list[str]:
-        """Return the advertised addresses of the members that are not live at any of the addresses
-        `besides`."""
-        present = {view.member_id for view in self._views.values() if view.live and view.address in besides}
-        missing = [member for member in self.members if member.id not in present]
-        addresses = [address_of_url(url) for member in missing for url in member.client_urls]
+        """Return where else to look for the members that are not live at any of the addresses `besides`.
+
+        A member that was the last to answer at one of those is waited for, unless there is evidence of a
+        move. That address may be a tunnel, and the advertised one may lead to a copy of the member."""
+        views = [view for view in self._views.values() if view.address in besides]
+        present, awaited = {view.member_id for view in views if view.live}, {view.member_id for view in views}
+        addresses = [
+            address
+            for member_id, address in _advertised(self.members)
+            if member_id not in present and (member_id not in awaited or (member_id, address) in self._places)
+        ]
         return [address for address in dict.fromkeys(addresses) if address not in besides]
 
     def addresses_after_recovery(self) -> list[str]:
@@ -379,6 +388,9 @@ class LeaderTable:
         self._members_at = (update.members_index, update.term)
         if members == self.members:
             return False
+        before, after = set(_advertised(self.members)), set(_advertised(members))
+        published = {member_id for member_id, _ in before}  # a member's first URLs are no move
+        self._places = (self._places & after) | {place for place in after - before if place[0] in published}
         self.members = members
         return True
 
@@ -434,6 +446,10 @@ class LeaderTable:
             if not resigned:
                 best = Leader(view.leader, view.term)
         return best
+
+
+def _advertised(members: Sequence[TableMember]) -> list[tuple[int, str]]:
+    return [(member.id, address_of_url(url)) for member in members for url in member.client_urls]
 
 
 def _preference(view: NodeView) -> tuple[bool, bool, float]:

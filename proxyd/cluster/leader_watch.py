@@ -117,7 +117,10 @@ class LeaderWatch:
     def _reconcile(self, nursery: trio.Nursery) -> None:
         """Watch the configured addresses, the members that do not answer at them, and where a recovery may
         have moved the cluster."""
-        wanted = [*self._configured, *self._table.addresses_of_missing_members(self._configured)]
+        wanted = list(self._configured)
+        # No member is missing before each endpoint has been tried: a tunnel may merely be slow.
+        if all(address in self._watches and self._watches[address].last_logged for address in wanted):
+            wanted += self._table.addresses_of_missing_members(self._configured)
         wanted += self._table.addresses_after_recovery()
         wanted = list(dict.fromkeys(wanted))[: config.MAX_ENDPOINTS]
         for address in wanted:
@@ -133,7 +136,7 @@ class LeaderWatch:
     async def _keep_watching(self, address: str, watch: _Watch, nursery: trio.Nursery) -> None:
         with watch.scope:
             while watch.is_wanted:
-                pause_s = redial_pause_s()
+                pause_s, is_first = redial_pause_s(), not watch.last_logged
                 try:
                     await self._watch_once(address, watch, nursery)
                 except Lost as lost:
@@ -148,6 +151,8 @@ class LeaderWatch:
                     pause_s = REFUSED_PAUSE_S
                 finally:
                     self._table.on_lost(address)
+                if is_first:
+                    self._reconcile(nursery)
                 self._update_no_endpoint()
                 await trio.sleep(pause_s)
         if self._watches.get(address) is watch:

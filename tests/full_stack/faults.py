@@ -86,9 +86,14 @@ class Faults:
 
     @means("moves to a new address", feature=SCRIPTED)
     def move(self, server: Server) -> None:
-        """It stays unless each proxy reaches two other nodes, from which it can learn the address."""
+        """It stays unless each proxy reaches two other nodes, from which it can learn the address, and
+        knows the present one: a member's first URLs are no evidence of a move."""
         cluster = self._cluster
-        if all(len(cluster.servers[name].reached - {server.name}) >= 2 for name in cluster.proxies):
+        if all(
+            len(proxy.reached - {server.name}) >= 2
+            and any(it.name == server.name and it.client_urls for it in proxy.table.members)
+            for proxy in map(cluster.servers.get, cluster.proxies)
+        ):
             cluster.story.count("moves")
             server.address = f"{server.host}:{next(cluster.free_ports)}"
             cluster.story.tell(f"{server.name} moves to {server.address}")

@@ -1,6 +1,7 @@
 """The proxy's leader table watches: kept open, redialled, extended to all members, and refused if they
 would loop."""
 
+from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
@@ -64,6 +65,38 @@ async def test_members_that_are_no_endpoints_are_watched_as_well(
     proxy = Proxy([setting.cluster.nodes[2].address], setting.cluster.dial, structlog.get_logger())
     setting.nursery.start_soon(proxy.run)
     await until(lambda: len(proxy.endpoints.links) == 3)
+    assert len(proxy.table.live_nodes()) == 3
+
+
+async def test_a_proxy_keeps_to_its_tunnels_while_they_are_slow_or_down(autojump_clock, setting):
+    tunnels = {f"tunnel:{node.member_id}": node for node in setting.cluster.nodes.values()}
+    dialled = set()
+
+    @asynccontextmanager
+    async def dial(address):
+        dialled.add(address)
+        await trio.sleep(0.5 * (address == "tunnel:2"))
+        async with setting.cluster.dial(tunnels[address].address if address in tunnels else "") as channel:
+            yield channel
+
+    proxy = Proxy(list(tunnels), dial, structlog.get_logger())
+    setting.nursery.start_soon(proxy.run)
+    await until(lambda: len(proxy.endpoints.links) == 3)
+    tunnels["tunnel:3"].kill()
+    await trio.sleep(10)
+    assert dialled == set(tunnels)
+
+
+async def test_a_member_that_has_moved_before_the_proxys_start_is_found(autojump_clock, setting):
+    @asynccontextmanager
+    async def dial(address):
+        await trio.sleep(1 * (address == "former:3"))  # nothing else changes by the time it fails
+        async with setting.cluster.dial(address) as channel:
+            yield channel
+
+    proxy = Proxy([*setting.cluster.addresses[:2], "former:3"], dial, structlog.get_logger())
+    setting.nursery.start_soon(proxy.run)
+    await trio.sleep(1.1)
     assert len(proxy.table.live_nodes()) == 3
 
 

@@ -176,7 +176,35 @@ def test_members_that_no_configured_address_speaks_for() -> None:
     del IDS["localhost:2372"]
     assert table.addresses_of_missing_members([N1, "localhost:2372"]) == [N3]
     table.on_lost("localhost:2372")
-    assert table.addresses_of_missing_members([N1, "localhost:2372"]) == [N2, N3]
+    assert table.addresses_of_missing_members([N1, "localhost:2372"]) == [N3]
+
+
+TUNNEL, MOVED = "localhost:9002", "10.0.0.2:2379"
+
+
+@pytest.mark.parametrize(
+    ("reports", "dialled"),
+    [
+        pytest.param([(N1, 1, N2), (TUNNEL, 2, N2)], [], id="only ever through its tunnel"),
+        pytest.param([(TUNNEL, 2), (N1, 1, N2)], [], id="its first URLs"),
+        pytest.param([(N1, 1, N2)], [N2], id="never reached"),
+        pytest.param([(N2, 2, N2), (TUNNEL, 2, N2)], [N2], id="has answered there"),
+        pytest.param([(N2, 3, N2), (TUNNEL, 2, N2)], [], id="another member has answered there"),
+        pytest.param([(TUNNEL, 2, N2), (N1, 1, MOVED)], [MOVED], id="has moved"),
+        pytest.param([(TUNNEL, 2, N2), (N1, 1, MOVED), (N1, 1, N2)], [N2], id="has moved back"),
+        pytest.param([(TUNNEL, 2, N2), (N1, 1, N2, MOVED)], [MOVED], id="has gained a URL"),
+        pytest.param([(TUNNEL, 2, N2), (TUNNEL, 3, N2)], [N2], id="a balancer has chosen another"),
+    ],
+)
+def test_a_lost_member_is_looked_for_only_on_evidence_of_a_move(reports, dialled):
+    """A report is an address, the member that answers there, and what it knows member 2 to advertise."""
+    table = LeaderTable()
+    for address, member_id, *advertised in reports:
+        member = TableMember(id=2, client_urls=[f"http://{it}" for it in advertised])
+        table.observe(address, TableUpdate(member_id=member_id, members=[member]), 0.0)
+    table.on_lost(TUNNEL)
+    table.forget(N2)
+    assert table.addresses_of_missing_members([N1, TUNNEL]) == dialled
 
 
 def test_a_node_with_two_addresses_is_used_at_one_for_as_long_as_that_works(monkeypatch) -> None:
