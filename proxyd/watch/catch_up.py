@@ -6,13 +6,14 @@ which is why the watch needs its own.
 """
 
 import random
+from collections.abc import Callable
 
 import trio
 
 from proxyd import config
 from proxyd.cluster.node_link import redial_pause_s
 from proxyd.cluster.permanent_errors import is_permanent
-from proxyd.watch.events import Fragments
+from proxyd.watch.events import Fragments, is_whole
 from proxyd.watch.feed import ClientWatch, Feed
 from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors
@@ -45,12 +46,21 @@ async def catch_up(
 
 
 class _CatchUp:
+    patience_s = 0.0
+
     def __init__(self, shared_watches: SharedWatches, watch: ClientWatch, feed: Feed) -> None:
         self._shared = shared_watches
         self._watch = watch
         self._feed = feed
         self._done = False
         self._awaits_progress = False
+        self._fragments = Fragments(watch.options)
+
+    def is_in_revision(self) -> bool:
+        return self._fragments.is_incomplete
+
+    def survives_compaction(self, revision: int) -> bool:
+        return is_whole(self._watch.next_revision, revision, prev_kv=self._watch.options.prev_kv)
 
     async def run(self, *, verify_first: bool) -> None:
         sources = self._shared.sources
@@ -71,23 +81,23 @@ class _CatchUp:
                 continue
             before = self._watch.next_revision
             is_large = self._watch.wants_large_read and before == self._watch.start_revision
-            is_lost = await sources.use(view, self._drive, wants_large_read=is_large)
+            self._fragments = Fragments(self._watch.options)
+            is_lost = await sources.use(view, self, wants_large_read=is_large)
             if is_lost and self._watch.next_revision == before:
                 self._feed.lost_nodes.add(view.address)
                 # The range's feed may have taken down another node at the same moment.
                 await trio.sleep(redial_pause_s())
             failed = "" if sources.has_better_node(view.address) else view.address
 
-    async def _drive(self, stream: MessageStream) -> None:
-        watch = self._watch
-        fragments = Fragments(watch.options)
+    async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
         await stream.send(self._create())
         await self._ask_progress(stream)
         while True:
             responses = await stream.receive_all()
             await trio.lowlevel.checkpoint_if_cancelled()  # the watch may have ended since they arrived
             for response in responses:
-                if not self._handle(response, fragments) or self._done:
+                is_last_fragment = self.is_in_revision() and not response.fragment
+                if not self._handle(response) or self._done or (is_last_fragment and is_leaving()):
                     return
             if not self._awaits_progress:
                 # This node is behind the one that serves the feed.
@@ -116,7 +126,7 @@ class _CatchUp:
         self._awaits_progress = True
         await stream.send(request)
 
-    def _handle(self, response: WatchResponse, fragments: Fragments) -> bool:
+    def _handle(self, response: WatchResponse) -> bool:
         """Handle one response. Return False if the node cancels the watch for its own reasons. Raises Status
         if the caller must authenticate again."""
         watch = self._watch
@@ -135,7 +145,7 @@ class _CatchUp:
         if response.created:
             return True  # the node may still cancel it
         if response.events:
-            batch = fragments.add(response)
+            batch = self._fragments.add(response)
             if batch is None:
                 return True
             if not watch.deliver(batch):

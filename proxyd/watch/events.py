@@ -107,6 +107,10 @@ class Fragments:
         self._options = options
         self._parts: list[Part] = []
 
+    @property
+    def is_incomplete(self) -> bool:
+        return bool(self._parts)
+
     def add(self, response: WatchResponse) -> EventBatch | None:
         """Consume a response with events. Return the batch once its last fragment has arrived."""
         is_last = not response.fragment
@@ -123,6 +127,12 @@ class Fragments:
         serialized in one step, when the batch is delivered."""
         for each in options:
             self._parts[-1].encoded(0, each)
+
+
+def is_whole(since: int, compacted_revision: int, *, prev_kv: bool) -> bool:
+    """True if a compaction leaves all that a watch needs from revision `since` on. The events of the
+    compacted revision itself survive, but not their previous values."""
+    return since > compacted_revision if prev_kv else since >= compacted_revision
 
 
 @lru_cache(maxsize=16)

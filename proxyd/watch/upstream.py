@@ -1,16 +1,15 @@
 """The single stream to a node on which all feeds are watched. When it ends, all feeds resume at another node.
 
 The nearest healthy follower is preferred, to leave the leader's CPU for writes. On a new stream each feed
-starts at its own `next_revision`, so clients notice only a delay. The feeds stay at a lagging node if
-the others have compacted that revision.
+starts at its own `next_revision`, so clients notice only a delay.
 """
 
 import math
 import random
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -21,18 +20,17 @@ from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from proxyd.cluster.node_selection import NodeSelector, Rank
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import timeout_error
-from proxyd.watch.events import Fragments
+from proxyd.watch.events import Fragments, is_whole
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
 from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import API_VERSION
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
+from raftd.shared.limits import RETRY_S
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.reasons import Reason
-from raftd.shared.tasks.events import any_of
-from raftd.shared.transport.client.round_trips import SLOW_AFTER_S
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (
@@ -41,14 +39,40 @@ LOST_TEXT = (
 )
 PATIENCE_MAX_S: Final = 30.0
 """The limit of the backoff for a node that serves no watch."""
-STABLE_AFTER_S: Final = 30.0
-"""A stream that has lasted this long resets that backoff."""
 STAY_LAG_MAX_S: Final = 60.0
 """Watches leave a node that lags by more than this, even if that cancels some of them as compacted."""
-SLOWED_WITHIN_S: Final = 2 * SLOW_AFTER_S
-STAY_AT_SLOWED_S: Final = 300.0
-"""If watches have left one distant node, and the next becomes distant this soon, their own events fill its
-link. They then stay for this long: they would fill any node's, and each move starts a large revision over."""
+
+
+def should_leave(
+    *,
+    outranked_s: float,
+    patience_s: float,
+    is_live: bool,
+    is_merely_slow: bool,
+    is_in_revision: bool,
+    needs_compacted: bool,
+) -> bool:
+    """Decide whether watches leave a node after another has ranked better for `outranked_s`. That one would
+    start a revision over, and cannot serve compacted history. A revision that fills the link can make any
+    node seem silent for a moment, so it is given up only with the node."""
+    must_stay = (is_in_revision and is_live) or (needs_compacted and is_merely_slow)
+    return outranked_s >= patience_s and not must_stay
+
+
+class Reader(Protocol):
+    """Reads watches from a stream to a node."""
+
+    patience_s: float
+    """For how long another node must rank better before it leaves."""
+
+    def is_in_revision(self) -> bool:
+        """True while it waits for further fragments."""
+
+    def survives_compaction(self, revision: int) -> bool:
+        """True if a node that has compacted at this revision can resume all its watches in full."""
+
+    async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
+        """Read, and return if `is_leaving` after a last fragment: the next may follow without a pause."""
 
 
 class Sources:
@@ -59,7 +83,6 @@ class Sources:
         self._table = table
         self._links = links
         self._choice = NodeSelector(table, links)
-        self._left_distant_at = -math.inf
 
     def choose(self, besides: str = "") -> NodeView | None:
         """Return one of the best nodes, excluding the address `besides` unless it is the only one. Raises
@@ -76,21 +99,11 @@ class Sources:
         # Moving all watches is not worth it for a node that is cut off too.
         return any(own is None or rank < min(own, Rank.CUT_OFF) for rank in ranks.values())
 
-    def merely_lags(self, view: NodeView) -> bool:
-        """True if the node is behind, but can be expected to deliver its events in the end."""
+    def is_merely_slow(self, view: NodeView) -> bool:
+        """True if the node is distant or behind, but can be expected to deliver its events in the end."""
         is_behind = self._table.health(view, trio.current_time()) is NodeHealth.BEHIND
-        return is_behind and bool(view.leader) and view.lag_s < STAY_LAG_MAX_S
-
-    def _is_merely_distant(self, view: NodeView) -> bool:
-        return self._choice.ranks().get(view) in (Rank.FOLLOWER, Rank.LEADER)
-
-    def _should_leave(self, view: NodeView, feeds: Iterable[Feed], stays_until: float) -> bool:
-        if not self.has_better_node(view.address):
-            return False
-        if self._is_merely_distant(view) and trio.current_time() < stays_until:
-            return False
-        compacted_revision = self._table.compacted_revision
-        return not self.merely_lags(view) or all(feed.next_revision >= compacted_revision for feed in feeds)
+        is_distant = self._choice.ranks().get(view) in (Rank.FOLLOWER, Rank.LEADER)
+        return is_distant or (is_behind and bool(view.leader) and view.lag_s < STAY_LAG_MAX_S)
 
     async def wait_change(self) -> None:
         await self._table.wait_change()
@@ -106,37 +119,47 @@ class Sources:
         # A node that has lost power only falls silent.
         return any(view.live and view.heard_at > began_at + timeout_s / 2 for view in survivors)
 
-    async def use(
-        self,
-        view: NodeView,
-        drive: Callable[[MessageStream], Awaitable[None]],
-        patience_s: float = 0.0,
-        *,
-        wants_large_read: bool = False,
-        feeds: Collection[Feed] = (),
-        caught_up: trio.Event | None = None,
-    ) -> bool:
-        """Drive a watch stream to the node until `drive` returns, the stream ends, or another node ranks
-        better and can resume the `feeds`; until `caught_up` is set, it must do so for `patience_s`. Return
-        True if the node has died, and not just stopped or stalled. Raises Status for a permanent refusal. For
-        `wants_large_read`, see `ClientWatch`."""
+    async def use(self, view: NodeView, reader: Reader, *, wants_large_read: bool = False) -> bool:
+        """Let the reader drive a watch stream to the node until it returns, the stream ends, or it
+        `should_leave`. Return True if the node has died, and not just stopped or stalled. Raises Status for a
+        permanent refusal. For `wants_large_read`, see `ClientWatch`."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
         failure: Status | None = None
-        caught_up = trio.Event() if caught_up is None else caught_up
+        outranked_at = math.inf
+
+        def is_leaving() -> bool:
+            nonlocal outranked_at
+            now, is_outranked = trio.current_time(), self.has_better_node(view.address)
+            outranked_at = min(outranked_at, now) if is_outranked else math.inf
+            return is_outranked and should_leave(
+                outranked_s=now - outranked_at,
+                patience_s=reader.patience_s,
+                is_live=view.live,
+                is_merely_slow=self.is_merely_slow(view),
+                is_in_revision=reader.is_in_revision(),
+                needs_compacted=not reader.survives_compaction(self._table.compacted_revision),
+            )
+
+        async def leave_in_time() -> None:
+            while not is_leaving():
+                # The table announces a better node, but not the end of a reason to stay.
+                with trio.move_on_after(math.inf if outranked_at == math.inf else RETRY_S):
+                    await self._table.wait_change()
+            nursery.cancel_scope.cancel()
+
         async with trio.open_nursery() as nursery:
-            scope = nursery.cancel_scope
-            nursery.start_soon(self._leave_for_better_node, view, feeds, scope, patience_s, caught_up)
+            nursery.start_soon(leave_in_time)
             try:
                 metadata = {CLIENT_API_VERSION: API_VERSION} if wants_large_read else None
                 async with link.stream(WATCH, metadata=metadata) as stream:
-                    await drive(stream)
+                    await reader.drive(stream, is_leaving)
             except Status as status:
                 failure = status
             except (StreamEnded, OSError):
                 pass  # the node has ended the stream, or was never reached: the caller chooses the next
-            scope.cancel()
+            nursery.cancel_scope.cancel()
         if failure is not None and is_permanent(failure):
             self._refused(failure)
             raise failure
@@ -145,29 +168,6 @@ class Sources:
             return False
         # The leader table may learn of the loss before this stream does.
         return (failure is not None and failure.code == errors.UNAVAILABLE) or not view.live
-
-    async def _leave_for_better_node(
-        self,
-        view: NodeView,
-        feeds: Collection[Feed],
-        scope: trio.CancelScope,
-        patience_s: float,
-        caught_up: trio.Event,
-    ) -> None:
-        is_over, stays_until, left_distant_at = False, -math.inf, self._left_distant_at
-        while not is_over:
-            while not self._should_leave(view, feeds, stays_until):
-                with trio.move_on_at(stays_until if stays_until > trio.current_time() else math.inf):
-                    await self._table.wait_change()
-            if trio.current_time() < left_distant_at + SLOWED_WITHIN_S:
-                stays_until = left_distant_at + STAY_AT_SLOWED_S
-            with trio.move_on_after(patience_s):
-                while not caught_up.is_set() and self._should_leave(view, feeds, stays_until):
-                    await any_of(self._table.changed, caught_up)
-            is_over = self._should_leave(view, feeds, stays_until)
-        if self._is_merely_distant(view):
-            self._left_distant_at = trio.current_time()
-        scope.cancel()
 
 
 class Upstream:
@@ -204,12 +204,15 @@ class Upstream:
         self.resumptions = 0
         self._served = 0
         """The number of responses that have advanced a feed."""
-        self._patience_s = 0.0
-        """How long to stay with a node that has yet to catch the feeds up, although another ranks better. It
-        grows while no node advances them: a node that is collecting very many events is slow to respond, and
-        the next one would have to start over."""
-        self._caught_up = trio.Event()
-        """Set once the current node has reported progress for all feeds."""
+        self.patience_s = 0.0
+        """It grows while no node advances the feeds: a node that is collecting very many events is slow to
+        respond, and the next one would have to start over. It ends when a node has caught all feeds up."""
+
+    def is_in_revision(self) -> bool:
+        return any(fragments.is_incomplete for _, fragments in self._by_id.values())
+
+    def survives_compaction(self, revision: int) -> bool:
+        return all(is_whole(feed.next_revision, revision, prev_kv=feed.prev_kv) for feed in self._feeds)
 
     def add(self, feed: Feed) -> None:
         self._feeds[feed] = None
@@ -264,31 +267,26 @@ class Upstream:
                 continue
             if view.address == failed:
                 await trio.sleep(redial_pause_s())
-            served, began_at, self._caught_up = self._served, trio.current_time(), trio.Event()
-            if await self._sources.use(
-                view, self._drive, self._patience_s, feeds=self._feeds, caught_up=self._caught_up
-            ):
+            served = self._served
+            if await self._sources.use(view, self):
                 self._note_loss(view.address)
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
-            if self._served > served or trio.current_time() - began_at > STABLE_AFTER_S:
-                self._patience_s = 0.0
-            else:
-                self._patience_s = min(2 * self._patience_s + 1, PATIENCE_MAX_S)
+            self.patience_s = 0.0 if self._served > served else min(2 * self.patience_s + 1, PATIENCE_MAX_S)
             failed = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
             self._moved = set()
             if not self._is_returning:
                 self._previous, self._moved = view, {feed for feed in self._feeds if feed.is_confirmed}
 
-    async def _drive(self, stream: MessageStream) -> None:
+    async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
         self._begin()
         failure: Status | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send, stream)
             try:
-                await self._receive(stream)
+                await self._receive(stream, is_leaving)
             except Status as status:
                 failure = status
             except StreamEnded:
@@ -385,11 +383,13 @@ class Upstream:
 
     # Responses.
 
-    async def _receive(self, stream: MessageStream) -> None:
-        """Receive until the stream ends (which raises), or the node breaks the protocol."""
+    async def _receive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
+        """Receive until the stream ends (which raises), or is to be left."""
+        was_fragment = False
         while True:
             for response in await stream.receive_all():
-                if not self._handle(response):
+                is_last_fragment, was_fragment = was_fragment and not response.fragment, response.fragment
+                if not self._handle(response) or (is_last_fragment and is_leaving()):
                     return
                 if response.events:  # yield, so that the clients' senders and all other tasks can run
                     await trio.lowlevel.checkpoint()
@@ -414,7 +414,7 @@ class Upstream:
                     feed.on_served()
                     feed.on_progress(response.header.revision)
             if all(feed.is_confirmed for feed in self._feeds):
-                self._caught_up.set()
+                self.patience_s = 0.0
             self._answered = self._sent
             if self._asked > self._sent:
                 self._work.set()
@@ -430,7 +430,7 @@ class Upstream:
         if served is not None:
             # The leader table may have learned of the compaction only after the feeds had moved.
             has_moved_too_late = response.compact_revision and served[0] in self._moved
-            if has_moved_too_late and self._previous and self._sources.merely_lags(self._previous):
+            if has_moved_too_late and self._previous and self._sources.is_merely_slow(self._previous):
                 self._is_returning = True
                 return False
             self._handle_for_feed(*served, response)
@@ -470,9 +470,9 @@ class Upstream:
             feed.is_confirmed = True
             self.ask_progress()  # without a response, a quiet feed would be a suspect whenever its node dies
         elif response.events:
-            self._served += 1
             try:
                 if (batch := fragments.add(response)) is not None:
+                    self._served += 1
                     feed.deliver(batch)
                     feed.on_served()
                 else:

@@ -8,6 +8,7 @@ from raftd.kv.limits import LIMITS
 from raftd.shared.frontend import unary_writes
 from raftd.store import Store
 from raftd.store.limits import BUFFER_LIMITS
+from raftd.watch import publisher
 from tests.full_stack.system.seams import product_modules
 from tests.support.kv.directories import TINY_BUFFER
 
@@ -36,8 +37,8 @@ OTHERS = {
     "max_sessions": (3,),
     "session_idle_ms": (2500,),
 }
-SCRIPTED_BOUNDS = ("RENEWAL_WINDOW_MS", "max_kept_result_bytes")
-"""No seed draws these."""
+SCRIPTED_BOUNDS = ("RENEWAL_WINDOW_MS", "max_kept_result_bytes", "fragment_bytes")
+"""No seed draws these by themselves."""
 ALWAYS = {
     "PREALLOCATE_BYTES": 1 << 17,
     "JOURNAL_BYTES": 1 << 16,
@@ -72,6 +73,8 @@ def set_bound(name: str, value: int) -> None:
             setattr(module, name, value)
     elif name == "window_operations_max":
         object.__setattr__(unary_writes._SESSION_LIMITS, name, value)
+    elif name == "fragment_bytes":
+        object.__setattr__(publisher.LIMITS, name, value)
     elif hasattr(LIMITS, name):
         object.__setattr__(LIMITS, name, value)
     else:

@@ -192,6 +192,9 @@ BUGS = {
     "proxy-returns-to-an-abandoned-cluster": Bug(
         "proxyd", "return _is_displaced_by(served, lineage.id)", "return True"
     ),
+    "watches-leave-in-a-revision": Bug(
+        "proxyd", "outranked_s >= patience_s and not must_stay", "outranked_s >= patience_s"
+    ),
     "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
     "watch-outlives-its-history": Bug(
         "clientctl", "if not differ(position.cluster_id, cluster_id):", "if True:"

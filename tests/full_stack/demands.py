@@ -1,10 +1,11 @@
 """Clients that fail the story if their calls are not served as `tests.harness.service.table` says."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import trio
 
 from clientctl.connection.link import dial
+from clientctl.errors import Compacted
 from clientctl.user import User
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -68,6 +69,23 @@ class DemandingClient(HoldingClient):
                 and await self._remaining_s(lease) != -1
             ):
                 await trio.sleep(0.1)
+
+    @means("demands the next {count} events of {keys} within {seconds} s", feature=SCRIPTED)
+    async def demand_events(self, count: int, keys: str, seconds: float) -> None:
+        """They must have their previous values, whatever is compacted meanwhile."""
+        first, _, end = keys.encode().partition(b"..")
+        request, events = rpc.WatchCreateRequest(key=first, range_end=end, prev_kv=True), []
+
+        def take(response: rpc.WatchResponse) -> None:
+            events.extend(event for event in response.events if event.HasField("prev_kv"))
+            if len(events) >= count:
+                waiting.cancel()
+
+        with trio.move_on_after(seconds) as waiting, suppress(Compacted):
+            await self.connection.follow(request, take)
+        self.story.tell(f"{self.name} has {len(events)} events")
+        if len(events) < count:
+            self.story.fail("a slow revision is not delivered", f"{len(events)} of {count} events")
 
     @means("puts {key}, and reads it while the other nodes are frozen for {seconds} s", feature=SCRIPTED)
     async def outlast_quorum(self, key: str, seconds: float) -> None:

@@ -15,7 +15,13 @@ from tests.full_stack.addresses import (
 from tests.full_stack.faults import Faults
 from tests.full_stack.ledger import CONTENTION
 from tests.full_stack.long_leases import AGE_S, AGEING
-from tests.full_stack.plots import MOVES, PLOTS, SCALING_ONTO_A_HUNG_DISK
+from tests.full_stack.plots import (
+    MOVES,
+    PLOTS,
+    SCALING_ONTO_A_HUNG_DISK,
+    SLOW_REVISION,
+    SLOW_REVISION_FRAGMENT_BYTES,
+)
 from tests.full_stack.script import Script, Setting, Step
 from tests.full_stack.stage import SUBJECTS, TIME
 from tests.full_stack.vocabulary import BLANKS, KEYS, NODES, PROXIES, sentences
@@ -43,6 +49,7 @@ FEATURES = {
     "long leases": 0.05,
     "stranger": 0.2,
     "moves": 0.4,
+    "slow revision": 0.05,
 }
 """The share of the seeds that draws each, independently of the others."""
 WITHOUT_MOVES = {"recoveries", "backups", "stranger"}
@@ -148,6 +155,10 @@ def script_of(seed: int) -> Script:
     if "long leases" in features:
         steps = [*Script.parse(AGEING).steps, *_later(steps, AGE_S - 0.1)]
     switches = tuple(Setting(name, 1) for name in ("users", "priorities", "moves") if name in features)
+    if "slow revision" in features and "long leases" not in features:
+        prologue = _plot(random, (SLOW_REVISION,))
+        steps = prologue + _later(steps, prologue[-1].at)
+        switches += (Setting("fragment_bytes", SLOW_REVISION_FRAGMENT_BYTES),)
     # A declaration is not applied while another cluster answers in the place of a member.
     if "stranger" in features and "declared members" not in features:
         switches += (Setting("stranger", 1),)

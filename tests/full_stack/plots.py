@@ -81,6 +81,22 @@ SCALING_ONTO_A_HUNG_DISK = """
 """
 """Only for histories with declared members."""
 
+SLOW_REVISION = "\n".join(
+    [
+        *(f"0.{number:02} worker-at-n1 puts a/{number} with 40 KiB" for number in range(14)),
+        "2 root-at-p1 demands the next 14 events of a/..a0 within 48 s",
+        *(f"3 p1 finds the path p1<n{number}:2379 trickling for 47 s" for number in range(1, 6)),
+        "3.1 worker-at-n1 deletes a/..a0",
+        "7 worker-at-n1 puts b",
+        "8 worker-at-n1 compacts all but {back} revisions",
+        *(f"{5 + 5 * number} administrator lets n{number} lead" for number in range(1, 6)),
+        "51 worker-at-n1 reads b",
+    ]
+)
+"""A deletion takes longer to reach a proxy than any patience lasts, while each node in turn ranks worst. It
+comes before all faults, which could excuse a cancelled watch."""
+SLOW_REVISION_FRAGMENT_BYTES = 20_000
+
 MOVES = (
     """
     0.000 n1 moves to a new address

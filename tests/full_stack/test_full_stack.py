@@ -8,8 +8,10 @@ from random import SystemRandom
 
 import pytest
 
+from proxyd.watch.upstream import PATIENCE_MAX_S
 from tests.full_stack.bugs import BUGS
 from tests.full_stack.generation import script_of
+from tests.full_stack.plots import SLOW_REVISION, SLOW_REVISION_FRAGMENT_BYTES
 from tests.full_stack.running import simulate
 from tests.full_stack.script import Script
 from tests.full_stack.shrinking import shrink
@@ -107,6 +109,17 @@ def test_a_running_proxy_follows_nodes_that_move():
     story = simulate("--replay", STORIES / "moves.txt")
     assert len(re.findall(r"n\d moves to 127", story)) == 3
     assert "have swapped" in story
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kept", [0, 1, 30], ids=["compacted", "without previous values", "not compacted"])
+def test_a_revision_that_outlasts_any_patience_reaches_a_proxys_watch(tmp_path, kept):
+    story = tmp_path / "story"
+    story.write_text(f"set fragment_bytes {SLOW_REVISION_FRAGMENT_BYTES}\n{SLOW_REVISION.format(back=kept)}")
+    arrival = re.search(r"(\S+) root-at-p1 has 14 events", simulate("--replay", story))
+    assert float(arrival[1]) > 3.1 + PATIENCE_MAX_S
+    failed = simulate("--replay", story, "--bug", "watches-leave-in-a-revision", status=1)
+    assert "FAILED: a slow revision is not delivered" in failed
 
 
 @pytest.mark.slow

@@ -87,13 +87,14 @@ class FakeWatching:
     """`streams` holds the open ones, `creates` every create request ever. `frozen` shows no events; with
     `holds_creates` these requests wait, and only these; with `holds_progress` the answers about progress do,
     which name the revision of the time of the request. A watch of the key `killed_by` ends the node, one of
-    `fails_for` ends with a reason."""
+    `fails_for` ends with a reason. Each response with events takes `events_s` to send."""
 
     def __init__(self, node: Node) -> None:
         self.streams: list[FakeWatchStream] = []
         self.creates: list[WatchCreateRequest] = []
         self.progress_requests = 0
         self.frozen = self.holds_creates = self.holds_progress = False
+        self.events_s = 0.0
         self.killed_by = self.fails_for = b""
         self._node = node
 
@@ -224,6 +225,8 @@ class FakeWatchStream:
                 self._look()
                 to_say, self._to_say = self._to_say, []
                 for response in to_say:
+                    if response.events and self._watching.events_s:
+                        await trio.sleep(self._watching.events_s)
                     await self.stream.send(response)
                 if not to_say:
                     await self.work.wait()

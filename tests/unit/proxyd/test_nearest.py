@@ -8,7 +8,7 @@ import trio
 from proxyd.cluster.nearest import AUTO, EQUALLY_NEAR_S, FOLLOWERS, LEADER_NEARER_S, NEAREST, nearest
 from proxyd.cluster.node_view import NodeView
 from proxyd.pages.status_page import StatusPage
-from proxyd.watch.upstream import SLOWED_WITHIN_S, STAY_AT_SLOWED_S, Sources
+from proxyd.watch.upstream import Sources
 from raftd.shared import errors
 from raftd.shared.limits import INTERVAL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest
@@ -63,37 +63,6 @@ async def test_reads_and_watches_go_to_the_nearest(
     members = (await StatusPage(proxy).status())["members"]
     assert [member["round_trip_s"] * 1000 for member in members] == pytest.approx(round_trips_ms)
     assert {int(member["id"]) for member in members if member["reads"] and member["is_nearest"]} == chosen
-
-
-@pytest.mark.parametrize(
-    ("turns_distant_s", "then_fails", "stays_s"),
-    [
-        pytest.param(2, False, STAY_AT_SLOWED_S, id="by their own events"),
-        pytest.param(2, True, 30, id="until it fails"),
-        pytest.param(SLOWED_WITHIN_S, False, SLOWED_WITHIN_S, id="by a later trouble"),
-    ],
-)
-async def test_watches_stay_at_a_node_whose_link_they_fill(
-    autojump_clock, setting, turns_distant_s, then_fails, stays_s
-):
-    """Otherwise a revision that takes longer than the measurement would start over for ever."""
-
-    async def stay_s(member, delay_s, fails=False):
-        async def drive(stream):
-            await trio.sleep(delay_s)
-            await place(setting, *(50 if it == member else 0.1 for it in (1, 2, 3)))
-            await trio.sleep_until(began_at + 30)
-            setting.cluster.nodes[member].behind = int(fails)
-            await trio.sleep_forever()
-
-        began_at = trio.current_time()
-        await sources.use(setting.proxy.table.view_of(member), drive)
-        return trio.current_time() - began_at
-
-    sources = Sources(setting.proxy.table, setting.proxy.endpoints.links)
-    await place(setting, 0.1, 0.1, 0.1)
-    assert await stay_s(2, 0) < 3
-    assert await stay_s(3, turns_distant_s, then_fails) == pytest.approx(stays_s, abs=3)
 
 
 async def test_a_lagging_follower_loses_its_reads_until_it_has_caught_up(autojump_clock, setting):
