@@ -88,6 +88,10 @@ class MirrorLimits:
     pause_max_s: float = 5.0
     # How many consecutive conflicts with another writer of the same destination key are tolerated.
     rivals_max: int = 100
+    # How many leases are looked up, granted or renewed at a time.
+    lease_calls_max: int = 256
+    # The TTL of a copy whose original's lease has already ended, so that the key's next change is on its way.
+    ended_ttl_s: int = 5
 
 
 HISTORY_CHANGES: Final = 1000
@@ -194,8 +198,12 @@ TXN_NESTING_MAX: Final = 40
 """The deepest nesting of transactions. protobuf decodes messages up to 100 levels deep, which rules out a
 request with 50 nested transactions, and the reply to one with 49."""
 
-TXN_LINE_BYTES_MAX: Final = 64 << 20
-"""The longest input line of `txn`."""
+TXN_SCRIPT_BYTES_MAX: Final = 32 << 20
+"""The longest input of `txn`: the largest request that a node can take, with an escape for each byte."""
+TXN_SECTION_LINES_MAX: Final = 10_000
+"""The most conditions or operations in a section of `txn`, which is the most that a node can take."""
+LINE_WORDS_MAX: Final = 1000
+"""The most words in a line of `txn` or of an interactive watch."""
 
 LOCK_TTL_S: Final = 10
 """Seconds until a crashed holder's lock is released; etcdctl's default."""

@@ -20,6 +20,7 @@ from clientctl.cli.output.streams import (
     INTERRUPTED,
     NEGATIVE,
     NOT_SHOWN,
+    UNKNOWN,
     Interrupted,
     NotShown,
     is_interrupt,
@@ -107,7 +108,16 @@ def main() -> None:
     log_stacks_on_crash()
     replace_standard_streams()
     name = os.path.basename(sys.argv[0])
-    sys.exit(run([ETCDCTL, *sys.argv[1:]] if name in (ETCDCTL, "etcdutl") else sys.argv[1:]))
+    arguments = [ETCDCTL, *sys.argv[1:]] if name in (ETCDCTL, "etcdutl") else sys.argv[1:]
+    try:
+        status = run(arguments)
+    except Exception as error:  # Python would exit with 1, which scripts take for an answer
+        if not isinstance(error, MemoryError):
+            sys.excepthook(*sys.exc_info())
+        cause = "out of memory" if isinstance(error, MemoryError) else "this is a bug in clientctl"
+        say_error(f"{cause}; the outcome is unknown")
+        status = ETCDCTL_ERROR if arguments[:1] == [ETCDCTL] else UNKNOWN
+    sys.exit(status)
 
 
 if __name__ == "__main__":

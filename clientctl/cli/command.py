@@ -148,11 +148,23 @@ def execute_write(
     """
     from clientctl.cli.fast_start.write import execute
 
-    body = try_fast_start(lambda: execute(settings, kind, request.SerializeToString()))
-    if body is None:
-        return with_client(settings, operate, writes=True)
-    reply.ParseFromString(body)
-    return reply
+    # The fast start soon gives up on a reply, and servers do not keep a large one for the retry.
+    if not _returns_values(request):
+        body = try_fast_start(lambda: execute(settings, kind, request.SerializeToString()))
+        if body is not None:
+            reply.ParseFromString(body)
+            return reply
+    return with_client(settings, operate, writes=True)
+
+
+def _returns_values(request: "Message") -> bool:
+    """True if the reply to a request may hold keys and values, and so be of any size."""
+    from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
+
+    if isinstance(request, TxnRequest):
+        operations = (*request.success, *request.failure)
+        return any(_returns_values(part) for operation in operations for _, part in operation.ListFields())
+    return isinstance(request, RangeRequest) or getattr(request, "prev_kv", False)
 
 
 def try_fast_start(attempt: Callable[[], bytes | None]) -> bytes | None:

@@ -20,7 +20,10 @@ EXAMPLES: Final[Mapping[str, str]] = {
         clientctl get app/greeting --print-value-only
         clientctl get app/ --prefix --keys-only
     """,
-    "del": "clientctl del app/cache/ --prefix",
+    "del": """
+        clientctl del app/cache/ --prefix
+        clientctl del --range logs/2025 logs/2026
+    """,
     "watch": "clientctl watch app/ --prefix",
     "lock": "clientctl lock app/nightly -- ./report.sh",
     "role grant-permission": "clientctl role grant-permission billing readwrite billing/ --prefix",

@@ -16,9 +16,13 @@ class InputLines:
     UTF-8 is read one line at a time, so that it can be typed interactively. Invalid bytes are kept as
     surrogate escapes, because keys and values may be arbitrary bytes. UTF-16 only comes from files and is
     read all at once, because it cannot be split on newline bytes.
+
+    `line_bytes_max` limits each line or, if it `is_total`, all of them together.
     """
 
-    def __init__(self, line_bytes_max: int, *, reads_ahead: bool = True) -> None:
+    def __init__(self, line_bytes_max: int, *, is_total: bool = False, reads_ahead: bool = True) -> None:
+        self._is_total = is_total
+        self._used_bytes = 0
         self._reads_ahead = reads_ahead
         self._line_bytes_max = line_bytes_max
         self._is_first = True
@@ -39,7 +43,7 @@ class InputLines:
         return line.decode("utf-8", "surrogateescape")
 
     def _read_bytes(self, *, whole: bool) -> bytes:
-        limit = self._line_bytes_max
+        limit = self._line_bytes_max - self._used_bytes
 
         def read(stream: BinaryIO) -> bytes:
             if whole:
@@ -49,7 +53,10 @@ class InputLines:
 
         data = read_input(read)
         if len(data) > limit:
-            raise click.UsageError(f"{'the input' if whole else 'a line'} has more than {limit} bytes")
+            what = "the input" if whole or self._is_total else "a line"
+            raise click.UsageError(f"{what} has more than {self._line_bytes_max} bytes")
+        if self._is_total:
+            self._used_bytes += len(data)
         return data
 
     @staticmethod

@@ -75,6 +75,17 @@ def combined(*decorators: Callable[[_Function], _Function]) -> Callable[[_Functi
     return decorate
 
 
+def consistency_option(help: str) -> Callable[[_Function], _Function]:
+    """Return the flag --consistency, whose value is a `clientctl.requests.Consistency`."""
+    return click.option(
+        "--consistency",
+        type=click.Choice(("l", "s", "linearizable", "serializable"), case_sensitive=False),
+        default="l",
+        callback=lambda _context, _flag, value: "serializable" if value[0] == "s" else "linearizable",
+        help=help,
+    )
+
+
 def parse_bytes(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes | None:
     """Return an argument's original bytes, whatever their encoding."""
     return None if value is None else value.encode("utf-8", "surrogateescape")

@@ -51,15 +51,11 @@ def put(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
 
 
 def delete(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
-    """Like `put`, for a `del` without --prev-kv."""
-    given = read_arguments(arguments, variables, "del", {"--prefix": False, "--from-key": False})
-    if given is None or len(given.words) not in (1, 2) or given.settings.write_out != "simple":
+    """Like `put`, for a `del` of a key or a prefix, without --prev-kv."""
+    given = read_arguments(arguments, variables, "del", {"--prefix": False})
+    if given is None or len(given.words) != 1 or given.settings.write_out != "simple":
         return None
-    range_end = given.words[1] if len(given.words) == 2 else None
-    prefix, from_key = "--prefix" in given.flags, "--from-key" in given.flags
-    if (range_end is not None) + prefix + from_key > 1:
-        return None
-    start, end = key_range(given.words[0], range_end, prefix=prefix, from_key=from_key)
+    start, end = key_range(given.words[0], None, prefix="--prefix" in given.flags, from_key=False)
     reply = execute(given.settings, Kind.DELETE_RANGE, encoded([(1, start), (2, end)]))
     if reply is None:
         return None

@@ -51,23 +51,21 @@ def _history(
     check_range(range_end, prefix, from_key)
     keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
     found = with_client(
-        settings, lambda client: history(client, *keys, limit=limit, timeout=settings.timeout)
+        settings, lambda client: history(client, *keys, limit=limit + 1, timeout=settings.timeout)
     )
-    _show_history(settings, found)
+    _show_history(settings, found, limit)
     return DONE if found.changes else settings.negative
 
 
-def _show_history(settings: Settings, found: "History") -> None:
+def _show_history(settings: Settings, found: "History", limit: int) -> None:
     from clientctl.cli.output import replies
 
-    newest_first = list(reversed(found.changes))
+    newest_first = list(reversed(found.changes))[:limit]
+    has_more = len(found.changes) > limit
     if settings.write_out == "json":
         changes = [_as_json(change) for change in newest_first]
-        write(
-            replies.json_line(
-                {"revision": found.revision, "oldest": found.oldest_revision, "changes": changes}
-            )
-        )
+        shown = {"revision": found.revision, "oldest": found.oldest_revision, "changes": changes}
+        write(replies.json_line(shown | {"more": True} if has_more else shown))
         return
     show = show_as(hex=settings.hex)
     rows = [
@@ -81,7 +79,9 @@ def _show_history(settings: Settings, found: "History") -> None:
         write(table(("REVISION", "CHANGE", "KEY", "VALUE"), rows))
     else:
         write("".join("\t".join(row).rstrip("\t") + "\n" for row in rows).encode("utf-8", "surrogateescape"))
-    if found.oldest_revision > 1:
+    if has_more:
+        say(f"these are the newest {limit:,} changes; for earlier ones, give a larger --limit")
+    elif found.oldest_revision > 1:
         say(f"compacted before revision {found.oldest_revision}")
 
 

@@ -18,6 +18,7 @@ from clientctl.cli.options import (
     TTL,
     check_range,
     combined,
+    consistency_option,
     parse_bytes,
     parse_lease_id,
 )
@@ -31,6 +32,7 @@ from raftd.shared.session.kinds import Kind
 if TYPE_CHECKING:
     from clientctl.cli.output.ranges import RangeOutput
     from clientctl.client import Client
+    from clientctl.requests import Consistency
     from raftd.shared.pb.kv_pb2 import KeyValue
     from raftd.shared.pb.rpc_pb2 import (
         DeleteRangeRequest,
@@ -45,12 +47,6 @@ _SORT_TARGETS = ("key", "version", "create", "modify", "value")
 _LIKE_SECONDS = r"[1-9]\d{0,6}"
 """The lease ids that servers choose are much longer."""
 _ORDERS = ("ascend", "descend")
-_CONSISTENCIES = {
-    "l": "linearizable",
-    "s": "serializable",
-    "linearizable": "linearizable",
-    "serializable": "serializable",
-}
 
 
 class _ChoiceOrEmpty(click.Choice):  # type: ignore[type-arg]  # not generic in older versions of click
@@ -99,19 +95,13 @@ _GET = combined(
         default=None,
         help="Direction to sort in.",
     ),
-    click.option(
-        "--consistency",
-        type=click.Choice(tuple(_CONSISTENCIES), case_sensitive=False),
-        default="l",
-        help="Linearizable (l) or serializable (s) read.",
-    ),
+    consistency_option("Linearizable (l) or serializable (s) read."),
     click.option("--min-mod-rev", type=INT64, default=0, help="Keys changed at this revision or later."),
     click.option("--max-mod-rev", type=INT64, default=0, help="Keys changed at this revision or earlier."),
     click.option("--min-create-rev", type=INT64, default=0, help="Keys created at this revision or later."),
     click.option("--max-create-rev", type=INT64, default=0, help="Keys created at this revision or earlier."),
 )
-# Accepted for compatibility: etcdctl 3.6 needs it to delete a range without a delay.
-_RANGE_FLAG = click.option("--range", is_flag=True, hidden=True, expose_value=False)
+_RANGE_FLAG = click.option("--range", "is_range", is_flag=True, help="All keys from KEY up to RANGE_END.")
 _DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _RANGE_FLAG)
 
 
@@ -145,7 +135,7 @@ def _get_request(
     count_only: bool,
     sort_by: str,
     order: str | None,
-    consistency: str,
+    consistency: "Consistency",
     print_value_only: bool,
     min_mod_rev: int,
     max_mod_rev: int,
@@ -168,7 +158,7 @@ def _get_request(
         count_only=count_only,
         sort_by="mod" if sort_by == "modify" else sort_by,  # type: ignore[arg-type]
         order=order or "none",  # type: ignore[arg-type]
-        consistency=_CONSISTENCIES[consistency],  # type: ignore[arg-type]
+        consistency=consistency,
         min_mod_revision=min_mod_rev,
         max_mod_revision=max_mod_rev,
         min_create_revision=min_create_rev,
@@ -177,11 +167,21 @@ def _get_request(
 
 
 def _del_request(
-    key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, prev_kv: bool
+    settings: Settings,
+    key: bytes,
+    range_end: bytes | None,
+    prefix: bool,
+    from_key: bool,
+    prev_kv: bool,
+    is_range: bool,
 ) -> "DeleteRangeRequest":
     from clientctl.requests import delete_request
 
     check_range(range_end, prefix, from_key)
+    if range_end is not None and not (is_range or settings.as_etcdctl):
+        raise click.UsageError(
+            "del takes one key; to delete all keys from the first up to the second, add --range"
+        )
     return delete_request(key, range_end, prefix=prefix, from_key=from_key, prev_kv=prev_kv)
 
 
@@ -190,11 +190,11 @@ TXN_LINES = {
     for name, parameters, build in (
         ("put", _PUT, _put_request),
         ("get", _GET, _get_request),
-        ("del", _DEL, _del_request),
+        ("del", _DEL, click.pass_obj(_del_request)),
     )
 }
 """Variants of the commands that return the request instead of sending it. `clientctl.cli.keys.txn` parses its
-lines with them."""
+lines with them, in a context whose object is the `Settings`."""
 
 
 # Commands
@@ -260,7 +260,9 @@ def _read_value(settings: Settings) -> bytes:
     if settings.as_etcdctl and not value:
         raise click.UsageError("put command needs 1 argument and input from stdin or 2 arguments")
     if not value:
-        say("Warning: standard input was empty, so the value is empty; to mean that, give put KEY ''")
+        raise click.UsageError(
+            "there is no VALUE, and standard input is empty; for an empty value: put KEY ''"
+        )
     return value
 
 
@@ -334,11 +336,11 @@ async def _show_range(client: "Client", request: "RangeRequest", output: "RangeO
 def _del(settings: Settings, **parameters: Any) -> int:
     """Delete KEY, or a range of keys, and show how many were deleted.
 
-    The range is from KEY up to but excluding RANGE_END.
+    With --range, the range is from KEY up to but excluding RANGE_END.
     """
     from raftd.shared.pb.rpc_pb2 import DeleteRangeResponse
 
-    request = _del_request(**parameters)
+    request = _del_request(settings, **parameters)
     reply = execute_write(
         settings,
         Kind.DELETE_RANGE,

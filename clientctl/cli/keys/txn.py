@@ -14,7 +14,7 @@ from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
 from clientctl.cli.settings import Settings
-from clientctl.config import TXN_LINE_BYTES_MAX
+from clientctl.config import TXN_SCRIPT_BYTES_MAX
 from clientctl.files.standard_streams import input_so_far
 from raftd.shared.session.kinds import Kind
 
@@ -45,7 +45,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
     refuse_formats(settings, "table")
     password_of(settings)  # on standard input, it comes first
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
-    lines = InputLines(TXN_LINE_BYTES_MAX)
+    lines = InputLines(TXN_SCRIPT_BYTES_MAX, is_total=True)
     sections: list[list[str]] = []
     if (
         not interactive
@@ -68,7 +68,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
             with input_so_far():  # the calling program may keep its pipe open until it has the reply
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
-        success, failure = ([_operation(line) for line in section] for section in sections[1:])
+        success, failure = ([_operation(settings, line) for line in section] for section in sections[1:])
     except ScriptError as error:
         raise InvalidInput(str(error)) from None
     request = txn_request(conditions, success, failure)
@@ -92,16 +92,16 @@ def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":
     return with_client(settings, lambda client: client.execute_txn(request), writes=True)
 
 
-def _operation(line: str) -> "Operation":
-    from clientctl.cli.keys.txn_parser import ScriptError, split_words
+def _operation(settings: Settings, line: str) -> "Operation":
+    from clientctl.cli.keys.txn_parser import ScriptError, excerpt, split_words
 
-    name, *arguments = (word.decode("utf-8", "surrogateescape") for word in split_words(line))
+    name, *arguments = split_words(line)
     command = TXN_LINES.get(name)
     if command is None:
-        raise ScriptError(f"not put, get or del: {line}")
+        raise ScriptError(f"not put, get or del: {excerpt(line)}")
     try:
-        with command.make_context(name, arguments) as context:
+        with command.make_context(name, arguments, obj=settings) as context:
             operation: Operation = command.invoke(context)
     except click.UsageError as error:
-        raise ScriptError(f"{line}: {error.format_message()}") from None
+        raise ScriptError(f"{excerpt(line)}: {excerpt(error.format_message())}") from None
     return operation

@@ -17,6 +17,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import cast
 
+from clientctl.config import LINE_WORDS_MAX, TXN_SECTION_LINES_MAX
 from clientctl.requests import CompareTarget, Comparison, compare
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -31,9 +32,15 @@ _TARGETS: dict[str, CompareTarget] = {
     "value": "value",
     "lease": "lease",
 }
-_QUOTED = r'"(?:[^"\\]|\\.)*"|`[^`]*`'
-_COMPARISON = re.compile(rf"\s*(\w+)\(\s*({_QUOTED})\s*\)\s*(=|!=|<|>)\s*({_QUOTED}|-?\w+)\s*")
-_WORD = re.compile(r"\"(?:[^\"\\]|\\.)*\"|'[^']*'|[^'\"\s]\S*")
+SPACES = " \t\n\f\r"
+"""What separates words, as in etcdctl. A no-break or an ideographic space is part of its word."""
+_SPACE = f"[{SPACES}]*+"
+# Possessive, because a pattern that can backtrack takes over 100 bytes of memory for each character.
+_DOUBLE_QUOTED = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_QUOTED = rf"{_DOUBLE_QUOTED}|`[^`]*+`"
+_COMPARISON = re.compile(rf"(\w++)\(\s*+({_QUOTED})\s*+\)\s*+(=|!=|<|>)\s*+({_QUOTED}|-?\w++)")
+_WORD = re.compile(rf"""({_DOUBLE_QUOTED}|'[^']*+'|[^'"{SPACES}][^{SPACES}]*+){_SPACE}""")
+_EXCERPT_CHARACTERS = 200
 _ESCAPE = re.compile(
     rb"\\(?:([abfnrtv\\'\"])|([0-7]{3})|x([0-9A-Fa-f]{2})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|(.?))",
     re.DOTALL,
@@ -62,10 +69,11 @@ def read_section(read_line: Callable[[], str], *, is_last: bool = False) -> Iter
     The end of the input may also end the last section, because editors strip trailing empty lines. In an
     earlier section it raises ScriptError: the input was truncated, and half a transaction must not run.
     """
-    while line := read_line():
-        line = line.rstrip("\r\n")
-        if not line.strip():
+    for count, line in enumerate(map(str.strip, iter(read_line, ""))):
+        if not line:
             return
+        if count == TXN_SECTION_LINES_MAX:
+            raise ScriptError(f"a section has more than {count:,} lines; split the transaction")
         yield line
     if not is_last:
         raise ScriptError("the input ended before the third section; end each section with an empty line")
@@ -76,19 +84,19 @@ def check_end(read_line: Callable[[], str]) -> None:
     while line := read_line():
         if line.strip():
             raise ScriptError(
-                f"text after the third section: {line.strip()} (each empty line ends a section)"
+                f"text after the third section: {excerpt(line.strip())} (each empty line ends a section)"
             )
 
 
 def parse_comparison(line: str) -> Compare:
     """Parse a comparison such as `mod("key") > "5"`."""
-    match = _COMPARISON.fullmatch(line)
+    match, malformed = _COMPARISON.fullmatch(line.strip()), f"malformed comparison: {excerpt(line)}"
     if match is None:
-        raise ScriptError(f"malformed comparison: {line}")
+        raise ScriptError(malformed)
     word, key, comparison, operand = match.groups()
     target = _TARGETS.get(word)
     if target is None:
-        raise ScriptError(f"malformed comparison: {line} (unknown target {word})")
+        raise ScriptError(f"{malformed} (unknown target {excerpt(word)})")
     value = unquote(operand)
     if target == "value":
         return compare(unquote(key), target, cast(Comparison, comparison), value)
@@ -97,24 +105,24 @@ def parse_comparison(line: str) -> Compare:
     try:
         number = int(value, base)
     except ValueError:
-        raise ScriptError(f"malformed comparison: {line} ({operand} is not a number)") from None
+        raise ScriptError(f"{malformed} ({excerpt(operand)} is not a number)") from None
     if not -(1 << 63) <= number < 1 << 63:
-        raise ScriptError(f"malformed comparison: {line} ({operand} is too large)")
+        raise ScriptError(f"{malformed} ({excerpt(operand)} is too large)")
     return compare(unquote(key), target, cast(Comparison, comparison), number)
 
 
-def split_words(line: str) -> list[bytes]:
-    """Split an operation's line into words. A word is bare, in 'single quotes', or in "double quotes" with
-    escapes.
-    """
-    words, position = [], 0
-    for match in _WORD.finditer(line):
-        if line[position : match.start()].strip():
-            raise ScriptError(f"unbalanced quotes: {line}")
+def split_words(line: str) -> list[str]:
+    """Split a line into words, like the arguments of a program: bytes that are not UTF-8 become surrogate
+    escapes. A word is bare, in 'single quotes', or in "double quotes" with escapes."""
+    words: list[str] = []
+    line, position = line.lstrip(SPACES), 0
+    while position < len(line):
+        if (match := _WORD.match(line, position)) is None:
+            raise ScriptError(f"unbalanced quotes: {excerpt(line)}")
+        if len(words) == LINE_WORDS_MAX:
+            raise ScriptError(f"more than {LINE_WORDS_MAX:,} words; put a value in quotes: {excerpt(line)}")
+        words.append(unquote(match[1]).decode("utf-8", "surrogateescape"))
         position = match.end()
-        words.append(unquote(match[0]))
-    if line[position:].strip():
-        raise ScriptError(f"unbalanced quotes: {line}")
     return words
 
 
@@ -123,7 +131,20 @@ def unquote(word: str) -> bytes:
     text = word.encode("utf-8", "surrogateescape")
     if word[:1] in ("'", "`"):
         return text[1:-1]
-    return _ESCAPE.sub(_unescape, text[1:-1]) if word[:1] == '"' else text
+    if word[:1] != '"':
+        return text
+    # `sub` would hold a list of all pieces.
+    unescaped, position = bytearray(), 1
+    for match in _ESCAPE.finditer(text, 1, len(text) - 1):
+        unescaped += text[position : match.start()] + _unescape(match)
+        position = match.end()
+    unescaped += text[position:-1]
+    return bytes(unescaped)
+
+
+def excerpt(text: str) -> str:
+    """Return the beginning of a text that may be too long for a message."""
+    return text if len(text) <= _EXCERPT_CHARACTERS else f"{text[:_EXCERPT_CHARACTERS]}..."
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:

@@ -213,6 +213,7 @@ async def _read_watches(settings: Settings, client: "Client", jobs: "Supervisor"
     """Start a watch for each input line, until the input ends."""
     import trio
 
+    from clientctl.cli.keys.txn_parser import SPACES
     from clientctl.errors import KeyValueError
 
     # Python aborts at its exit if an abandoned thread still holds the lock of the input's buffer.
@@ -232,7 +233,7 @@ async def _read_watches(settings: Settings, client: "Client", jobs: "Supervisor"
 
     async with trio.open_nursery() as nursery:
         while line := await trio.to_thread.run_sync(lines.read, abandon_on_cancel=True):
-            text = line.strip()
+            text = line.strip(SPACES)
             if text == "progress":
                 # One request is enough, because all watches get the response.
                 for watch in watches[:1]:
@@ -255,7 +256,7 @@ def _parse(text: str) -> "tuple[WatchCreateRequest, Sequence[str]] | None":
     from clientctl.cli.keys.txn_parser import ScriptError, split_words
 
     try:
-        name, *words = (word.decode("utf-8", "surrogateescape") for word in split_words(text))
+        name, *words = split_words(text)
         if name != "watch":
             say(f"Invalid command {text} (only support watch)")
             return None

@@ -136,6 +136,9 @@ async def test_the_command_line(tmp_path):
         await clientctl("del", "a/", "--prefix")
         lines = ["4\tdelete\ta/2", "4\tdelete\ta/1", "3\tput\ta/2\ttwo", "2\tput\ta/1\tone\\ttab"]
         assert await clientctl("history", "a/", "--prefix") == (0, lines)
+        assert await clientctl("history", "a/", "--prefix", "--limit=4") == (0, lines)
+        status, (*shown, remark) = await clientctl("history", "a/", "--prefix", "--limit=3")
+        assert (status, shown, "give a larger --limit" in remark) == (0, lines[:3], True)
         assert await clientctl("history", "b") == (1, [])
         status, (*shown, complaint) = await clientctl("undelete", "a/", "--prefix")
         assert (status, shown) == (2, ["put a/1", "put a/2"])

@@ -8,7 +8,6 @@ import trio
 
 from clientctl.cli.fast_start import call
 from clientctl.cli.fast_start.get import get
-from clientctl.main import run
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.tls.identity import Role
@@ -94,10 +93,3 @@ async def test_certificates(tmp_path, monkeypatch):
         (app / "client.key").chmod(0o644)
         assert await status() is None
         member.process.shutdown_requested.set()
-
-
-def test_an_empty_input_is_warned_of(monkeypatch, capsys):
-    monkeypatch.setattr("clientctl.cli.keys.kv.read_input", lambda _: b"")
-    monkeypatch.setattr("clientctl.cli.keys.kv.execute_write", lambda *_: rpc_pb2.PutResponse())
-    assert run(["put", "k"]) == 0
-    assert "standard input was empty" in capsys.readouterr().err

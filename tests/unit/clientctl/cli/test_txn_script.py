@@ -67,7 +67,7 @@ def test_malformed_comparisons_are_named(line: str) -> None:
     ],
 )
 def test_words(line: str, words: list[bytes]) -> None:
-    assert split_words(line) == words
+    assert [word.encode("utf-8", "surrogateescape") for word in split_words(line)] == words
 
 
 @pytest.mark.parametrize(
