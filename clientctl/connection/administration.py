@@ -74,6 +74,10 @@ from raftd.shared.transport.stream import StreamEnded
 if TYPE_CHECKING:
     from clientctl.user import User
 
+STALE_SNAPSHOT = errors.Error(
+    errors.FAILED_PRECONDITION, "the node has no quorum, so its state may lack acknowledged writes"
+)
+
 _Reply = TypeVar("_Reply")
 _Value = TypeVar("_Value")
 _DIGEST_BYTES = 32
@@ -392,20 +396,28 @@ class Administration:
         except Status as status:
             raise error_of_unary_write(status) from None
 
-    async def save_snapshot(self, path: str | PathLike[str], *, endpoint: str | None = None) -> int | None:
+    async def save_snapshot(
+        self,
+        path: str | PathLike[str],
+        *,
+        endpoint: str | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> int | None:
         """Save a snapshot in etcd's format, from the server at `endpoint` or else one that has a leader.
 
         A regular file appears only once it is complete. `-` means standard output. Raises OSError if writing
         fails.
 
-        Returns None unless the node says that it has no quorum. The snapshot may then lack acknowledged
-        writes, and the result is the number of entries in the node's log that it does not include.
+        The state of a node without a quorum may lack acknowledged writes, so that raises `NotDone` unless
+        `consistency` is "serializable". The result is then the number of entries in the node's log that the
+        snapshot does not include; with a quorum, it is None.
         """
+        allows_stale = consistency == "serializable"
         file = OutputFile(path, 0o600)
 
         async def receive(link: links.Link, remaining_s: float) -> int | None:
             await _in_thread(file.start_over)
-            return await _receive(link, file)
+            return await _receive(link, file, allows_stale=allows_stale)
 
         def is_retryable(status: Status) -> bool:
             return _is_unavailable(status) and file.may_start_over
@@ -548,15 +560,17 @@ async def _in_thread(function: Callable[..., None], *arguments: object) -> None:
     await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
 
 
-async def _receive(link: links.Link, file: OutputFile) -> int | None:
+async def _receive(link: links.Link, file: OutputFile, *, allows_stale: bool) -> int | None:
     """Write a snapshot to a file, verify its digest, and return its `unapplied_entries`. Raises Status."""
     digest, end, unapplied = hashlib.sha256(), b"", None
     async with link.stream(links.MAINTENANCE["Snapshot"], SnapshotRequest()) as stream:
         with suppress(StreamEnded):
             while True:
                 for part in await stream.receive_all():
-                    await _in_thread(file.write, part.blob)
                     unapplied = part.unapplied_entries if part.HasField("unapplied_entries") else None
+                    if unapplied is not None and not allows_stale:
+                        raise STALE_SNAPSHOT.not_done()
+                    await _in_thread(file.write, part.blob)
                     end += part.blob
                     digest.update(end[:-_DIGEST_BYTES])
                     end = end[-_DIGEST_BYTES:]

@@ -406,7 +406,7 @@ class Etcd3Client:
         """Write a snapshot of the database to a binary file object."""
         with tempfile.TemporaryDirectory() as directory, translated():
             file = Path(directory) / "snapshot.db"
-            self._client.save_snapshot(file)
+            self._client.save_snapshot(file, consistency="serializable")
             with file.open("rb") as whole:
                 shutil.copyfileobj(whole, file_obj)
 

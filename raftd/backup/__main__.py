@@ -16,7 +16,7 @@ def main(
     directory: Path,
     *,
     has_digest: bool = True,
-    bump_revision: int = 0,
+    bump_revision: int | None = None,
     initial_cluster: str = "",
 ) -> None:
     """Fill the data directory. Raises StoreRefused, DiskFull or Fenced."""
@@ -37,7 +37,7 @@ if __name__ == "__main__":
     parser.add_argument("snapshot", type=Path)
     parser.add_argument("directory", type=Path)
     parser.add_argument("--skip-hash-check", action="store_true")
-    parser.add_argument("--bump-revision", type=int, default=0)
+    parser.add_argument("--bump-revision", type=int)
     parser.add_argument("--initial-cluster", default="")
     given = parser.parse_args()
     try:

@@ -12,11 +12,13 @@ from raftd.backup.snapshot_reader import (
     bumped_digest,
     checked_digest,
     content_digest,
+    is_of_etcd,
     needed_bytes,
     restored_rows,
 )
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.bolt.restore_space import GROWTH_MAX
+from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
 from raftd.snapshots.compact_copy import missing_bytes
@@ -44,7 +46,7 @@ _ETCD_DEFAULT_PEER_URL: Final = "http://localhost:2380"
 """etcd's tools name a single member at this URL if they are given none."""
 
 
-def restore(store: Store, path: Path, bump_revision: int = 0) -> None:
+def restore(store: Store, path: Path, bump_revision: int | None = None) -> None:
     """Fill the tables from the snapshot, unless this member has data already. Raises StoreRefused."""
     if store.identity.cluster_id is not None:
         log.warning("--restore has no effect: this member has data already", snapshot=str(path))
@@ -93,16 +95,19 @@ def record_members(store: Store, initial_cluster: str) -> None:
     unmark_directory(store.files, FORMER_MEMBER_FILE)
 
 
-def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int = 0) -> bool:
+def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int | None = None) -> bool:
     """Restore a snapshot into the tables of a member that has no cluster yet. Return False if it was restored
-    before. With `has_digest` False, the file's digest is not checked; for `bump_revision` see
-    `restored_rows`. Raises StoreRefused or DiskFull."""
+    before. With `has_digest` False, the file's digest is not checked. For `bump_revision` see
+    `restored_rows`; None is `auto`, except for a snapshot of etcd. Raises StoreRefused or DiskFull."""
     return _fill(store, path, partial(checked_digest, is_stored=has_digest), bump_revision)
 
 
-def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_revision: int) -> bool:
+def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_revision: int | None) -> bool:
     try:
-        digest = bumped_digest(digest_of(path), bump_revision)
+        digest = digest_of(path)
+        if bump_revision is None:  # a migration loses no revision, and is verified by its hash
+            bump_revision = 0 if is_of_etcd(path) else BUMP_REVISION_AUTO
+        digest = bumped_digest(digest, bump_revision)
         with store.read() as reader:
             present = reader.get(STATE, RESTORED_KEY)
         if present == digest:

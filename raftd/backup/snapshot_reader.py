@@ -130,6 +130,12 @@ def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
     return hashlib.sha256(digest + b"%d" % bump_revision).digest() if bump_revision else digest
 
 
+def is_of_etcd(path: Path) -> bool:
+    """True if etcd has written the snapshot. Raises NotRestorable."""
+    with _opened(path) as file:
+        return b"consistent_index" in dict(file.rows(b"meta"))
+
+
 def needed_bytes(path: Path) -> int:
     """Return the disk space that restoring a snapshot takes. Raises NotRestorable."""
     with _opened(path) as file:

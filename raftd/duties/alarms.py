@@ -385,6 +385,6 @@ _BEHIND_EVENT: Final = (
 )
 _AHEAD_EVENT: Final = (
     "this member has writes that the leader lacks, and may have acknowledged them: the cluster takes no "
-    "writes. Run `clientctl snapshot save` at this member; then restore that snapshot to keep its data, or "
-    "run `clientctl member replace` for it to keep the others'"
+    "writes. Run `clientctl snapshot save --consistency s` at this member; then restore that snapshot to "
+    "keep its data, or run `clientctl member replace` for it to keep the others'"
 )

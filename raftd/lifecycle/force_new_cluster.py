@@ -5,8 +5,8 @@ This begins a new lineage (`raftd.shared.lineage`), in two atomic steps. `force_
 an entry with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates
 them, the next start takes the second step.
 
-Instead of editing a service's flags twice, an operator can *request* this, with `--bump-revision auto`, by
-creating the file FORCE-NEW-CLUSTER in the data directory just before a start.
+Instead of editing a service's flags twice, an operator can *request* this by creating the file
+FORCE-NEW-CLUSTER in the data directory just before a start.
 """
 
 import secrets

@@ -20,14 +20,15 @@ from raftd.shared.presence import is_present
 from raftd.shared.settings.configuration import member_urls
 from raftd.store import Store, StoreRefused
 from raftd.store.files.directory import LOG_FILE, RESTORED_MEMBERS_FILE, refused_on_error
-from raftd.store.files.etcd_directory import ETCD_DIRECTORY, is_fresh_restore
+from raftd.store.files.etcd_directory import ETCD_DATABASE, ETCD_DIRECTORY, is_fresh_restore
 
 log = get_logger()
 
 
 def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
     """Raise StoreRefused if no data directory is named, and a restore lies where the tools put it by default,
-    which is not where this node would look. A new node also refuses if it cannot tell. Blocks."""
+    which is not where this node would look. A new node also refuses if it cannot tell, or would start empty
+    beside etcd's data. Blocks."""
     if configuration.data_dir is not None and not configuration.is_default("data-dir"):
         return
     for directory in (Path(f"{configuration.name}.{suffix}").absolute() for suffix in ("etcd", "raftd")):
@@ -36,14 +37,14 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
         try:
             is_restore = is_present(directory / RESTORED_MEMBERS_FILE)
             is_restore = is_restore or is_fresh_restore(directory / ETCD_DIRECTORY)
+            has_etcd_data = is_present(directory / ETCD_DIRECTORY / ETCD_DATABASE)
         except OSError as error:
             doubt = (
                 f"{directory} may hold a restored snapshot, but cannot be read ({error.strerror}): give "
                 f"--data-dir {directory} to start from it, or else --data-dir {configuration.directory}"
             )
-            with refused_on_error(configuration.directory):
-                if not is_present(configuration.directory / LOG_FILE):
-                    raise StoreRefused(doubt) from None
+            if _is_new(configuration):
+                raise StoreRefused(doubt) from None
             log.warning(doubt)
             continue
         if is_restore:
@@ -51,6 +52,18 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
                 f"{directory} holds a restored snapshot, but the data directory is "
                 f"{configuration.directory}: give --data-dir {directory} to start from it, or remove it"
             )
+        # A node that joins a running cluster gets its data from the others.
+        is_founder = configuration.initial_cluster_state != "existing" and configuration.restore is None
+        if has_etcd_data and is_founder and _is_new(configuration):
+            raise StoreRefused(
+                f"{directory} holds the data of an etcd: import it with --restore and a file from `etcdctl "
+                f"snapshot save`, or give --data-dir {configuration.directory} to start empty"
+            )
+
+
+def _is_new(configuration: NodeConfiguration) -> bool:
+    with refused_on_error(configuration.directory):
+        return not is_present(configuration.directory / LOG_FILE)
 
 
 def awaits_founding(store: Store) -> bool:

@@ -300,11 +300,11 @@ def _upgrade(store: Store) -> None:
         log.info("migrated the data of an earlier release", versions=versions, seconds=seconds)
 
 
-def _recover(store: Store, bump_revision: int) -> Recovered:
+def _recover(store: Store, bump_revision: int | None) -> Recovered:
     """Complete a restore or --force-new-cluster, and return the state from which the node starts."""
     recovered = store.recover()
     bump_as_adopted(store)
-    if is_force_requested(store):
+    if bump_revision is None or is_force_requested(store):
         bump_revision = BUMP_REVISION_AUTO
     has_forked = finish_fork(store, recovered.entries, bump_revision)
     drop_request(store)  # only now, so that a crash does not lose the bump

@@ -197,13 +197,14 @@ class NodeOptions(TlsConfiguration):
         "A snapshot of raftd or etcd with which a new cluster begins; the same file for each member. "
         "Used once, at the first start.",
     )
-    bump_revision: int = option(
+    bump_revision: int | None = option(
         "bump-revision",
         revision_bump,
         "With --restore or --force-new-cluster: skip revisions, so that none is used twice and all watchers "
-        "reload. auto skips enough; a number needs --mark-compacted, and must exceed the lost revisions.",
+        "reload. auto skips enough; a number needs --mark-compacted, and must exceed the lost revisions; 0 "
+        "keeps the revision and the history. Default: auto, but 0 for a snapshot of etcd.",
         "REVISIONS",
-        default=0,
+        default=None,
     )
     mark_compacted: bool = option(
         "mark-compacted",

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from raftd.shared.limits import BUMP_REVISION_AUTO
 from tests.full_stack.addresses import ROOT_CLIENT, ROOT_WORKER, UPLOADER, peer_url_of
 from tests.full_stack.cluster import Server
 from tests.full_stack.lost_disks import LostDisks
@@ -131,7 +130,7 @@ class Recoveries:
         members = self._members
         saved = self._strike(f"they are restored from {backup.path.name}")
         facts.roll_back(backup.known_since, backup.ended, self._story.now)
-        self._found(restore=backup.path, bump_revision=BUMP_REVISION_AUTO * self._bumps)
+        self._found(restore=backup.path, bump_revision=None if self._bumps else 0)
         stage.expect("a restored cluster does not form", lambda: self.cluster_id in stage.replicas.timelines)
         fork = stage.replicas.timelines[self.cluster_id].fork
         if fork is None or fork.parent != backup.cluster_id or fork.revision < backup.least_revision:
@@ -202,7 +201,7 @@ class Recoveries:
         saved = self._strike(f"{survivor.name} is forced")
         directory, options = saved[survivor]
         plain = {name: value for name, value in options.items() if name not in ("restore", "bump_revision")}
-        forcing = plain | {"force_new_cluster": True, "bump_revision": BUMP_REVISION_AUTO * self._bumps}
+        forcing = plain | {"force_new_cluster": True, "bump_revision": None if self._bumps else 0}
         survivor.put_back(directory, forcing)
         self._start([survivor])
         stage.expect("a survivor does not start", lambda: survivor.membership)

@@ -4,7 +4,9 @@ import os
 import sys
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,7 +14,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.admin import plans
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.global_flags import names_cluster
-from clientctl.cli.options import combined
+from clientctl.cli.options import combined, consistency_option
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.paths import OutputPath
 from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
@@ -20,6 +22,9 @@ from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows, refuse_without_lmdb
+
+if TYPE_CHECKING:
+    from clientctl.requests import Consistency
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
@@ -44,7 +49,8 @@ def add_commands(group: click.Group) -> None:
         help="Reach the cluster of this directory of `setup` over SSH.  Default: certs, if no endpoints are "
         "set and no server runs here.",
     )
-    subcommand(snapshot, "save")(file(directory(_save)))
+    consistency = consistency_option("With s, accept the state of a node that has no quorum.")
+    subcommand(snapshot, "save")(file(directory(consistency(_save))))
     subcommand(snapshot, "status")(file(_status))
     flags = combined(
         click.option(
@@ -69,9 +75,9 @@ def add_commands(group: click.Group) -> None:
         click.option(
             "--bump-revision",
             type=_revision_bump,
-            default="0",
             metavar="REVISIONS",
-            help="Skip revisions, so that none is used twice: auto, or more than the backup lacks.",
+            help="Skip revisions, so that none is used twice: auto, or more than the backup lacks. 0 keeps "
+            "the revision and the history.  Default: auto, but 0 for a snapshot of etcd.",
         ),
         click.option(
             "--mark-compacted",
@@ -100,29 +106,38 @@ def _members(value: str) -> str:
         raise click.BadParameter(f"give {error}") from None
 
 
-def _save(settings: Settings, file: Path, given: Path | None) -> int:
+def _save(settings: Settings, file: Path, given: Path | None, consistency: "Consistency") -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
     Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
     """
+    from clientctl.connection.administration import STALE_SNAPSHOT
+    from clientctl.errors import NotDone
     from clientctl.files.output_file import names_standard_output
 
     is_piped = names_standard_output(file)
     if is_piped and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal: redirect it, or name a file")
     directory = given or _default_directory(settings)
+    consistency = "serializable" if settings.as_etcdctl else consistency
     try:
         if directory:
-            unapplied = _save_over_ssh(directory, file)
+            unapplied = _save_over_ssh(directory, file, consistency)
         else:
-            unapplied = with_client(settings, lambda client: client.save_snapshot(file))
+            unapplied = with_client(
+                settings, lambda client: client.save_snapshot(file, consistency=consistency)
+            )
+    except NotDone as error:
+        if STALE_SNAPSHOT.matches(error):
+            error.add_note("Ask another member or, to save this one's state anyway, add --consistency s.")
+        raise
     except OSError as error:
         say_error(f"cannot write {file}: {error.strerror}")
         return ETCDCTL_INTERRUPTED if settings.as_etcdctl else settings.not_done
     if unapplied is not None:
         say(
-            f"Warning: the node has no quorum, so the snapshot may lack acknowledged writes; {unapplied} "
-            "entries of its own log are not in it. To keep those, stop the node and copy its data directory."
+            f"Warning: {STALE_SNAPSHOT.text}; {unapplied} entries of its own log are not in the snapshot. "
+            "To keep those, stop the node and copy its data directory."
         )
     (say if is_piped else write_line)(f"Snapshot saved at {file}")
     return DONE
@@ -144,7 +159,7 @@ def _default_directory(settings: Settings) -> Path | None:
     return directory
 
 
-def _save_over_ssh(directory: Path, file: Path) -> int | None:
+def _save_over_ssh(directory: Path, file: Path, consistency: "Consistency") -> int | None:
     """Like `Client.save_snapshot`."""
     refuse_on_windows("--dir", click.UsageError)
     import trio
@@ -163,7 +178,8 @@ def _save_over_ssh(directory: Path, file: Path) -> int | None:
             client = operator_client(folders, made, only_nodes=True)
         except (CertificatesRefused, OSError, ValueError) as error:
             raise click.UsageError(str(error)) from None
-        return trio.run(client.save_snapshot, file, restrict_keyboard_interrupt_to_checkpoints=True)
+        save = partial(client.save_snapshot, file, consistency=consistency)
+        return trio.run(save, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
 def _restore(
@@ -173,7 +189,7 @@ def _restore(
     name: str,
     initial_cluster: str,
     skip_hash_check: bool,
-    bump_revision: int,
+    bump_revision: int | None,
     mark_compacted: bool,
 ) -> int:
     """Create the data directory of a new cluster's member from the snapshot in FILE.
@@ -194,8 +210,8 @@ def _restore(
     command.append(f"--initial-cluster={initial_cluster}")
     if skip_hash_check:
         command.append("--skip-hash-check")
-    if bump_revision:
-        command.append(f"--bump-revision={bump_revision}")
+    if bump_revision is not None or settings.as_etcdctl:
+        command.append(f"--bump-revision={bump_revision or 0}")
     ended = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
     if ended.returncode:
         said = ended.stderr.strip() if ended.returncode > 0 else ""

@@ -81,8 +81,8 @@ async def node(flags: Sequence[str]) -> AsyncIterator[None]:
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("bump", [[], ["--bump-revision", "1000", "--mark-compacted"]])
-async def test_a_watcher_is_notified_of_a_restore(tmp_path: Path, bump: list[str]) -> None:
+@pytest.mark.parametrize("bump", [0, 1000])
+async def test_a_watcher_is_notified_of_a_restore(tmp_path: Path, bump: int) -> None:
     """With a bump also once there are as many new revisions as there were before."""
     ports = PortGuard()
     client, peer = (f"http://127.0.0.1:{ports.take_free()}" for _ in range(2))
@@ -99,7 +99,12 @@ async def test_a_watcher_is_notified_of_a_restore(tmp_path: Path, bump: list[str
                 await put(proxy, b"saved")
                 await save(direct, tmp_path / "backup")
                 seen = [await put(proxy, b"lost") for _ in range(5)][-1]
-            async with node([*flags, str(tmp_path / "after"), "--restore", str(tmp_path / "backup"), *bump]):
+            restore = [
+                f"--restore={tmp_path / 'backup'}",
+                f"--bump-revision={bump}",
+                f"--mark-compacted={bump > 0}",
+            ]
+            async with node([*flags, str(tmp_path / "after"), *restore]):
                 for address in (direct, proxy):
                     told = await until_notified(address, seen + 1)
                     assert told.canceled

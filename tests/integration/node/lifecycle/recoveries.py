@@ -7,7 +7,6 @@ import trio
 
 from clientctl.client import Client
 from clientctl.user import AUTH
-from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.pb import auth_pb2
 from tests.support.nodes.serving import Member, Members
 from tests.support.waiting import BOUND_S
@@ -49,12 +48,12 @@ async def refound(members: Members, **options):
 
 
 async def restore(members: Members, snapshot, *, bumps=False):
-    await refound(members, restore=snapshot, bump_revision=BUMP_REVISION_AUTO if bumps else 0)
+    await refound(members, restore=snapshot, bump_revision=None if bumps else 0)
 
 
 async def force(members: Members, survivor: Member, **options):
     await crash(*members.all)
-    await start(members, survivor, force_new_cluster=True, **options)
+    await start(members, survivor, force_new_cluster=True, **{"bump_revision": 0, **options})
 
 
 async def sign_in(member: Member, name="root", password="secret"):

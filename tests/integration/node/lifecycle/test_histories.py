@@ -49,7 +49,7 @@ async def forced(members, snapshot):
     await crash(only)
     shutil.rmtree(only.configuration.directory)
     snapshot.with_name("older").rename(only.configuration.directory)
-    await start(members, only, force_new_cluster=True)
+    await start(members, only, force_new_cluster=True, bump_revision=0)
 
 
 async def refounded(members, snapshot):
@@ -245,7 +245,7 @@ async def test_no_recovery_with_an_automatic_bump_moves_revisions_backwards(tmp_
                 assert await member.get(b"key") == b"saved"
             request = rpc_pb2.HashKVRequest(revision=revisions[-1])
             assert len({(await it.call(MAINTENANCE["HashKV"], request)).hash for it in members.all}) == 1
-        await force(members, first, bump_revision=BUMP_REVISION_AUTO)
+        await force(members, first, bump_revision=None)
         revisions.append((await first.put(b"other", b"x")).header.revision)
         assert all(later > earlier + 1000 for earlier, later in itertools.pairwise(revisions))
 

@@ -6,7 +6,9 @@ import trio
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection.link import KV, REQUIRE_LEADER, WATCH
+from clientctl.errors import NotDone
 from clientctl.leases import renew_once
+from clientctl.main import run
 from clientctl.tools.members.survey import survey
 from clientctl.user import AUTH
 from proxyd import server as proxyd
@@ -195,7 +197,7 @@ def test_a_call_that_needs_only_the_users_is_released_before_the_replay_ends():
 
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypatch, way):
+async def test_a_snapshot_without_a_quorum_is_saved_only_on_request(tmp_path, monkeypatch, capfd, way):
     monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)
     async with serving(tmp_path, 2, **FAST) as members, proxy_of(members) as proxy:
         first = members.all[0]
@@ -207,7 +209,15 @@ async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypa
                     await first.put(b"key", b"value")
                 await crash(*members.all)
             await start(members, first)
-            assert await client.save_snapshot(tmp_path / "stale.db") >= 5
+            whole = (tmp_path / "whole.db").read_bytes()
+            with pytest.raises(NotDone, match="no quorum"):
+                await client.save_snapshot(tmp_path / "whole.db")
+            assert (tmp_path / "whole.db").read_bytes() == whole
+            assert await client.save_snapshot(tmp_path / "stale.db", consistency="serializable") >= 5
+            save = ["--endpoints", client.endpoints[0], "snapshot", "save", str(tmp_path / "stale.db")]
+            for arguments, status in ((save, 3), ([*save, "--consistency=s"], 0), (["etcdctl", *save], 0)):
+                assert await trio.to_thread.run_sync(run, arguments) == status
+                assert ("add --consistency s" in capfd.readouterr().err) == bool(status)
 
 
 @pytest.mark.slow
