@@ -35,7 +35,9 @@ LEASE_LOOKUPS_IN_FLIGHT: Final = 16
 LEASE_SEARCH_SEGMENTS: Final = 4
 """A restore gives up its search for a TTL after this many later segments in a row that lack the lease."""
 UNKNOWN_TTL_S: Final = DAY_S
-"""The least TTL of a restored lease whose own is not in the backup."""
+"""The least TTL of a restored lease whose own is not in the backup, unless that shows its end."""
+ENDED_TTL_MIN_S: Final = 60
+"""The least TTL of a restored lease that gets the time that it lived."""
 
 AUDIT_INTERVALS: Final = 6
 AUDIT_S_MAX: Final = 30.0

@@ -4,7 +4,8 @@ No server takes part, so no lease can expire during the replay. All functions bl
 OSError if a local file fails.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from clientctl.tools.backup import snapshot_file
 from clientctl.tools.backup.catalog import Timeline, by_position, is_by
-from clientctl.tools.backup.config import LEASE_SEARCH_SEGMENTS, UNKNOWN_TTL_S
+from clientctl.tools.backup.config import ENDED_TTL_MIN_S, HEARTBEAT_S, LEASE_SEARCH_SEGMENTS, UNKNOWN_TTL_S
 from clientctl.tools.backup.errors import BackupError, Damaged
 from clientctl.tools.backup.moments import Moment
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Row, Segment
@@ -31,7 +32,8 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 _Value = TypeVar("_Value")
 _ROWS_PER_PROGRESS: Final = 4096
-_LEASE_AND_TTL: Final = Struct("qq")
+_ATTACHMENT: Final = Struct("qqq")
+"""A key's lease, its TTL or 0, and when the key was written."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +44,8 @@ class Restored:
     stale_auth_ms: int | None
     """If the backup lacks the users and roles of the moment: the earlier time that they are from."""
     guessed_ttls: dict[int, int]
-    """The leases whose TTL is not in the backup, and the one that they have got instead."""
+    """The leases of which the backup has neither the TTL nor the end, and the TTL that they have got
+    instead."""
     bypassed: list[Damaged]
 
 
@@ -68,6 +71,8 @@ class Replay:
         self._seen_ms = self._observation.end_ms
         self._ttls = self._file.leases()
         """The TTLs that were recorded around the row that `versions` has last yielded."""
+        self._written_ms = self.base.end_ms
+        """About when that row was written."""
 
     def versions(self) -> Iterator[Row]:
         """Yield all versions up to the moment, in order. This or `write` can be called once."""
@@ -83,14 +88,16 @@ class Replay:
             raise Damaged(self.base.name, f"is damaged: {error}") from None
         if reached != self.base.revision:
             raise Damaged(self.base.name, f"is misnamed: it holds revision {reached}")
-        before = self._ttls
+        before, recorded_ms = self._ttls, self.base.end_ms
         for count, entry in enumerate(self._segments):
             self._repository.progress("Replaying the changes", count, len(self._segments))
             segment = self._repository.get_record(entry, Segment)
             after = {lease: ttl_s for lease, ttl_s in segment.leases.items() if ttl_s}
             self._ttls, before = before | after, after
+            # A longer silence was an outage of the uploader, which then saw the changes late.
+            self._written_ms = min(entry.begin_ms, recorded_ms + int(1000 * HEARTBEAT_S))
             yield from self._changes(entry, segment, reached)
-            reached = entry.revision
+            reached, recorded_ms = entry.revision, entry.end_ms
 
     def _changes(self, entry: Entry, segment: Segment, after: int) -> Iterator[Row]:
         """Yield a segment's rows after a revision, up to the moment."""
@@ -123,7 +130,7 @@ class Replay:
                 pair = KeyValue.FromString(row[1])
                 if pair.lease and not is_tombstone(row[0]):
                     ttl_s = self._ttls.get(pair.lease, 0)
-                    attached.put(shortened(pair.key), _LEASE_AND_TTL.pack(pair.lease, ttl_s))
+                    attached.put(shortened(pair.key), _ATTACHMENT.pack(pair.lease, ttl_s, self._written_ms))
                     has_leases = True
                 elif has_leases:
                     attached.delete(shortened(pair.key))
@@ -135,10 +142,16 @@ class Replay:
                 found = self._file.leases()
             else:
                 found = self._repository.get_record(self._observation, Segment).leases
-            for _, packed in attached.items():
-                lease, ttl_s = _LEASE_AND_TTL.unpack(packed)
+            first_keys: dict[int, tuple[int, bytes]] = {}
+            for key, packed in attached.items():
+                lease, ttl_s, written_ms = _ATTACHMENT.unpack(packed)
                 found[lease] = found.get(lease) or ttl_s
+                if not found[lease]:
+                    first_keys[lease] = min(first_keys.get(lease, (written_ms, key)), (written_ms, key))
             found |= self._search_ttls({lease for lease, ttl_s in found.items() if not ttl_s})
+            found |= self._lifetimes(
+                {lease: first for lease, first in first_keys.items() if not found[lease]}
+            )
             # A guess that is too short would delete keys.
             longest_s = max([UNKNOWN_TTL_S, *found.values()])
             guessed.update({lease: longest_s for lease, ttl_s in found.items() if not ttl_s})
@@ -185,6 +198,26 @@ class Replay:
             with suppress(Damaged, NotBolt):
                 take(self._open(snapshot).leases())
         return found
+
+    def _lifetimes(self, first_keys: Mapping[int, tuple[int, bytes]]) -> dict[int, int]:
+        """Return about how many seconds each of these leases lived, if the backup shows its end. `first_keys`
+        has the first key of each, and when that was written."""
+        lifetimes: dict[int, int] = {}
+        leases, detached = {key: lease for lease, (_, key) in first_keys.items()}, set[int]()
+        later = [entry for entry in self._timeline.segments if entry.revision > self._moment.revision]
+        with suppress(Damaged, DecodeError):
+            for entry in later[:LEASE_SEARCH_SEGMENTS] if first_keys else ():
+                segment = self._repository.get_record(entry, Segment)
+                for batch in segment.batches:
+                    for event in WatchResponse.FromString(batch.response).events:
+                        lease = leases.get(shortened(event.kv.key), event.kv.lease)
+                        if lease != event.kv.lease and event.kv.mod_revision > self._moment.revision:
+                            detached.add(lease)
+                # Neither shows the end alone: a lease can outlive its keys, and a poll can have failed.
+                for lease in detached - segment.leases.keys() - lifetimes.keys():
+                    lived_s = math.ceil((entry.end_ms - first_keys[lease][0]) / 1000)
+                    lifetimes[lease] = max(ENDED_TTL_MIN_S, lived_s)
+        return lifetimes
 
     def _auth_snapshot(self) -> Entry | None:
         """Return a snapshot with the users and roles of the moment. Only snapshots have passwords."""

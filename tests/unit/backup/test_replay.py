@@ -188,6 +188,27 @@ async def test_a_keys_lease_gets_a_recorded_ttl_or_a_long_one(
     assert (leases[9], guessed) == (wanted, {9: wanted} if is_guessed else {})
 
 
+@pytest.mark.parametrize(
+    ("change", "listed", "lived_s", "wanted"),
+    [
+        ("delete", {}, 0, 60),
+        ("put", {}, 0, 60),
+        ("delete", {}, 500, pytest.approx(500, abs=3 * SETTLED_S)),
+        ("delete", {9: 0}, 0, DAY_S),
+    ],
+)
+async def test_a_lease_that_has_ended_unseen_gets_the_time_that_it_lived(
+    autojump_clock, model, cluster, change, listed, lived_s, wanted
+):
+    def end():
+        autojump_clock.jump(lived_s)
+        getattr(cluster, change)("held")
+
+    await model.record(cluster, "before", lambda: cluster.put("held", lease=9), end)
+    rewrite(model, model.segment_of(5), leases=listed)
+    assert leases_at(model, 4) == ({9: wanted}, {9: DAY_S} if listed else {})
+
+
 @pytest.mark.parametrize("known_to", ["the base", "the next snapshot"])
 async def test_a_ttl_is_also_taken_from_a_snapshot(autojump_clock, model, cluster, known_to):
     cluster.ttls = {9: 50} if known_to == "the base" else {}
