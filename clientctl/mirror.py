@@ -11,29 +11,32 @@ import trio
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.recipes.lease_copies import Change, LeaseCopies, nursery_of_calls
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
 from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import PutRequest, TxnResponse, WatchResponse
 
 __all__ = ["Mirror"]
 
 _Value = TypeVar("_Value")
-Change = PutRequest | DeleteRangeRequest
-"""A change to a single key."""
 
 _REQUEST_OVERHEAD_BYTES = 64
 """The overhead that a server may add to a request before checking it against the size limit."""
 
 
 class Mirror:
-    """Mirrors the keys under `prefix`, replacing it with `new_prefix`. Start it with `run`.
+    """Mirrors the keys under `prefix`, replacing it with `new_prefix` if that is given. Start it with `run`.
 
     Each change is applied at the destination once and in order; queued changes may be batched into one
-    transaction. Leases are not mirrored, but the deletions caused by their expiry are. With `start_revision`,
-    the initial copy is skipped and changes are replayed from that revision.
+    transaction. With `start_revision`, changes are replayed from that revision, and only the keys with a
+    lease are copied first.
+
+    The copy of such a key gets a lease of the same TTL, which the mirror renews while the original's lasts.
+    If it expires during an outage, the key is copied again. With `leases` False, copies are permanent
+    instead.
 
     `limits` is for tuning, and not part of the public API. `say` is called with a message when a cluster
     starts failing, and again when it recovers.
@@ -45,8 +48,9 @@ class Mirror:
         destination: Client,
         *,
         prefix: bytes = b"",
-        new_prefix: bytes = b"",
+        new_prefix: bytes | None = None,
         start_revision: int = 0,
+        leases: bool = True,
         limits: MirrorLimits | None = None,
         say: Callable[[str], None] = lambda text: None,
     ) -> None:
@@ -58,13 +62,17 @@ class Mirror:
         self._source = source
         self._destination = destination
         self._prefix = prefix
-        self._new_prefix = new_prefix
+        self._new_prefix = prefix if new_prefix is None else new_prefix
         self._limits = limits or MirrorLimits()
         self._say = say
+        self._leases = LeaseCopies(source, destination, self._retry, self._limits) if leases else None
+        self._applying = trio.Lock()
+        """Held from reading the source until the destination and `next_revision` reflect it."""
         self._watch: Watch | None = None
         self._cluster_id = 0
         """The source's lineage, which `next_revision` refers to; 0 until it is known."""
         self._has_started = False
+        self._failing: set[str] = set()
         # The destination's revision after the last transaction.
         self._written_revision = 0
 
@@ -78,10 +86,32 @@ class Mirror:
         request, and `Compacted` if the source no longer has the next changes, or has lost mirrored ones.
         """
         self._written_revision = (await self._destination.get(self._new_prefix or b"\0")).header.revision
-        if not self.next_revision:
-            await self._copy()
+        async with nursery_of_calls() as nursery:
+            if self._leases:
+                nursery.start_soon(self._leases.keep_alive)
+                nursery.start_soon(self._replace_expired, self._leases)
+            async with self._applying:
+                if not self.next_revision:
+                    await self._copy()
+                elif self._leases:  # an earlier mirror's leases are no longer renewed
+                    await self._copy_again(lambda lease: True)
+            while True:
+                responses = await self._retry("source", self._receive)
+                async with self._applying:
+                    await self._follow(responses)
+
+    async def _replace_expired(self, leases: LeaseCopies) -> None:
         while True:
-            await self._follow(await self._retry("source", self._receive))
+            expired = await leases.expired()
+            async with self._applying:
+                await self._copy_again(expired.__contains__)
+
+    async def _copy_again(self, is_wanted: Callable[[int], bool]) -> None:
+        """Copy the keys that have a wanted lease, unless the watch is yet to bring their last change."""
+        pages = self._source.get_pages(self._prefix, prefix=True)
+        while page := await self._retry("source", lambda: anext(pages, None)):
+            mirrored = (pair for pair in page.kvs if pair.mod_revision < self.next_revision)
+            await self._apply([self._put(pair)] for pair in mirrored if pair.lease and is_wanted(pair.lease))
 
     async def _copy(self) -> None:
         pages = self._source.get_pages(self._prefix, prefix=True)
@@ -124,7 +154,10 @@ class Mirror:
 
     async def _apply(self, revisions: Iterable[Sequence[Change]]) -> None:
         for changes in combined(revisions, self._limits):
-            await self._write(changes)
+            if self._leases:
+                await self._leases.write(changes, self._write)
+            else:
+                await self._write(changes)
             self.count += len(changes)
 
     async def _write(self, changes: Sequence[Change]) -> None:
@@ -155,7 +188,7 @@ class Mirror:
         raise InvalidRequest(errors.FAILED_PRECONDITION, text)
 
     def _put(self, pair: KeyValue) -> PutRequest:
-        return put_request(self._renamed(pair.key), pair.value)
+        return put_request(self._renamed(pair.key), pair.value, lease=pair.lease if self._leases else 0)
 
     def _change(self, event: Event) -> Change:
         if event.type == Event.DELETE:
@@ -177,7 +210,6 @@ class Mirror:
         """Retry an operation until it succeeds or is rejected. The mirror's first operation is not
         retried."""
         pause_s = self._limits.pause_min_s
-        failed = False
         while True:
             try:
                 value = await operate()
@@ -186,13 +218,14 @@ class Mirror:
             except KeyValueError as error:
                 if not self._has_started:
                     raise
-                if not failed:
+                if side not in self._failing:
                     self._say(f"the {side} fails, trying again: {error.text}")
-                failed = True
+                self._failing.add(side)
                 await trio.sleep(pause_s)
                 pause_s = min(pause_s * 2, self._limits.pause_max_s)
             else:
-                if failed:
+                if side in self._failing:
+                    self._failing.remove(side)
                     self._say(f"the {side} works again")
                 self._has_started = True
                 return value
@@ -232,7 +265,8 @@ def _size(change: Change) -> int:
 
 def _has_value(answer: TxnResponse, put: PutRequest) -> bool:
     """True if the key already has the value, because an attempt whose response was lost took effect."""
-    return any(pair.value == put.value for pair in answer.responses[0].response_range.kvs)
+    pairs = answer.responses[0].response_range.kvs
+    return any((pair.value, pair.lease) == (put.value, put.lease) for pair in pairs)
 
 
 def _printable(key: bytes) -> str:

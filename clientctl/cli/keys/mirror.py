@@ -31,7 +31,10 @@ def add_commands(group: click.Group) -> None:
         click.option("--dest-prefix", default="", callback=parse_bytes, help="Replace --prefix with this."),
         click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix from the keys."),
         click.option(
-            "--rev", type=INT64, default=0, help="Skip the copy, and replay changes from this revision."
+            "--rev",
+            type=INT64,
+            default=0,
+            help="Replay changes from this revision, and copy only the keys with a lease.",
         ),
         click.option(
             "--max-txn-ops",
@@ -79,8 +82,8 @@ def _make_mirror(
     """Copy all keys to the cluster DESTINATION, and then replicate every change, until interrupted.
 
     The number of mirrored keys is shown every 30 seconds. The mirror survives connection and server failures
-    without missing a change. Leases are not mirrored, but the deletions caused by their expiry are. Other
-    keys at DESTINATION are left alone.
+    without missing a change. The copy of a key with a lease ends with its original, or at most its TTL after
+    the mirror has stopped. Other keys at DESTINATION are left alone.
     """
     from clientctl.errors import InvalidRequest
     from clientctl.mirror import Mirror
@@ -100,6 +103,7 @@ def _make_mirror(
                 prefix=prefix,
                 new_prefix=new_prefix,
                 start_revision=rev,
+                leases=not settings.as_etcdctl,
                 limits=MirrorLimits(operations_max=max_txn_ops),
                 say=say,
             )

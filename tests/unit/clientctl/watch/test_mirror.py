@@ -119,7 +119,9 @@ async def test_from_a_revision_on_nothing_is_copied(node: Node, autojump_clock: 
     assert (source.watched_from, mirror.next_revision) == ([8], 9)
 
 
-@pytest.mark.parametrize(("prefix", "new_prefix", "key"), [(b"a/", b"b/", "b/k"), (b"a/", b"", "k")])
+@pytest.mark.parametrize(
+    ("prefix", "new_prefix", "key"), [(b"a/", b"b/", "b/k"), (b"a/", b"", "k"), (b"a/", None, "a/k")]
+)
 async def test_other_names(
     node: Node, autojump_clock: MockClock, prefix: bytes, new_prefix: bytes, key: str
 ) -> None:
@@ -130,7 +132,7 @@ async def test_other_names(
 
 async def test_a_key_without_a_name_left(node: Node, autojump_clock: MockClock) -> None:
     with pytest.raises(InvalidRequest, match="the key a/ is the prefix itself"):
-        await mirrored(Source([page(7, **{"a/": "1"})]), node, prefix=b"a/")
+        await mirrored(Source([page(7, **{"a/": "1"})]), node, prefix=b"a/", new_prefix=b"")
 
 
 class Losing(Node):
