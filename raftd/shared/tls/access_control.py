@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import lru_cache, partial
-from typing import Final
+from typing import Final, Self
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -22,6 +22,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
 from raftd.shared.settings.networks import Networks, allows
+from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.identity import (
     CLIENT_ROLES,
@@ -38,6 +39,7 @@ from raftd.shared.tls.loader import (
     Serial,
     common_name_of,
     identity_of,
+    is_still_trusted,
     parse_certificate,
     serial_of,
     validity_error,
@@ -52,6 +54,20 @@ Metadata = Sequence[tuple[str, str | bytes]]
 
 _LONG_AGO: Final = datetime.fromtimestamp(0, UTC)
 _ANY_CLIENT: Final = Identity("", Role.ETCD_CLIENT, "")
+
+
+_UNTRUSTED: Final = "its authority may no longer be trusted; reconnect"
+
+
+class VerifiedCertificate(bytes):
+    """A client's certificate in PEM, with the `authorities` that its connection's handshake has trusted."""
+
+    authorities: bytes | None
+
+    def __new__(cls, pem: bytes, authorities: bytes | None) -> Self:
+        certificate = super().__new__(cls, pem)
+        certificate.authorities = authorities
+        return certificate
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +175,19 @@ class Guard:
         """Return why a certificate that was admitted is no longer valid; empty if it still is."""
         if self.certificates is None or not self._needs_certificates:
             return ""
-        return self._objection(self._read(certificate), self.certificates)
+        return self._objection(certificate, self._read(certificate), self.certificates)
+
+    def verified(self, certificate: bytes, credentials: TlsCredentials) -> bytes:
+        """Return what stands for a connection's certificate in the other methods, after a handshake with
+        these credentials."""
+        return VerifiedCertificate(certificate, credentials.authorities)
+
+    def has_lost_trust(self, certificate: bytes) -> bool:
+        """True if an authority that may have vouched for this certificate has been removed since."""
+        if self.certificates is None or not isinstance(certificate, VerifiedCertificate):
+            return False
+        former, present = certificate.authorities, self.certificates.material.credentials.authorities
+        return former != present and not _is_still_trusted(certificate, former or b"", present or b"")
 
     def identity_in(self, certificate: bytes) -> Identity | None:
         """Return the identity in a certificate that TLS has verified, whether or not it is admitted."""
@@ -172,16 +200,20 @@ class Guard:
         now = min(datetime.now(UTC), self.certificates.steady_time.now())
         return 0 <= (self._read(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
 
-    def _objection(self, held: _Certificate, own: Certificates) -> str:
+    def _objection(self, certificate: bytes, held: _Certificate, own: Certificates) -> str:
         reason = held.problem or validity_error(held.not_before, held.not_after, datetime.now(UTC))
         if reason and not held.problem:
             reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
-        return reason or ("it is revoked" if _is_revoked(held, own) else "")
+        if not reason and _is_revoked(held, own):
+            return "it is revoked"
+        return reason or (_UNTRUSTED if self.has_lost_trust(certificate) else "")
 
     def expelled(self, path: str, certificate: bytes, reason: str) -> Status:
         """Log the refusal of a stream's certificate, which was valid earlier, and return the status to end it
         with."""
-        return self._refuse_certificate(path, reason, self._read(certificate))
+        status = self._refuse_certificate(path, reason, certificate)
+        # A client may retry what is unavailable, so it must not take a write in flight for undone.
+        return status.with_outcome(None) if status.code == errors.UNAVAILABLE else status
 
     def refused_connection(self, reason: str, peer: str) -> None:
         """Count and log a connection from `peer` that cannot be served."""
@@ -194,16 +226,16 @@ class Guard:
     def _verified_identity(self, path: str, certificate: bytes, own: Certificates) -> Identity:
         held = self._read(certificate)
         identity = held.identity
-        if reason := self._objection(held, own):
-            raise self._refuse_certificate(path, reason, held)
+        if reason := self._objection(certificate, held, own):
+            raise self._refuse_certificate(path, reason, certificate)
         assert identity is not None, "or it has a problem"
         me = own.material.identity
         cluster = self._cluster if me is None else me.cluster
         if identity.cluster != cluster and cluster and identity.cluster:
-            raise self._refuse_certificate(path, f"it is for another cluster, not {cluster}", held)
+            raise self._refuse_certificate(path, f"it is for another cluster, not {cluster}", certificate)
         if identity.role not in self._roles:
             wanted = ", ".join(sorted(self._roles))
-            raise self._refuse_certificate(path, f"wrong role, allowed here: {wanted}", held)
+            raise self._refuse_certificate(path, f"wrong role, allowed here: {wanted}", certificate)
         return identity
 
     def _forwarded_identity(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
@@ -222,8 +254,11 @@ class Guard:
         self._report(path, reason, identity, **more)
         return errors.PERMISSION_DENIED_ERROR.not_done()
 
-    def _refuse_certificate(self, path: str, objection: str, held: _Certificate) -> Status:
+    def _refuse_certificate(self, path: str, objection: str, certificate: bytes) -> Status:
+        held = self._read(certificate)
         self._report(path, f"certificate: {objection}", held.identity)
+        if self.has_lost_trust(certificate):  # a new handshake decides, so clients should retry
+            return Status(errors.UNAVAILABLE, f"the certificate: {objection}", Outcome.NOT_DONE)
         is_revoked = self.certificates is not None and _is_revoked(held, self.certificates)
         reason = Reason.CERTIFICATE_REVOKED if is_revoked else Reason.CERTIFICATE_REFUSED
         return Status(
@@ -235,6 +270,9 @@ class Guard:
         if identity is not None:
             fields["identity"] = str(identity)
         self._refusals.report("call refused", **fields)
+
+
+_is_still_trusted: Final = lru_cache(CACHE_ENTRIES)(is_still_trusted)
 
 
 def _is_revoked(held: _Certificate, own: Certificates) -> bool:

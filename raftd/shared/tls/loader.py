@@ -231,6 +231,23 @@ def parse_certificate(pem: bytes) -> x509.Certificate:
     return x509.load_pem_x509_certificate(plain_pem(pem, CERTIFICATE))
 
 
+def is_still_trusted(pem: bytes, former: bytes, present: bytes) -> bool:
+    """True if the `present` authorities are sure to accept a certificate that the `former` ones have. Only a
+    handshake shows the intermediates, so one that was issued through any needs all former authorities."""
+    with suppress(*PARSE_ERRORS):
+        certificate = parse_certificate(pem)
+        before, now = (
+            list(map(x509.load_pem_x509_certificate, pem_blocks(one))) for one in (former, present)
+        )
+        if certificate in now or set(map(_key_id, before)) <= set(map(_key_id, now)):
+            return True
+        for authority in now:
+            with suppress(InvalidSignature, *PARSE_ERRORS):
+                certificate.verify_directly_issued_by(authority)
+                return True
+    return False
+
+
 def validity_error(not_before: datetime, not_after: datetime, now: datetime) -> str:
     """Return why a certificate is not valid at `now`; empty if it is."""
     if now < not_before:

@@ -33,7 +33,8 @@ class Calls:
         return self.why_closed()
 
     async def expel(self) -> None:
-        """Until cancelled: end the calls whose certificates have expired or been revoked."""
+        """Until cancelled: end the calls whose certificates have expired, or been revoked, or lost their
+        authority."""
         if self._guard is None or self._guard.certificates is None:
             await trio.sleep_forever()
         while True:

@@ -187,7 +187,7 @@ class GrpcServer:
                     credentials = self._port.guard.certificates.material.credentials
                     tls = TlsSession(server_context(credentials, self._serves_http2))
                     await self._accept_tls(connected, tls, peer)
-                    certificate = tls.peer_certificate()
+                    certificate = self._port.guard.verified(tls.peer_certificate(), credentials)
                     if reason := await self._port.guard.peer_objection(certificate, host):
                         self._port.on_handshake_failed(f"certificate: {reason}", peer)
                         return
@@ -329,7 +329,8 @@ class GrpcServer:
                         connection.send_goaway()
 
     async def close_before_expiry(self) -> None:
-        """Until cancelled: close connections gracefully before their clients' certificates expire."""
+        """Until cancelled: close connections gracefully before their clients' certificates expire, and once
+        their authorities have been removed."""
         guard = self._port.guard
         while guard is not None and guard.certificates is not None:
             with trio.move_on_after(CERTIFICATES_POLL_S):
@@ -337,8 +338,10 @@ class GrpcServer:
             for served in list(self.connections):
                 if guard.expires_soon(served.certificate):
                     served.ask_to_reconnect()
+                elif guard.has_lost_trust(served.certificate):
+                    served.send_goaway()
             for web_connection, certificate in list(self._web_connections.items()):
-                if guard.expires_soon(certificate):
+                if guard.expires_soon(certificate) or guard.has_lost_trust(certificate):
                     web_connection.ask_to_reconnect()
 
     async def _hand_over(self) -> None:

@@ -37,6 +37,7 @@ from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
+from raftd.shared.tls.loader import is_still_trusted
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
@@ -298,6 +299,50 @@ async def test_bad_new_files_change_nothing(listener: Listener, tmp_path: Path) 
     [line] = logs
     assert line["event"] == "certificates not reloaded: the old ones stay in use"
     assert "is not the key of" in line["reason"]
+
+
+@pytest.mark.parametrize("removed", ["theirs", "another", "none"])
+async def test_the_connections_of_a_removed_authority_end(listener, removed):
+    authorities = {
+        "theirs": Authority.make("callers", period()),
+        "another": Authority.make("other", period()),
+    }
+    alice = issue(authorities["theirs"])
+
+    async def trust(*names):
+        trusted = listener.callers, *map(authorities.get, names)
+        listener.files.authorities.write_bytes(b"".join(map(authority_pem, trusted)))
+        await listener.certificates.reload()
+
+    await trust(*authorities)
+    async with (
+        listener.running(),
+        connect(listener.address, credentials=listener.credentials(alice), isolated=True) as channel,
+        channel.stream(SERVER_STREAM, rpc_pb2.RangeRequest(key=b"hang")) as stream,
+    ):
+        await listener.host.started.wait()
+        (call,) = listener.host.calls
+        await trust(*reversed([name for name in authorities if name != removed]))
+        if removed == "theirs":
+            with trio.fail_after(BOUND_S), pytest.raises(Status, match="no longer be trusted"):
+                await stream.receive_all()
+            with pytest.raises(Status):
+                await channel.unary(UNARY, PUT, timeout=BOUND_S)
+            assert listener.host.calls == [call]
+        else:
+            await channel.unary(UNARY, PUT, timeout=BOUND_S)
+            assert call.ended_by is None
+
+
+def test_a_certificate_of_an_intermediate_needs_a_new_handshake_only_if_an_authority_is_removed():
+    root, other, intermediate = (Authority.make(name, period()) for name in "abc")
+    pem, one, both = (
+        issue(intermediate).chain_pem,
+        authority_pem(root),
+        authority_pem(root) + authority_pem(other),
+    )
+    assert is_still_trusted(pem, one, both)
+    assert not is_still_trusted(pem, both, one)
 
 
 @pytest.mark.parametrize("ending", ["revoked", "expired"])
