@@ -73,11 +73,11 @@ def _deliver(
 ) -> int:
     """Install, change or upgrade the cluster of DIR/cluster.toml, over SSH.
 
-    This checks the machines, and shows its plan. On a terminal, it asks before it removes, revokes, stops or
-    deletes anything for good. It installs raftd where it is missing, adds and removes members one at a time,
-    and restarts nodes in turn. It prints what it did on each machine, and exits with 3 if one failed, if a
-    client machine does not reach the cluster, or if the backup does not work. Run it again to resume. The
-    variable RAFTD_SSH replaces the command ssh.
+    This checks the machines, and shows its plan. It asks before it removes, revokes, stops or deletes
+    anything for good; without a terminal, such a plan needs --yes. It installs raftd where it is missing,
+    adds and removes members one at a time, and restarts nodes in turn. It prints what it did on each machine,
+    and exits with 3 if one failed, if a client machine does not reach the cluster, or if the backup does not
+    work. Run it again to resume. The variable RAFTD_SSH replaces the command ssh.
     """
     from clientctl.tools.machines.delivery import Delivery
     from clientctl.tools.machines.observe.software import Choice
@@ -101,7 +101,7 @@ def _deliver(
         is_first = enable_auth or not folders.is_founded
         with logins(folders.description.ssh_key, plans.progress) as made:
             delivery = Delivery(folders, made, wait, plans.progress, options)
-            if plans.approve(delivery.plan, dry_run=dry_run, asks=not yes and plans.is_interactive()):
+            if plans.approve(delivery.plan, dry_run=dry_run, asks=not yes):
                 delivery.apply()
         failed.extend(plans.report(delivery.outcomes, only_failures=dry_run))
         if is_first and not (failed or dry_run):

@@ -52,6 +52,7 @@ ip saddr 10.0.1.9-10.0.1.15 tcp dport 2379 accept
 ip saddr 10.0.1.11-10.0.1.15 tcp dport 2380 accept
 """
 """As in the guide's table."""
+CONFIRMS = "CLIENTCTL_DELIVER_YES"
 PUBLIC = """
 flush ruleset
 table ip internet {{
@@ -72,6 +73,8 @@ class Site:
         self.laptop = self._create("laptop", LAPTOP)
         self.laptop.is_laptop = True
         self.laptop.run("rm", "/etc/sudoers.d/90-cloud-init-users")
+        # Lines are typed without a terminal, so this stands for the person's answer to `deliver`.
+        self.laptop.shell(f"echo 'export {CONFIRMS}=true' >>~/.profile")
         self.laptop.run("install", "-d", "-o", USER, "/checkout")
         self.laptop.shell("mkdir -m 700 ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/cluster.pem")
         call(*fleet.argv("ip", "-n", "laptop", "route", "add", "203.0.113.0/24", "dev", "eth0"))
@@ -175,7 +178,15 @@ class Site:
         function that returns one. Returns the exit status and all that was shown."""
         ours, theirs = pty.openpty()
         argv = self.laptop.argv("setsid", "--ctty", "--wait", "setpriv", f"--reuid={USER}", f"--regid={USER}")
-        argv += ["--init-groups", "env", f"HOME={HOME}", "bash", "--login", "-c", f"cd /checkout; {line}"]
+        argv += [
+            "--init-groups",
+            "env",
+            f"HOME={HOME}",
+            "bash",
+            "--login",
+            "-c",
+            f"unset {CONFIRMS}; cd /checkout; {line}",
+        ]
         shown, answered = "", 0
         with subprocess.Popen(argv, stdin=theirs, stdout=theirs, stderr=theirs) as process:
             os.close(theirs)

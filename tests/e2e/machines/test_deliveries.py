@@ -34,7 +34,9 @@ def admin(fleet, images):
 
 def deliver(admin, flags=""):
     """Return the exit status, and what was done by machine."""
-    done = admin.attempt(f"cd /root && clientctl setup {flags} >/dev/null && clientctl deliver --wait 3m")
+    done = admin.attempt(
+        f"cd /root && clientctl setup {flags} >/dev/null && clientctl deliver --yes --wait 3m"
+    )
     return done.returncode, dict(line.split(": ", 1) for line in done.stdout.splitlines())
 
 

@@ -177,7 +177,7 @@ class DescriptionFile:
     def _document(self) -> dict[str, Any]:
         try:
             document = tomllib.loads(self._text)
-        except tomllib.TOMLDecodeError as error:
+        except (ValueError, RecursionError) as error:
             problem = describe_invisible(self._text) or f"is not valid TOML: {error}"
             raise InvalidSetup(f"{self.path} {problem}") from None
         tables = (*_TABLES.values(), _PEOPLE)

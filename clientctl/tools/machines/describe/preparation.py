@@ -277,6 +277,10 @@ class MachineFolders:
             unused = ", ".join(map(str, sorted(self._directory.glob(f"*/{_UNUSED_FILE}"))))
             if unused and name != last.settings.get("backup-on"):
                 yield f"the backup does not read {unused}; move the lines that still apply to {path}"
+        elif name == OPERATOR and last.holders:
+            # Only the endpoints count: the other lines name this directory, which may have moved.
+            written = operator_settings(self._in_service_at(last), "")["endpoints"]
+            yield _overwritten(path, content, with_value(_read(path) or "", ("endpoints",), written))
         elif path.suffix == ".toml" and name != OPERATOR and editions.is_edited(path, last):
             earlier = self._in_service_at(last)
             files = next((settings_of(it, earlier) for it in earlier.machines if it.name == name), {})

@@ -28,10 +28,21 @@ def deliver(made, directories, monkeypatch, capsys):
 
     def deliver(*flags):
         capsys.readouterr()
-        status = run(["deliver", f"--dir={made}", *flags])
+        status = run(["deliver", f"--dir={made}", "--yes", *flags])
         return status, dict(it.split(": ", 1) for it in capsys.readouterr().out.splitlines() if ": " in it)
 
     return deliver
+
+
+def test_without_a_terminal_a_final_step_needs_yes(made, tmp_path, deliver, capsys):
+    assert deliver()[0] == 0
+    assert run(["setup", f"--dir={made}", "--remove=app"]) == 0
+    installed = tmp_path / "root@10.0.0.1/etc/raftd/tls/client.crl"
+    assert run(["deliver", f"--dir={made}"]) == 3
+    assert "nothing was changed; confirm this plan in a terminal, or with --yes" in capsys.readouterr().err
+    assert not serials(installed)
+    assert deliver()[0] == 0
+    assert serials(installed)
 
 
 def revoke_newcomer(directory, name):
@@ -219,7 +230,7 @@ def test_a_backups_retention_outlasts_its_machine(made, deliver, monkeypatch, ca
         file.write("BACKUP_FLAGS=--keep 30d\n")
     assert run(["setup", f"--dir={made}"]) == deliver()[0] == 0
     if was_off:
-        assert run(["setup", f"--dir={made}", "--backup="]) == deliver("--yes")[0] == 0
+        assert run(["setup", f"--dir={made}", "--backup="]) == deliver()[0] == 0
     assert run(["setup", f"--dir={made}", "--remove=p1", "--backup=s3://bucket/one"]) == 0
     (made / "n1/backup.env").write_text("BACKUP_URL=s3://bucket/one\n")
     (made / "founded").touch()

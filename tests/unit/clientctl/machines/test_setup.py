@@ -151,6 +151,7 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
     ("old", "new", "words"),
     [
         ("[nodes]", "[node]", "'node' is unknown"),
+        pytest.param("[nodes]", f"x = {'[' * 5000}\n[nodes]", "is not valid TOML", id="nested"),
         ("[nodes]", "[nodes", "is not valid TOML"),
         ("[nodes]", "[nodes]\u00a0", "has a no-break space"),
         ('n1 = "10.0.0.1"', "n1 = 1", 'write "n1" = "HOST"'),
@@ -415,6 +416,7 @@ def test_a_limit_in_backup_env_stays_until_the_description_has_one(made, capsys)
         ("n1/n1.toml", ':2379"', ':2379,http://127.0.0.1:2379"', "replaced listen-client-urls, .* addresses"),
         ("p1/proxyd.toml", ":5379", ":6000", "replaced listen-addr in"),
         ("app/clientctl.toml", ":5379", ":6000", "replaced endpoints in"),
+        ("root/clientctl.toml", ":5379", ":6000", "replaced endpoints in"),
     ],
 )
 def test_a_replaced_line_is_named_with_the_place_where_it_belongs(made, capsys, file, old, new, words):
