@@ -150,7 +150,8 @@ class Client(Actor):
         revision = 0
         for _ in range(count):
             unchanged, get = compare(key, "mod", "=", revision), rpc.RangeRequest(**_range(key))
-            if not (response := await self._call(txn_request([unchanged], [self._put(key), get], [get]))):
+            response = await self._call(txn_request([unchanged], [self._put(key), get], [get]))
+            if response is None:
                 return
             revision = sum(pair.mod_revision for pair in response.responses[-1].response_range.kvs)
 

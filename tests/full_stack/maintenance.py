@@ -72,7 +72,9 @@ class Operator(RootActor):
                 self.story.count("backups without a quorum")
                 begun = -math.inf
             headers = [
-                it.response.header for it in self.cluster.history.calls if it.response and it.ended < begun
+                it.response.header
+                for it in self.cluster.history.calls
+                if it.response is not None and it.ended < begun
             ]
             least = max((it.revision for it in headers if it.cluster_id == cluster_id), default=0)
             self.backups.append(Backup(path, cluster_id, least, begun, self.story.now))

@@ -34,6 +34,13 @@ def _class_of(descriptor: Descriptor, module: str, qualified_name: str) -> type[
     message_class = GetMessageClass(descriptor)
     message_class.__module__ = module
     message_class.__qualname__ = qualified_name
+    if descriptor.full_name == "etcdserverpb.TxnResponse":
+        # Otherwise `if client.txn(…):` would pass although the conditions have failed.
+        setattr(message_class, "__bool__", _has_succeeded)  # noqa: B010 (the stubs lack it)
     for name, nested in descriptor.nested_types_by_name.items():
         setattr(message_class, name, _class_of(nested, module, f"{qualified_name}.{name}"))
     return message_class
+
+
+def _has_succeeded(reply: Any) -> bool:
+    return bool(reply.succeeded)

@@ -74,11 +74,12 @@ def _keys_of_txn(request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse | None)
     steps = [*request.success, *request.failure]
     if reply is not None:
         steps = list(request.success if reply.succeeded else request.failure)
+    responses = () if reply is None else reply.responses
     found: list[Keys] = []
     for index, step in enumerate(steps):
         field = step.WhichOneof("request")
         if field == "request_txn":
-            inner = reply.responses[index].response_txn if reply and index < len(reply.responses) else None
+            inner = responses[index].response_txn if index < len(responses) else None
             found += _keys_of_txn(step.request_txn, inner)
         elif field is not None:
             found += keys_of(_OF_REQUEST_OP[field], getattr(step, field))

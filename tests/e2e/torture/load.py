@@ -75,7 +75,7 @@ async def _call_in_bursts(report: Report, name: str, send: Send, seed: int, rate
     while True:
         await trio.sleep(-report.now() % (BURST_CALLS / rate))
         for _ in range(BURST_CALLS):
-            if not (response := await recorded(report, name, send, requests.any())):
+            if (response := await recorded(report, name, send, requests.any())) is None:
                 break
             requests.learn(response)
             report.answers.unpark_all()
