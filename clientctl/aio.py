@@ -17,7 +17,7 @@ election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 import asyncio
 import math
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
@@ -26,7 +26,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
 import trio
 
-from clientctl import cache, job_queue
+from clientctl import cache, election, job_queue
 from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
@@ -39,18 +39,18 @@ from clientctl.config import (
     LOCK_TTL_S,
     STALE_AFTER_S,
     TIMEOUT_S,
-    LeaseLimits,
 )
 from clientctl.connection.lifetime import AsyncOnly
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.handles.blocks import Deferred, OpenBlocks
 from clientctl.handles.decorators import AsyncGuard, refuse_generator
+from clientctl.handles.waits import Reader
 from clientctl.job_queue import Job
 from clientctl.lock import Lock as LockOnTrio
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Terms
 from clientctl.recipes.update import Update
-from clientctl.requests import Consistency, Data, to_bytes
+from clientctl.requests import Consistency, Data, Operation, to_bytes, txn_request
 from clientctl.semaphore import BaseSemaphore
 from clientctl.threads import holds
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
@@ -64,12 +64,12 @@ from clientctl.threads.thread_safe_handles import (
     MutexHandle,
     QueueHandle,
 )
-from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle
+from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle, read_filters
 from clientctl.threads.trio_thread import FORKED_TEXT, HeldContext, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
 
 __all__ = [
     "Cache",
@@ -111,12 +111,12 @@ def _wrap_call(
 
 
 def _wrap_iterator(
-    method: Callable[Concatenate[trio_client.Client, _P], AsyncIterator[_R]],
-) -> Callable[Concatenate["Client", _P], AsyncIterator[_R]]:
+    method: Callable[Concatenate[trio_client.Client, _P], Reader[_R]],
+) -> Callable[Concatenate["Client", _P], "_Iterator[_R]"]:
     """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="AsyncIterator")
-    def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> AsyncIterator[_R]:
+    def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "_Iterator[_R]":
         return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
@@ -127,6 +127,7 @@ def _wrap_watch(
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
     @documented_as(method, returns="Watch")
     def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
+        read_filters(kwargs)
         opened = Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
         opened._tell(WatchOnTrio.start)  # the thread gets to this before any later operation
         return opened
@@ -139,13 +140,15 @@ class _Iterator(IteratorHandle[_R], AsyncGenerator[_R, None]):
 
     async def asend(self, value: None) -> _R:
         while not self._is_closed:
-            if self._items:
+            if not self._items:
+                with self._step():
+                    await _wait(self._thread, self._fill)
+            with suppress(IndexError):  # another task was first
                 return self._items.popleft()
-            await _wait(self._thread, self._fill)
         raise StopAsyncIteration
 
     async def athrow(self, error: Any, *_: Any) -> _R:
-        self._close()
+        self.close()
         raise error
 
 
@@ -196,16 +199,14 @@ class _Body:
     """The body of a block, in the current task. It is cancelled if its counterpart on the client's thread is
     cancelled, or if `lease` is lost."""
 
-    def __init__(self, context: HeldContext[Any], lease: Lease | None = None) -> None:
+    def __init__(self, context: HeldContext[Any], lease: Lease) -> None:
         task = asyncio.current_task()
         assert task is not None, "a coroutine is run by a task"
         self._context = context
         self._task, self._cancellations = task, task.cancelling()
         self._is_running, self._is_lost = True, False
-        self._timer: asyncio.TimerHandle | None = None
         _when_set(context.ending, self._cancel)
-        if lease is not None:
-            self._set_timer(lease)
+        self._set_timer(lease)
 
     def _cancel(self) -> None:
         # If the handle was dropped, no block would turn the cancellation into `LeaseLost`.
@@ -227,8 +228,7 @@ class _Body:
         """Exit the counterpart. Return True if `error`, with which the body has ended, is a cancellation by
         this object. Any other error takes precedence over that of the counterpart."""
         self._is_running = False
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         is_only_ours = self._is_lost and self._task.uncancel() <= self._cancellations
         is_ours = is_only_ours and isinstance(error, asyncio.CancelledError)
         try:
@@ -236,6 +236,8 @@ class _Body:
         except (KeyValueError, ClientClosed):
             if error is None or is_ours:
                 raise
+        if is_ours:  # a body that was cut short must not pass for a finished one
+            self._context.thread.check_open()
         return is_ours
 
 
@@ -266,25 +268,23 @@ class _Block(Deferred[holds.Hold[_T]], AsyncGuard):
 
 
 class _CacheBlock(Deferred[Callable[[], HeldContext[cache.Cache]]], AsyncGuard):
-    """Keeps a cache current while its block runs."""
+    """Keeps a cache current while its block runs. If the client closes first, the cache turns stale."""
 
     async def __aenter__(self) -> "Cache":
         self._begin()
         try:
-            context = self._source()
+            context = self._context = self._source()
             self._cache = Cache(context.thread, await _enter(context))
         except BaseException:
             self._end()
             raise
         context.abandon_with(self._cache)
-        self._body = _Body(context)
         return self._cache
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> bool | None:
+    async def __aexit__(self, *_: object) -> None:
         try:
-            return await self._body.end(error)
+            with suppress(ClientClosed):
+                await _result(self._context.leave())
         finally:
             self._end()
 
@@ -405,7 +405,6 @@ class Client(AsyncOnly):
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
     every = _wrap_iterator(trio_client.Client.every)
-    txn = _wrap_call(trio_client.Client.txn)
     watch = _wrap_watch(trio_client.Client.watch)
     compact = _wrap_call(trio_client.Client.compact)
 
@@ -422,6 +421,18 @@ class Client(AsyncOnly):
     @documented_as(trio_client.Client.get_value)
     async def get_value(self, key: Data, default: object = None, **options: Any) -> object:
         return await _wait(self.thread, partial(self.on_trio.get_value, key, default, **options))
+
+    @documented_as(trio_client.Client.txn)
+    async def txn(
+        self,
+        compare: Iterable[Compare] = (),
+        success: Iterable[Operation] = (),
+        failure: Iterable[Operation] = (),
+        *,
+        timeout: Duration | None = None,
+    ) -> TxnResponse:
+        # Built here, because a generator among the arguments must not run on the client's thread.
+        return await self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
     @documented_as(trio_client.Client.update)
     async def update(
@@ -481,22 +492,7 @@ class Client(AsyncOnly):
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
-        refuse_generator(function)
-        election, terms, task = (
-            self.election(name, ttl=ttl),
-            Terms(name, lambda task: self.thread.start(task)),
-            asyncio.current_task(),
-        )
-        assert task is not None
-        cancellations = task.cancelling()
-        while True:
-            with terms:
-                async with election.campaign(value) as leadership:
-                    terms.on_elected(leadership)
-                    return await function(leadership)
-            if task.cancelling() > cancellations:  # an error in the function's cleanup has replaced it
-                raise asyncio.CancelledError
-            await asyncio.sleep(LeaseLimits().renewal_pause_min_s)
+        return await self.election(name, ttl=ttl).lead(function, value=value)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> _CacheBlock:
         """Cache the keys under `prefix` in a read-only mapping while the block runs.
@@ -736,12 +732,29 @@ class Election(ElectionHandle):
         """
         return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
+    @documented_as(election.Election.lead)
+    async def lead(self, function: Callable[["Leadership"], Awaitable[_T]], *, value: Data = b"") -> _T:
+        refuse_generator(function)
+        terms = Terms(self._first_election.name, lambda task: self._thread.start(task))
+        task = asyncio.current_task()
+        assert task is not None
+        cancellations = task.cancelling()
+        while True:
+            with terms:
+                async with self.campaign(value) as leadership:
+                    terms.on_elected(leadership)
+                    return await function(leadership)
+            if task.cancelling() > cancellations:  # an error in the function's cleanup has replaced it
+                raise asyncio.CancelledError
+            await _wait(self._thread, self._election._pause)
+
     async def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
         return await _wait(self._thread, self._election.leader)
 
-    def observe(self) -> AsyncIterator[KeyValue]:
-        """Iterate over the key and value of each leader, starting with the current one."""
+    def observe(self) -> _Iterator[KeyValue]:
+        """Iterate over the key and value of each leader, starting with the current one, until the iterator is
+        closed or its block ends."""
         return _Iterator(self._thread, self._election.observe(), self)
 
 

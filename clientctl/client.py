@@ -47,12 +47,12 @@ from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election, Leadership
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.handles.blocks import TrioBlock, trio_block
-from clientctl.handles.decorators import refuse_generator
 from clientctl.handles.failures import cluster_failures
+from clientctl.handles.suspensions import Moment
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
-from clientctl.recipes.leading import Terms
+from clientctl.recipes.held_keys import HeldKeys
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.queue.dispatcher import JobDispatchers
 from clientctl.recipes.queue.markers import MarkerLeases
@@ -193,6 +193,7 @@ class Client(Administration, Keys, AsyncOnly):
         self.job_dispatchers = JobDispatchers(self, self._open_nursery)
         self.marker_leases = MarkerLeases(self)
         self.outages = Outages(self._is_worth_waiting, self._lease_limits, failures)
+        self.held_keys = HeldKeys(self.execute_txn, self._open_nursery, self.outages)
         self.revocations = Revocations(
             self.lease_revoke, self._open_nursery, self._lease_limits, self.outages
         )
@@ -228,6 +229,7 @@ class Client(Administration, Keys, AsyncOnly):
             for part in (self._pipeline, self._driver, self._watches, self._keeper):
                 nursery.start_soon(part.run)
             nursery.start_soon(self._driver.leader_check.run)
+            nursery.start_soon(self._keeper.notice_suspensions)
             stack.callback(self._close)
             stack.push_async_exit(self._close_session)
             self._stack = stack.pop_all()
@@ -419,7 +421,7 @@ class Client(Administration, Keys, AsyncOnly):
         operations.
 
         Build the parts with `clientctl.requests`: `compare`, `put_request`, `range_request`, `delete_request`
-        and `txn_request`. The reply's `succeeded` is true if `success` ran.
+        and `txn_request`. The reply, like its `succeeded`, is true if `success` ran.
         """
         return await self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
@@ -564,7 +566,7 @@ class Client(Administration, Keys, AsyncOnly):
             await self.revocations.settled(lease_id)  # it would hit the new lease
         if waiting.cancelled_caught:
             raise NotDone(*errors.TIMEOUT)
-        requested_at = trio.current_time()
+        requested_at = Moment.now()
         grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
         async with self._own(grant, requested_at) as lease:
             yield lease
@@ -579,7 +581,7 @@ class Client(Administration, Keys, AsyncOnly):
         :meta private:
         """
         request = LeaseGrantRequest(TTL=ttl_of(ttl), ID=1 + secrets.randbelow(2**63 - 1))
-        requested_at, txn, reply = trio.current_time(), txn_for(request.ID), None
+        requested_at, txn, reply = Moment.now(), txn_for(request.ID), None
         if self._operations.can_send_with_a_grant(txn) and not self._watches.starting:
             try:
                 grant, reply = await self._operations.grant_with_txn(request, txn, self._deadline(None))
@@ -592,15 +594,15 @@ class Client(Administration, Keys, AsyncOnly):
             yield lease, reply
 
     @asynccontextmanager
-    async def _own(self, grant: LeaseGrantResponse, requested_at: float) -> AsyncIterator[Lease]:
+    async def _own(self, grant: LeaseGrantResponse, requested_at: Moment) -> AsyncIterator[Lease]:
         """Keep a new lease alive while the block runs, and revoke it afterwards."""
         try:
             # The TTL counts from the request, so a grant that has waited out an outage would be lost at once.
-            answered_at = trio.current_time()
-            is_late = answered_at - requested_at > grant.TTL / 2
+            answered_at = Moment.now()
+            is_late = answered_at.time - requested_at.time > grant.TTL / 2
             if is_late and (await self.lease_keep_alive(grant.ID)).TTL > 0:
                 requested_at = answered_at
-            async with self.keep_lease(grant.ID, grant.TTL, granted_at=requested_at) as lease:
+            async with self.keep_lease(grant.ID, grant.TTL, granted_at=requested_at.time) as lease:
                 lease.confirm(grant.header)
                 yield lease
         finally:
@@ -630,11 +632,11 @@ class Client(Administration, Keys, AsyncOnly):
     ) -> locks.Mutex:
         """Return the lock `name`. Hold it in a block, or from `acquire` to `release`.
 
-        If this client crashes, the lock is released after `ttl`. If no server answers for that long, the lock
-        is lost: `lost` turns true, an asynchronous block is cancelled, and leaving the block raises
-        `LeaseLost`. The lock gets its own lease unless `lease` is given; callers that share a lease share the
-        lock. A block raises `WaitTimeout` if another client still holds the lock after `timeout`; with
-        `timeout=0` this is a try-lock.
+        If this client crashes, the lock is released after `ttl`. If no server answers for that long, or if
+        somebody deletes its key, the lock is lost: `lost` turns true, an asynchronous block is cancelled, and
+        leaving the block raises `LeaseLost`. The lock gets its own lease unless `lease` is given; callers
+        that share a lease share the lock. A block raises `WaitTimeout` if another client still holds the lock
+        after `timeout`; with `timeout=0` this is a try-lock.
 
         As in etcd, every key below `name/` counts as a holder, so the lock `jobs` waits for the lock
         `jobs/1`. Such a wait logs a warning. A key without a lease raises `InvalidRequest` instead.
@@ -683,15 +685,10 @@ class Client(Administration, Keys, AsyncOnly):
         `leadership.lost` is true. The client then campaigns again, as it does if the function fails for lack
         of a server or of space. If the function returns while it leads, or raises anything else, the client
         resigns and passes that on. A generator function raises TypeError, because it would run too late.
+
+        For a wait that another thread can end, use `lead` and `cancel` of an `election` instead.
         """
-        refuse_generator(function)
-        election, terms = self.election(name, ttl=ttl), Terms(name, self._open_nursery().start_soon)
-        while True:
-            with terms:
-                async with election.campaign(value) as leadership:
-                    terms.on_elected(leadership)
-                    return await function(leadership)
-            await trio.sleep(self._lease_limits.renewal_pause_min_s)
+        return await self.election(name, ttl=ttl).lead(function, value=value)
 
     def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `async with client.election("name").campaign("me"):`.
@@ -717,7 +714,8 @@ class Client(Administration, Keys, AsyncOnly):
         Missed ticks are delivered immediately, oldest first; with `skip_missed`, only the latest is. A tick
         is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. A
         wait may be cancelled or interrupted: a tick that it has claimed comes at the next one. After a change
-        of `seconds`, `cron` or `timezone`, the schedule starts from the present.
+        of `seconds`, `cron` or `timezone`, the schedule starts from the present. The iterator's `close` ends
+        a waiting loop, and leaves the next tick to the other workers.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)

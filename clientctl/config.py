@@ -66,6 +66,21 @@ default timeout is longer."""
 FAILURE_FORGOTTEN_S: Final = 60.0
 """If all failing work was given up this long ago, the next failure gets a warning of its own."""
 
+REPORTS_WAITING_MAX: Final = 10_000
+"""While a program's log handler hangs, only this many of the latest records and warnings wait for it."""
+
+REPORTS_AT_EXIT_S: Final = 2.0
+"""How long they may delay the program's exit."""
+
+KEY_CHECKS_PER_TTL: Final = 4
+"""How often a holder's key is read. That leaves time for the reply within a third of the TTL."""
+
+SUSPENSION_CHECK_S: Final = 0.5
+"""How often a client with leases looks whether its machine was suspended, which no timer notices."""
+
+SUSPENSION_MIN_S: Final = 0.01
+"""Clocks that have drifted apart by less were only read at different moments."""
+
 LEASE_MARGIN_S: Final = 0.05
 """A holder gives up an unrenewed lease this much before its TTL ends, to cancel its block in time."""
 

@@ -2,18 +2,21 @@
 key's value."""
 
 from collections import deque
-from collections.abc import AsyncIterator
-from typing import Self
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import TypeVar
 
 import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
-from clientctl.handles.blocks import OpenBlocks, trio_block
+from clientctl.handles.blocks import trio_block
+from clientctl.handles.decorators import refuse_generator
+from clientctl.handles.waits import Reader, Waits
 from clientctl.leases import Lease
 from clientctl.lock import describe_holder
-from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
+from clientctl.recipes.leading import Terms
+from clientctl.recipes.wait_queue import KeyQueue, QueueClient, Turn
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
 from raftd.shared import errors
@@ -23,18 +26,20 @@ from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
 __all__ = ["Election", "Leadership"]
 
+_Value = TypeVar("_Value")
+
 
 class Leadership:
     """Leadership of an election. `key` is the leader's key, and `revision` is a fencing token, as for a lock.
     `held` is a condition for `Client.txn` that is true only while this client leads."""
 
-    def __init__(self, client: QueueClient, place: QueueEntry, lease: Lease, limits: LeaseLimits) -> None:
-        self.key = place.key
-        self.revision = place.revision
+    def __init__(self, client: QueueClient, place: Turn, lease: Lease, limits: LeaseLimits) -> None:
+        self.key = place.entry.key
+        self.revision = place.entry.revision
         self.lease = lease
-        self.held = place.held
+        self.held = place.key.condition
         self._client = client
-        self._entry = place
+        self._turn = place
         self._limits = limits
 
     def __repr__(self) -> str:
@@ -42,8 +47,8 @@ class Leadership:
 
     @property
     def lost(self) -> bool:
-        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
-        return self._entry.is_lost
+        """True if this client has resigned, its lease is lost, or its key is found deleted."""
+        return self._turn.is_lost
 
     async def proclaim(self, value: Data) -> TxnResponse:
         """Publish a new value to observers. Raises `LeaseLost` if this client no longer leads."""
@@ -56,17 +61,18 @@ class Leadership:
 
     async def resign(self) -> None:
         """Let the next candidate lead. Leaving the `campaign` block also resigns."""
-        await self._entry.leave()
+        await self._turn.entry.leave()
 
 
 class Election:
-    """Returned by `Client.election`. Use `campaign` to lead, and `leader` or `observe` to see who leads."""
+    """Returned by `Client.election`. Use `lead` or `campaign`, and `leader` or `observe` to see who leads."""
 
     def __init__(self, client: QueueClient, name: bytes, ttl: int, limits: LeaseLimits) -> None:
         self._client = client
         self.name = name
         self._queue = KeyQueue(client, name, limits)
         self.ttl = ttl
+        self._waits = Waits()
         self._limits = limits
 
     def __repr__(self) -> str:
@@ -82,8 +88,35 @@ class Election:
         leaving it raises `LeaseLost`. Raises `WaitTimeout` if another candidate still leads after `timeout`
         seconds.
         """
-        async with self._queue.acquire(to_bytes(value), self.ttl, lease, timeout) as (place, held_by):
-            yield Leadership(self._client, place, held_by, self._limits)
+        async with self._queue.acquire(to_bytes(value), self.ttl, lease, timeout, self._waits) as turn:
+            yield Leadership(self._client, turn, turn.entry.lease, self._limits)
+
+    async def lead(self, function: Callable[[Leadership], Awaitable[_Value]], *, value: Data = b"") -> _Value:
+        """Like `Client.lead`, with this election's name and `ttl`."""
+        refuse_generator(function)
+        terms = Terms(self.name, self._client.queue_entries.nursery().start_soon)
+        while True:
+            with terms:
+                async with self.campaign(value) as leadership:
+                    terms.on_elected(leadership)
+                    return await function(leadership)
+            await self._pause()
+
+    async def _pause(self) -> None:
+        """Wait between two terms, or a function that fails at once would campaign in a tight loop."""
+        with self._waits.wait():
+            await trio.sleep(self._limits.renewal_pause_min_s)
+
+    def cancel(self) -> None:
+        """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, now and later. A
+        leader keeps leading. Any thread or a signal handler may call this."""
+        self._waits.cancel()
+
+    def _at(self, client: QueueClient) -> "Election":
+        """Return this election at another client. `cancel` covers both."""
+        other = Election(client, self.name, self.ttl, self._limits)
+        other._waits = self._waits
+        return other
 
     async def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
@@ -103,10 +136,11 @@ class Election:
         return Observation(self._client, self, self._queue.prefix, self._limits)
 
 
-class Observation:
+class Observation(Reader[KeyValue]):
     """The iterator that `Election.observe` returns."""
 
     def __init__(self, client: QueueClient, election: Election, prefix: bytes, limits: LeaseLimits) -> None:
+        super().__init__()
         self._client = client
         self._election = election
         self._prefix = prefix
@@ -116,37 +150,30 @@ class Observation:
         self._is_vacant = False
         self._replies: deque[RangeResponse] = deque()
         self._reading = trio.Lock()
-        self._blocks = OpenBlocks()
 
     def __repr__(self) -> str:
         return f"<Observation of the election {quoted(self._election.name)}>"
 
-    def __enter__(self) -> Self:
-        self._blocks.begin()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self._blocks.end():
-            self.close()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> KeyValue:
+    async def _next_item(self) -> KeyValue:
         return (await self.receive()).kvs[0]
 
     async def receive(self) -> RangeResponse:
         """Return the next leader or proclaimed value, with the header of the server's response."""
-        async with self._reading:
-            while not self._replies:
-                if self._watch is None:
-                    await self._find_leader()
-                else:
-                    await self._follow(self._watch)
-            return self._replies.popleft()
+        with self._waits.wait():
+            async with self._reading:
+                while not self._replies:
+                    if self._watch is None:
+                        await self._find_leader()
+                    else:
+                        await self._follow(self._watch)
+                return self._replies.popleft()
 
     def close(self) -> None:
-        """Stop observing."""
+        """Stop observing. A loop that is waiting ends."""
+        super().close()
+        self._stop_watching()
+
+    def _stop_watching(self) -> None:
         if self._watch is not None:
             self._watch.close()
         self._watch = None
@@ -154,6 +181,7 @@ class Observation:
     async def _find_leader(self) -> None:
         """Read the current leader and watch its key, or watch the whole queue if there is no leader."""
         reply = await self._client.outages.retry(self._election.first)
+        self._waits.check()  # nothing would close the watch
         start = reply.header.revision + 1
         self._is_vacant = not reply.kvs
         if reply.kvs:
@@ -168,10 +196,10 @@ class Observation:
             response = await watch.receive()
         except Compacted:
             # The connection was lost for so long that events may have been compacted: read the leader again.
-            self.close()
+            self._stop_watching()
             return
         for event in response.events:
             if self._is_vacant or event.type == Event.DELETE:
-                self.close()
+                self._stop_watching()
                 return
             self._replies.append(RangeResponse(header=response.header, kvs=[event.kv]))

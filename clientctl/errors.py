@@ -25,6 +25,7 @@ __all__ = [
     "OutcomeUnknown",
     "Reason",
     "ReplyLost",
+    "WaitCancelled",
     "WaitTimeout",
     "WatchCanceled",
 ]
@@ -135,6 +136,10 @@ class WaitTimeout(NotDone, TimeoutError):
     @classmethod
     def of(cls, what: str, timeout: float | None) -> "WaitTimeout":
         return cls(errors.DEADLINE_EXCEEDED, f"timed out after {timeout or 0:g} s waiting for {what}")
+
+
+class WaitCancelled(NotDone):
+    """A wait for a lock, a permit or a leadership was ended by `cancel`."""
 
 
 class ClientClosed(RuntimeError):

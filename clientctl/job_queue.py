@@ -13,6 +13,7 @@ from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_D
 from clientctl.errors import KeyValueError
 from clientctl.handles.blocks import trio_block
 from clientctl.leases import Lease, lease_lost
+from clientctl.recipes.held_keys import HeldKey
 from clientctl.recipes.outages import is_loss
 from clientctl.recipes.queue.dispatcher import WorkerClient, now_ms
 from clientctl.recipes.queue.keys import Attempts, JobKeys, is_held
@@ -50,7 +51,7 @@ class Job:
         self.operations: list[Operation] = []
         self.is_done = self.has_ended = False
         self.retry_delay_s: float | None = None
-        self._claim = claim
+        self._claim = HeldKey(is_held(claim), lease)
         self._process_id = os.getpid()
 
     def __repr__(self) -> str:
@@ -59,13 +60,13 @@ class Job:
     @property
     def held(self) -> Compare:
         """A condition for `Client.txn` that is true only while this worker has the job."""
-        return is_held(self._claim)
+        return self._claim.condition
 
     @property
     def lost(self) -> bool:
-        """True if the block has ended or its lease is lost. It turns true before another worker gets the
-        job. Always true in a forked child, because the job belongs to the parent."""
-        return self.has_ended or os.getpid() != self._process_id or self.lease.lost
+        """True if the block has ended, or the job's lease or claim is lost. Always true in a forked child,
+        because the job belongs to the parent."""
+        return self.has_ended or os.getpid() != self._process_id or self._claim.is_deleted or self.lease.lost
 
     def on_success(self, *operations: Operation) -> None:
         """Add writes, built with `clientctl.requests`, to the transaction that removes the job when its block
@@ -205,7 +206,7 @@ class Queue:
         job_id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
         job, is_finished = Job(job_id, claim.job, claim.pair, lease, claim.attempts.begun), False
         try:
-            with lease.guard():
+            with lease.guard(), self._client.held_keys.guard(job._claim):
                 yield job
             job.has_ended = True
             # Outside the guard, whose `LeaseLost` would wrongly say that nothing has been written.

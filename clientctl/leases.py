@@ -2,7 +2,7 @@
 
 A lease is lost when the server says so, or just before its TTL has elapsed since the last successful renewal
 was sent, because the server may expire it then. Client and server each measure durations on their own clock,
-so the clocks need not agree.
+so the clocks need not agree. The time for which the client's machine is suspended counts too.
 """
 
 from collections import deque
@@ -11,11 +11,13 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 
 import trio
 
-from clientctl.config import CLOCK_DRIFT_MAX, LEASE_MARGIN_S, LeaseLimits
+from clientctl.config import CLOCK_DRIFT_MAX, LEASE_MARGIN_S, SUSPENSION_CHECK_S, LeaseLimits
 from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_HEALTH, Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.errors import LeaseLost, not_done
+from clientctl.errors import KeyValueError, LeaseLost, not_done
 from clientctl.handles.failures import Attempts, FailureLog, cluster_failures
+from clientctl.handles.program_code import log
+from clientctl.handles.suspensions import Moment, suspended_s
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
@@ -37,13 +39,13 @@ class Lease:
         self.id = lease_id
         self.ttl = ttl
         self._clock = trio.lowlevel.current_clock()
-        self._deadline = scope.deadline
+        self._deadline = Moment.at(scope.deadline)
         self._is_lost = self._is_revoked = False
         self._cluster_id = 0
         # The blocks that a loss cancels. A lock of another blocking or asyncio client is in another Trio run.
         self._blocks = {scope: trio.lowlevel.current_trio_token()}
         # Used by `LeaseKeeper`: the send times of the renewals in flight, and when the next renewal is due.
-        self.sent: deque[float] = deque()
+        self.sent: deque[Moment] = deque()
         self.due_at = 0.0
 
     def __repr__(self) -> str:
@@ -53,19 +55,27 @@ class Lease:
     def lost(self) -> bool:
         """True if the lease has ended, or may have. It turns true before a server can expire the lease, and
         stays true. It reads the clock, so it is right on any thread, even if no task has run for long."""
-        if self._is_revoked or not self.remaining_s:
+        if self.has_ended:
             self._is_lost = True
         return self._is_lost
 
     @property
+    def has_ended(self) -> bool:
+        """Like `lost`, for the library. A block that revokes its own lease fails only if it has seen `lost`.
+
+        :meta private:
+        """
+        return self._is_revoked or not self.remaining_s
+
+    @property
     def remaining_s(self) -> float:
         """The seconds until the lease is lost, unless it is renewed."""
-        return 0.0 if self._is_lost else max(0.0, self._deadline - self._clock.current_time())
+        return 0.0 if self._is_lost else max(0.0, self._deadline.time - self._clock.current_time())
 
     def check(self) -> None:
         """Raise `LeaseLost` if the lease is lost."""
         if self.lost:
-            raise lease_lost(self.id)
+            raise self._loss()
 
     @contextmanager
     def guard(self) -> Iterator[None]:
@@ -79,7 +89,10 @@ class Lease:
             finally:
                 del self._blocks[scope]
         if scope.cancelled_caught or not self.remaining_s:
-            raise lease_lost(self.id)
+            raise self._loss()
+
+    def _loss(self) -> LeaseLost:
+        return lease_lost(self.id, LeaseGivenUp if self._is_revoked else LeaseLost)
 
     def confirm(self, header: ResponseHeader) -> None:
         """Lose the lease if this reply about it is from another cluster than the first one. A restored
@@ -92,13 +105,13 @@ class Lease:
 
     def renewed(self, response: LeaseKeepAliveResponse, pause_min_s: float) -> None:
         """Handle the server's response to a renewal."""
-        sent_at = self.sent.popleft()
+        sent_at = self.sent.popleft().time
         self.confirm(response.header)
         if response.TTL <= 0 or not self.remaining_s:
             self.refused()
         else:
             self.ttl = response.TTL
-            self._deadline = _trusted_until(sent_at, response.TTL)
+            self._deadline = Moment.at(_trusted_until(sent_at, response.TTL))
             self.due_at = sent_at + max(response.TTL / 3, pause_min_s)
             self._limit_blocks()
 
@@ -124,14 +137,24 @@ class Lease:
         if not self.remaining_s:
             scope.cancel()
         elif trio.lowlevel.current_clock() is self._clock:
-            scope.deadline = self._deadline
+            scope.deadline = self._deadline.time
         else:
             scope.deadline = trio.current_time() + self.remaining_s
 
 
-def lease_lost(lease_id: int) -> LeaseLost:
+class LeaseGivenUp(LeaseLost):
+    """The program itself has ended the lease."""
+
+
+def lease_lost(lease_id: int, kind: type[LeaseLost] = LeaseLost) -> LeaseLost:
     """Return the exception for a lost lease."""
-    return LeaseLost(errors.NOT_FOUND, f"lease {lease_id:016x} expired or revoked")
+    return kind(errors.NOT_FOUND, f"lease {lease_id:016x} expired or revoked")
+
+
+def log_loss(what: str, error: Exception) -> None:
+    """Log the error that has ended a hold whose handle was dropped, unless the program has meant it."""
+    if isinstance(error, KeyValueError) and not isinstance(error, LeaseGivenUp):
+        log("%s is lost: %s", what, error)
 
 
 class LeaseKeeper:
@@ -150,6 +173,8 @@ class LeaseKeeper:
         # The leases with a renewal in flight, oldest first. One may have been left, and its id be kept again.
         self._unanswered: dict[int, Lease] = {}
         self._work = trio.Event()
+        self._idle = trio.lowlevel.ParkingLot()
+        self._suspended_s = suspended_s()
 
     @asynccontextmanager
     async def kept(self, lease_id: int, ttl: int, granted_at: float) -> AsyncIterator[Lease]:
@@ -166,6 +191,7 @@ class LeaseKeeper:
             lease = self._leases[lease_id] = Lease(lease_id, ttl, scope)
             lease.due_at = granted_at + ttl / 3
             self._schedule(lease)
+            self._idle.unpark_all()
             try:
                 yield lease
             finally:
@@ -174,9 +200,11 @@ class LeaseKeeper:
                 if not self._is_renewal_due:
                     self._attempts.abandoned()
                 was_lost = not lease.remaining_s
+                if not was_lost:
+                    lease.revoking()
                 lease.refused()  # locks in other tasks must end before the lease is revoked
         if was_lost:
-            raise lease_lost(lease_id)
+            lease.check()
 
     def revoking(self, lease_id: int) -> None:
         """Tell the holder of a lease, if it is kept here, that this client is about to revoke it."""
@@ -201,6 +229,20 @@ class LeaseKeeper:
                     lease.refused()
                 # Let the holders exit first, so that no more renewals are sent for these leases.
                 await trio.lowlevel.checkpoint()
+
+    async def notice_suspensions(self) -> None:
+        """After a suspension, correct the timers that have stood still, and renew at once."""
+        while True:
+            if not self._leases:
+                await self._idle.park()
+            await trio.sleep(SUSPENSION_CHECK_S)
+            if self._suspended_s != (total_s := suspended_s()):
+                self._suspended_s = total_s
+                for lease in self._leases.values():
+                    lease._limit_blocks()
+                    if not lease.sent:
+                        lease.due_at = trio.current_time()
+                        self._schedule(lease)
 
     @property
     def _is_renewal_due(self) -> bool:
@@ -267,7 +309,7 @@ class LeaseKeeper:
                 continue
             if lease.id in self._unanswered:
                 return False
-            lease.sent.append(now)
+            lease.sent.append(Moment.at(now))
             self._unanswered[lease.id] = lease
             lease.due_at = now + min(limits.answer_timeout_s, max(lease.ttl / 3, limits.renewal_pause_min_s))
             self._schedule(lease)

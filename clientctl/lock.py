@@ -17,13 +17,13 @@ import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import LOCK_FAILURES_KEPT, LeaseLimits
-from clientctl.errors import KeyValueError, WaitTimeout
+from clientctl.errors import WaitTimeout
 from clientctl.handles.decorators import AsyncGuard
 from clientctl.handles.dropping import unreleasable, warn_of_drop, when_dropped
-from clientctl.handles.failures import log
-from clientctl.leases import Lease
+from clientctl.handles.waits import Waits
+from clientctl.leases import Lease, log_loss
 from clientctl.recipes.callers import Caller
-from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
+from clientctl.recipes.wait_queue import KeyQueue, QueueClient, Turn
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -47,12 +47,11 @@ class Lock:
     reject requests from earlier holders.
     """
 
-    def __init__(self, place: QueueEntry, lease: Lease) -> None:
-        self.key = place.key
-        self.revision = place.revision
+    def __init__(self, place: Turn, lease: Lease) -> None:
+        self.key = place.entry.key
+        self.revision = place.entry.revision
         self.lease = lease
-        self._entry = place
-        self._held = place.held
+        self._turn = place
 
     def __repr__(self) -> str:
         return describe_holder("Lock", self.key, self.revision, self.lost)
@@ -60,12 +59,12 @@ class Lock:
     @property
     def held(self) -> Compare:
         """A condition for `Client.txn` that is true only while the lock is held."""
-        return self._held
+        return self._turn.key.condition
 
     @property
     def lost(self) -> bool:
-        """True if the lock is released or its lease is lost. It turns true before the next holder starts."""
-        return self._entry.is_lost
+        """True if the lock is released, its lease is lost, or its key is found deleted."""
+        return self._turn.is_lost
 
 
 @asynccontextmanager
@@ -77,10 +76,12 @@ async def hold(
     limits: LeaseLimits,
     timeout: float | None = None,
     holders: int = 1,
+    waits: Waits | None = None,
 ) -> AsyncIterator[Lock]:
     """Hold a lock while the block runs. See `Client.lock`."""
-    async with KeyQueue(client, name, limits, holders).acquire(b"", ttl, lease, timeout) as (place, held_by):
-        yield Lock(place, held_by)
+    queue = KeyQueue(client, name, limits, holders)
+    async with queue.acquire(b"", ttl, lease, timeout, waits or Waits()) as turn:
+        yield Lock(turn, turn.entry.lease)
 
 
 class Held(Protocol[_Lease_co]):
@@ -111,6 +112,7 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         self._timeout_s = timeout_of(timeout)
         self._has_one_user = False
         """True for a permit of a semaphore."""
+        self._waits = Waits()
         self._acquirer: object = None
         self._turned_away: deque[Caller] = deque(maxlen=LOCK_FAILURES_KEPT)
 
@@ -126,13 +128,18 @@ class BaseMutex(ABC, Generic[_Lease_co]):
     def _current(self) -> Held[_Lease_co] | None:
         """Return the lock that this object has acquired and not yet released."""
 
+    def cancel(self) -> None:
+        """Make all waits of this object raise `WaitCancelled`, now and later. What it holds stays held. Any
+        thread or a signal handler may call this."""
+        self._waits.cancel()
+
     def locked(self) -> bool:
         """True from `acquire` until `release` of this object, even if the lock is lost in between."""
         return self._current() is not None
 
     @property
     def lost(self) -> bool:
-        """False only while this object holds the lock. It turns true before the next holder starts."""
+        """False only while this object holds the lock."""
         lock = self._current()
         return lock is None or lock.lost
 
@@ -278,12 +285,12 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
         try:
             self._turn.acquire_nowait()
         except trio.WouldBlock:
-            with trio.move_on_at(trio.current_time() + timeout_s) as waiting:
+            with self._waits.wait(), trio.move_on_at(trio.current_time() + timeout_s) as waiting:
                 await self._turn.acquire()
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(quoted(self.name), timeout_s) from None
             timeout_s = waiting.deadline - trio.current_time()
-        return self._hold(timeout_s)
+        return self._hold(timeout_s, waits=self._waits)
 
     def _end_turn(self) -> None:
         self._lock = None
@@ -306,22 +313,22 @@ class _Keeper:
 
     def _on_dropped(self, what: str) -> None:
         self._orphan = what
-        if not self._stopped.is_set():
+        if not self._lock.lease.has_ended:
             warn_of_drop(unreleasable(what))
 
     async def run(self, task_status: trio.TaskStatus[Lock]) -> None:
         is_started = False
         try:
-            async with self._block as lock:
-                task_status.started(lock)
+            async with self._block as self._lock:
+                task_status.started(self._lock)
                 is_started = True
                 await self._stopping.wait()
         except Exception as error:
             if not is_started:
                 raise
             self._error = error
-            if self._orphan and isinstance(error, KeyValueError):
-                log.warning("%s is lost: %s", self._orphan, error)
+            if self._orphan:
+                log_loss(self._orphan, error)
         finally:
             self._stopped.set()
 

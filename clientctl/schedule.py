@@ -8,18 +8,18 @@ key is unchanged since the worker read it.
 import secrets
 import weakref
 from collections import deque
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Self
+from typing import TypeVar
 
 import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
-from clientctl.errors import Compacted, OutcomeUnknown
-from clientctl.handles.failures import log
+from clientctl.errors import Compacted, OutcomeUnknown, WaitCancelled
+from clientctl.handles.program_code import log
+from clientctl.handles.waits import Reader
 from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.due_times import Times as Times
@@ -36,8 +36,8 @@ __all__ = ["Tick"]
 class Tick:
     """A tick claimed by this worker alone.
 
-    `revision` is a fencing token: it increases with each tick. `held` is a condition for `Client.txn` that is
-    true until a later tick is claimed.
+    `due` is in the schedule's time zone. `revision` is a fencing token: it increases with each tick. `held`
+    is a condition for `Client.txn` that is true until a later tick is claimed.
     """
 
     due: datetime
@@ -76,13 +76,18 @@ class _Claim:
     is_uncertain: bool = False
 
 
-class Schedule:
+_Lost = TypeVar("_Lost", Tick, _Claim)
+
+
+class Schedule(Reader[Tick]):
     """Returned by `Client.every`: an async iterator over the ticks that this worker claims. If a step is
-    cancelled during its claim, the next step completes that."""
+    cancelled during its claim, the next step completes that. A claim that is in flight at `close` may
+    still deliver its tick."""
 
     def __init__(
         self, client: RecipeClient, key: bytes, times: Times, limits: LeaseLimits, *, skip_missed: bool
     ) -> None:
+        super().__init__()
         self._client = client
         self._key = key
         self._times = times
@@ -99,31 +104,39 @@ class Schedule:
     def __repr__(self) -> str:
         return f"<Schedule {quoted(self._key)}, {self._times}>"
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Tick:
-        if not self._has_connected:  # a wrong endpoint must not go unnoticed
-            await self._client.outages.outlast(partial(self._client.get, self._key))
-            self._has_connected = True
+    async def _next_item(self) -> Tick:
         while True:
-            claim = self._interrupted.popleft() if self._interrupted else await self._next_claim()
+            with self._waits.wait():
+                claim = self._interrupted.popleft() if self._interrupted else await self._next_claim()
+            self._waits.check()
             try:
-                revision = await self._client.outages.retry(partial(self._attempt, claim))
-            except (trio.Cancelled, KeyboardInterrupt):
+                # No other worker will get a claimed tick, so closing waits briefly for the reply.
+                with self._waits.wait(grace_s=self._limits.release_timeout_s):
+                    revision = await self._client.outages.retry(partial(self._attempt, claim))
+            except (trio.Cancelled, KeyboardInterrupt, WaitCancelled):
                 claim.is_uncertain = True
                 self._interrupted.append(claim)
+                if self._is_closed:
+                    _warn_of(self._key, self._interrupted)
                 raise
             if revision:
                 self._claimed = claim.due
-                return Tick(claim.due, revision, compare(self._key, "mod", "=", revision))
+                due = claim.due.astimezone(self._times.timezone)
+                return Tick(due, revision, compare(self._key, "mod", "=", revision))
 
-    def warn_of(self, ticks: Iterable[Tick]) -> None:
-        """Report ticks that were claimed, but that their worker never came for."""
+    def close(self) -> None:
+        super().close()
+        _warn_of(self._key, self._interrupted)
+
+    def warn_of(self, ticks: deque[Tick]) -> None:
+        """Discard ticks that were claimed, but that their worker never came for, and report them."""
         _warn_of(self._key, ticks)
 
     async def _next_claim(self) -> _Claim:
         """Wait until a tick is due."""
+        if not self._has_connected:  # a wrong endpoint must not go unnoticed
+            await self._client.outages.outlast(partial(self._client.get, self._key))
+            self._has_connected = True
         while True:
             last = await self._client.outages.retry(self._read_or_reset)
             due = self._times.after(self._time_of(last))
@@ -221,8 +234,8 @@ class Schedule:
         return found[0].mod_revision if found and found[0].value == claim.value else 0
 
 
-def _warn_of(key: bytes, ticks: Iterable[Tick | _Claim]) -> None:
-    for tick in ticks:
-        log.warning(
-            "schedule %s: a cancelled wait may have claimed the tick %s, which is lost", quoted(key), tick.due
-        )
+def _warn_of(key: bytes, ticks: deque[_Lost]) -> None:
+    with suppress(IndexError):  # another thread may take the last one
+        while True:
+            due = ticks.popleft().due
+            log("schedule %s: a cancelled wait may have claimed the tick %s, which is lost", quoted(key), due)

@@ -58,7 +58,7 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
         """Return a permit for one user, which is not acquired yet. It has the methods of a lock, and any task
         or thread may release it."""
         permit = self._new_lock()
-        permit._has_one_user = True
+        permit._has_one_user, permit._waits.parent = True, self._waits
         return permit
 
     def _current(self) -> Held[_Lease_co] | None:

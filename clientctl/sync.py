@@ -17,9 +17,8 @@ leaving the block raises `LeaseLost`, and `lost` can be polled before that.
 
 import math
 import threading
-import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
@@ -27,7 +26,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
 import trio
 
-from clientctl import cache, job_queue
+from clientctl import cache, election, job_queue
 from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
@@ -39,16 +38,16 @@ from clientctl.config import (
     LOCK_TTL_S,
     STALE_AFTER_S,
     TIMEOUT_S,
-    LeaseLimits,
 )
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.handles.blocks import Deferred, OpenBlocks, is_with_statement
 from clientctl.handles.decorators import Guard, finished, refuse_async, refuse_generator
+from clientctl.handles.waits import Reader
 from clientctl.job_queue import Job
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Terms
 from clientctl.recipes.update import Update
-from clientctl.requests import Consistency, Data, to_bytes
+from clientctl.requests import Consistency, Data, Operation, to_bytes, txn_request
 from clientctl.semaphore import BaseSemaphore
 from clientctl.threads import holds
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
@@ -61,12 +60,12 @@ from clientctl.threads.thread_safe_handles import (
     MutexHandle,
     QueueHandle,
 )
-from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle
+from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle, read_filters
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
 
 __all__ = [
     "Cache",
@@ -100,12 +99,12 @@ def _wrap_call(
 
 
 def _wrap_iterator(
-    method: Callable[Concatenate[trio_client.Client, _P], AsyncIterator[_R]],
-) -> Callable[Concatenate["Client", _P], Iterator[_R]]:
+    method: Callable[Concatenate[trio_client.Client, _P], Reader[_R]],
+) -> Callable[Concatenate["Client", _P], "_Iterator[_R]"]:
     """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="Iterator")
-    def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
+    def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "_Iterator[_R]":
         return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
@@ -116,6 +115,7 @@ def _wrap_watch(
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
     @documented_as(method, returns="Watch")
     def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
+        read_filters(kwargs)
         return Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
 
     return watch
@@ -126,19 +126,20 @@ class _Iterator(IteratorHandle[_R], Generator[_R, None, None]):
 
     def send(self, value: None) -> _R:
         while not self._is_closed:
-            if self._items:
+            if not self._items:
                 try:
-                    return self._items.popleft()
-                except IndexError:  # another thread was first
-                    continue
+                    with self._step():
+                        self._thread.wait(self._fill)
+                except StopAsyncIteration:
+                    break
             try:
-                self._thread.wait(self._fill)
-            except StopAsyncIteration:
-                break
+                return self._items.popleft()  # last, or Ctrl-C could lose the item
+            except IndexError:  # another thread was first
+                continue
         raise StopIteration
 
     def throw(self, error: Any, *_: Any) -> _R:
-        self._close()
+        self.close()
         raise error
 
 
@@ -295,7 +296,6 @@ class Client:
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
     every = _wrap_iterator(trio_client.Client.every)
-    txn = _wrap_call(trio_client.Client.txn)
     watch = _wrap_watch(trio_client.Client.watch)
     compact = _wrap_call(trio_client.Client.compact)
 
@@ -312,6 +312,18 @@ class Client:
     @documented_as(trio_client.Client.get_value)
     def get_value(self, key: Data, default: object = None, **options: Any) -> object:
         return self.thread.wait(partial(self.on_trio.get_value, key, default, **options))
+
+    @documented_as(trio_client.Client.txn)
+    def txn(
+        self,
+        compare: Iterable[Compare] = (),
+        success: Iterable[Operation] = (),
+        failure: Iterable[Operation] = (),
+        *,
+        timeout: Duration | None = None,
+    ) -> TxnResponse:
+        # Built here, because a generator among the arguments must not run on the client's thread.
+        return self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
     @documented_as(trio_client.Client.update)
     def update(
@@ -371,15 +383,7 @@ class Client:
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
-        refuse_async(function)
-        refuse_generator(function)
-        election, terms = self.election(name, ttl=ttl), Terms(name, lambda task: self.thread.start(task))
-        while True:
-            with terms, election.campaign(value) as leadership:
-                terms.on_elected(leadership)
-                return finished(function, function(leadership))
-            # Without a pause, a function that fails at once would campaign in a tight loop.
-            time.sleep(LeaseLimits().renewal_pause_min_s)
+        return self.election(name, ttl=ttl).lead(function, value=value)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> "Cache":
         """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or
@@ -668,12 +672,24 @@ class Election(ElectionHandle):
         """
         return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
+    @documented_as(election.Election.lead)
+    def lead(self, function: Callable[["Leadership"], _T], *, value: Data = b"") -> _T:
+        refuse_async(function)
+        refuse_generator(function)
+        terms = Terms(self._first_election.name, lambda task: self._thread.start(task))
+        while True:
+            with terms, self.campaign(value) as leadership:
+                terms.on_elected(leadership)
+                return finished(function, function(leadership))
+            self._thread.wait(self._election._pause)
+
     def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
         return self._thread.wait(self._election.leader)
 
-    def observe(self) -> Iterator[KeyValue]:
-        """Iterate over the key and value of each leader, starting with the current one."""
+    def observe(self) -> _Iterator[KeyValue]:
+        """Iterate over the key and value of each leader, starting with the current one, until the iterator is
+        closed or its block ends."""
         return _Iterator(self._thread, self._election.observe(), self)
 
 

@@ -32,6 +32,7 @@ from clientctl.errors import (
     not_done_error,
 )
 from clientctl.files.output_file import OutputFile
+from clientctl.handles.program_code import call_back
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
@@ -180,7 +181,7 @@ class Administration:
                 keys, live, stored = sums.get(folder.name, (0, 0, 0))
                 sums[folder.name] = keys + folder.keys, live + folder.live_bytes, stored + folder.stored_bytes
             if progress is not None:
-                progress(page.progress)
+                await call_back(partial(progress, page.progress))
             if not page.next:
                 break
             request.start = page.next

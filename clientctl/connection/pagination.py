@@ -3,7 +3,7 @@
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
-from typing import Protocol, Self
+from typing import Protocol
 
 import trio
 
@@ -17,6 +17,7 @@ from clientctl.config import (
     PAGE_SPAN_GROWTH_MAX,
 )
 from clientctl.errors import HistoryForked, NotDone
+from clientctl.handles.waits import Reader
 from clientctl.requests import Consistency, range_request
 from raftd.shared import errors
 from raftd.shared.lineage import differ
@@ -29,7 +30,7 @@ class _Read(Protocol):
     ) -> Awaitable[RangeResponse]: ...
 
 
-class Pages:
+class Pages(Reader[RangeResponse]):
     """An async iterator over the pages of a range.
 
     Each page holds about `PAGE_BYTES`, estimated from the previous page. A range that the server must sort or
@@ -40,6 +41,7 @@ class Pages:
     """
 
     def __init__(self, read: _Read, request: RangeRequest, timeout: Duration | None) -> None:
+        super().__init__()
         self._read = read
         self._timeout = timeout
         self._next: RangeRequest | None = RangeRequest()
@@ -61,13 +63,10 @@ class Pages:
         self._returned = 0
         self._reading = trio.Lock()
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> RangeResponse:
-        """Return the next page. Raises `NotDone`."""
-        async with self._reading:  # tasks that share the iterator would request the same page
-            return await self._read_next()
+    async def _next_item(self) -> RangeResponse:
+        with self._waits.wait():
+            async with self._reading:  # tasks that share the iterator would request the same page
+                return await self._read_next()
 
     async def _read_next(self) -> RangeResponse:
         while (request := self._next) is not None:

@@ -12,7 +12,7 @@ from clientctl.connection.link import MAINTENANCE
 from clientctl.etcd3.events import Event
 from clientctl.etcd3.exceptions import ConnectionFailedError, Etcd3Exception, translated
 from clientctl.etcd3.leases import Lease
-from clientctl.etcd3.locks import Lock
+from clientctl.etcd3.locks import Lock, on_revoked
 from clientctl.etcd3.members import Alarm as Alarm
 from clientctl.etcd3.members import Member
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions, request_of
@@ -330,6 +330,7 @@ class Etcd3Client:
     def revoke_lease(self, lease_id: int) -> None:
         with translated():
             self._client.lease_revoke(lease_id)
+        on_revoked(lease_id)
 
     def refresh_lease(self, lease_id: int) -> Iterator[LeaseKeepAliveResponse]:
         """Return an iterator that renews the lease once when it is consumed."""

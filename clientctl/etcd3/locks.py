@@ -6,13 +6,14 @@ import uuid
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Protocol, Self
+from weakref import WeakValueDictionary
 
 from clientctl.arguments.durations import Duration, seconds_of
 from clientctl.etcd3.exceptions import WatchTimedOut
 from clientctl.etcd3.leases import Lease
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions
 from clientctl.handles.dropping import Finalizer, unreleasable, warn_of_drop, when_dropped
-from clientctl.handles.failures import log
+from clientctl.handles.program_code import log
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, TxnResponse, WatchCreateRequest
 
 
@@ -59,6 +60,7 @@ class Lock:
             )
             if reply.succeeded:
                 self.lease, self._is_released = lease, False
+                _by_lease[lease.id] = self
                 self._warn_if_dropped_within(lease.ttl)
                 return True
             lease.revoke()
@@ -78,6 +80,8 @@ class Lock:
     def release(self) -> bool:
         """Release the lock. Return True if it was held."""
         self._is_released = True
+        if self.lease is not None:
+            _by_lease.pop(self.lease.id, None)
         self._warn_if_dropped_within(0)
         parts = self.etcd_client.transactions
         is_ours = parts.value(self.key) == self.uuid
@@ -109,7 +113,16 @@ class Lock:
     def __exit__(self, *_: object) -> None:
         was_acquired = not self._is_released
         if not self.release() and was_acquired:  # python-etcd3 raises nothing here
-            log.warning("the lock %r has expired before the end of its block", self.name)
+            log("the lock %r has expired before the end of its block", self.name)
+
+
+_by_lease: WeakValueDictionary[int, Lock] = WeakValueDictionary()
+
+
+def on_revoked(lease_id: int) -> None:
+    """Note that the program has ended a lease, and so the lock that it may belong to."""
+    if (lock := _by_lease.pop(lease_id, None)) is not None:
+        lock._warn_if_dropped_within(0)
 
 
 def _warn_if_held(name: str, expires_at: float) -> None:

@@ -9,7 +9,6 @@ would be lost.
 """
 
 import os
-import warnings
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +16,8 @@ from functools import partial
 from typing import Any, Protocol
 
 import trio
+
+from clientctl.handles.program_code import warn
 
 
 class Finalizer(Protocol):
@@ -28,10 +29,20 @@ class Finalizer(Protocol):
     def detach(self) -> Any: ...
 
 
+def token_of(handle: object) -> object:
+    """Return an object that is freed with `handle`, to which its finalizers are attached.
+
+    In a cycle of garbage, the collector calls the callbacks of weak references first, and only then closes
+    generators, whose blocks may still use the handle. It does not track code objects, so one of those lives
+    until the handle is really gone.
+    """
+    return vars(handle).setdefault("_drop_token", _call_soon.__code__.replace())
+
+
 def when_dropped(handle: object, callback: Callable[[], object]) -> Finalizer:
     """Call `callback`, which must not refer to `handle`, once that is garbage collected. It is called neither
     at the interpreter's exit, nor in a forked child, where the handle still belongs to the parent."""
-    finalizer = weakref.finalize(handle, _call_in_process, os.getpid(), callback)
+    finalizer = weakref.finalize(token_of(handle), _call_in_process, os.getpid(), callback)
     finalizer.atexit = False
     return finalizer
 
@@ -56,7 +67,7 @@ def _call_soon(token: trio.lowlevel.TrioToken, method: Callable[[], Callable[[],
 
 def warn_of_drop(text: str, category: type[Warning] = ResourceWarning) -> None:
     """Warn at the line that has dropped a handle. Only a callback of `when_dropped` may call this."""
-    warnings.warn(text, category, stacklevel=5)
+    warn(text, category, stacklevel=5)
 
 
 def unreleasable(what: str) -> str:

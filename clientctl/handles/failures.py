@@ -1,6 +1,5 @@
 """Logs work that keeps failing in the background, where no caller gets an exception."""
 
-import logging
 import math
 from collections.abc import Callable
 from typing import Self
@@ -8,8 +7,7 @@ from typing import Self
 import trio
 
 from clientctl.config import FAILURE_FORGOTTEN_S, FAILURE_LOGGED_S
-
-log = logging.getLogger("clientctl")
+from clientctl.handles.program_code import log
 
 
 class FailureLog:
@@ -30,7 +28,7 @@ class FailureLog:
         self._failing.add(attempts)
         if is_lasting and not self._has_warned:
             self._has_warned = True
-            log.warning("%s: %s", self._failing_text, cause)
+            log("%s: %s", self._failing_text, cause)
 
     def on_end(self, attempts: "Attempts", *, has_succeeded: bool) -> None:
         if attempts in self._failing:
@@ -39,7 +37,7 @@ class FailureLog:
         if has_succeeded and self._has_warned and not self._failing:
             self._has_warned = False
             # At the level of the warning, or whoever has seen that would not learn that it is over.
-            log.warning("%s", self._recovered_text)
+            log("%s", self._recovered_text)
 
 
 class Attempts:

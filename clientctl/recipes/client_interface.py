@@ -7,6 +7,7 @@ from typing import Protocol
 
 from clientctl.arguments.durations import Duration
 from clientctl.leases import Lease
+from clientctl.recipes.held_keys import HeldKeys
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.revocations import Revocations
 from clientctl.requests import Operation
@@ -26,6 +27,7 @@ from raftd.shared.pb.rpc_pb2 import (
 
 
 class RecipeClient(Protocol):
+    held_keys: HeldKeys
     outages: Outages
     revocations: Revocations
 

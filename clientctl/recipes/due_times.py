@@ -37,6 +37,7 @@ class Times:
             raise TypeError('cron must be text, such as "0 3 * * *"')
         if not isinstance(timezone, tzinfo):
             raise TypeError('timezone must be a tzinfo, such as zoneinfo.ZoneInfo("Europe/Berlin")')
+        self.timezone = timezone
         self._period = timedelta(seconds=period_s)
         self._cron = None if cron is None else _Cron(cron, _without_pytz(timezone))
         self.after(_SEASONS[0])  # refuses an expression that is never due

@@ -8,16 +8,18 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
 from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.config import TIMEOUT_S, LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, WaitTimeout
-from clientctl.handles.failures import log
+from clientctl.handles.program_code import log
+from clientctl.handles.waits import Waits
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.held_keys import HeldKey
 from clientctl.requests import (
     delete_request,
     watch_request,
@@ -109,6 +111,17 @@ class QueueEntry:
             self.forget()
 
 
+class Turn(NamedTuple):
+    """One caller's hold of an entry."""
+
+    entry: QueueEntry
+    key: HeldKey
+
+    @property
+    def is_lost(self) -> bool:
+        return self.key.is_deleted or self.entry.is_lost
+
+
 class QueueEntries:
     """The entries that one client has in all queues. `nursery` returns the client's own."""
 
@@ -141,26 +154,28 @@ class KeyQueue:
 
     @asynccontextmanager
     async def acquire(
-        self, value: bytes, ttl: int, lease: Lease | None, timeout: Duration | None = None
-    ) -> AsyncIterator[tuple[QueueEntry, Lease]]:
+        self, value: bytes, ttl: int, lease: Lease | None, timeout: Duration | None, waits: Waits
+    ) -> AsyncIterator[Turn]:
         """Join the queue, run the block on reaching its head, and then leave the queue.
 
         The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. A loss of the
-        lease cancels the block. A waiter that loses a new lease joins again with another. Raises
-        `WaitTimeout` if others are still ahead after `timeout`.
+        lease or of the key cancels the block. A waiter that loses a new lease joins again with another.
+        Raises `WaitTimeout` if others are still ahead after `timeout`, and `WaitCancelled`.
         """
         if not isinstance(lease, Lease | None):
             raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
         timeout_s = timeout_of(timeout)
         deadline = trio.current_time() + timeout_s
         attempt = partial(self._acquire_under_one_lease, value, ttl, lease, deadline, timeout_s)
-        async with attempt() if lease else self._client.outages.rejoining(attempt, deadline) as entry:
-            yield entry, entry.lease
+        with waits.wait() as end_wait:
+            async with attempt() if lease else self._client.outages.rejoining(attempt, deadline) as turn:
+                end_wait()
+                yield turn
 
     @asynccontextmanager
     async def _acquire_under_one_lease(
         self, value: bytes, ttl: int, lease: Lease | None, deadline: float, timeout_s: float
-    ) -> AsyncIterator[QueueEntry]:
+    ) -> AsyncIterator[Turn]:
         async with AsyncExitStack() as stack:
             owns_lease, reply = lease is None, None
             if lease is None:
@@ -178,8 +193,10 @@ class KeyQueue:
                 raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
             if entry.is_lost:
                 raise LeaseLost(errors.NOT_FOUND, ENDED_WHILE_WAITING)
-            yield entry
-            await self._check_held(entry)
+            key = HeldKey(entry.held, lease, lambda: entry.has_left)
+            with self._client.held_keys.guard(key):
+                yield Turn(entry, key)
+            await self._check_held(entry, key.condition)
 
     async def _grant(
         self, stack: AsyncExitStack, value: bytes, ttl: int, deadline: float
@@ -197,13 +214,13 @@ class KeyQueue:
 
         return await self._client.outages.outlast(attempt, deadline)
 
-    async def _check_held(self, entry: QueueEntry) -> None:
-        """Raise `LeaseLost` if the key has been deleted, which no keepalive may have noticed yet. If no
+    async def _check_held(self, entry: QueueEntry, held: Compare) -> None:
+        """Raise `LeaseLost` if the key has been deleted, which may have been since its last check. If no
         server answers, the lease's own clock decides."""
         is_held = True
         if not entry.has_left:
             with trio.move_on_after(self._limits.release_timeout_s), suppress(KeyValueError):
-                reply = await self._client.execute_txn(TxnRequest(compare=[entry.held]))
+                reply = await self._client.execute_txn(TxnRequest(compare=[held]))
                 entry.lease.confirm(reply.header)
                 is_held = reply.succeeded
         if not is_held and not entry.has_left:
@@ -304,7 +321,7 @@ class KeyQueue:
             await wait([found.key for found in ahead], reply.header.revision + 1)
 
     def _warn(self, key: bytes) -> None:
-        log.warning(
+        log(
             "%s waits for the key %s: every key below the name of a lock or an election counts as a holder",
             lock_recipe.quoted(self._name),
             lock_recipe.quoted(key),

@@ -5,9 +5,9 @@ new client on first use.
 """
 
 import inspect
+import logging
 import os
 import threading
-import warnings
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -16,7 +16,8 @@ from typing import Any, Generic, TypeVar
 
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
-from clientctl.handles.failures import log
+from clientctl.handles.dropping import token_of
+from clientctl.handles.program_code import log, warn
 from clientctl.threads import mod_wsgi
 from clientctl.threads.promise import Promise
 from clientctl.threads.trio_thread import HeldContext, TrioThread
@@ -68,7 +69,7 @@ class _Running:
         except Exception as error:
             self.thread.failure = error
             if self.client is not None:  # otherwise whoever opens the client gets the error
-                log.error("the client has failed, and is closed", exc_info=error)
+                log("the client has failed, and is closed", level=logging.ERROR, error=error)
             raise
 
 
@@ -77,7 +78,7 @@ class Background:
 
     def __init__(self, owner: object, make: Callable[[], Client]) -> None:
         self._running = PerProcess(partial(_Running, make))
-        self._finalizer = weakref.finalize(owner, self._close_dropped)
+        self._finalizer = weakref.finalize(token_of(owner), self._close_dropped)
         self._finalizer.atexit = False
 
     def _current(self) -> _Running:
@@ -126,7 +127,7 @@ class Background:
         thread, including the client's."""
         if (running := self._running.peek()) is not None:
             running.context.leave()
-            warnings.warn("unclosed clientctl client: close it, or use `with`", ResourceWarning, stacklevel=1)
+            warn("unclosed clientctl client: close it, or use `with`", ResourceWarning)
 
 
 def documented_as(method: Callable[..., Any], returns: str = "") -> Callable[[_F], _F]:

@@ -2,10 +2,11 @@
 
 import os
 import sys
-import warnings
 from typing import Final
 
 import trio
+
+from clientctl.handles.program_code import warn
 
 UWSGI_WARNING: Final = (
     "a clientctl client is being opened before uWSGI forks, so workers may hang at their start: "
@@ -31,4 +32,4 @@ def warn_if_uwsgi_will_fork() -> None:
     if uwsgi is None or not hasattr(uwsgi, "worker_id") or uwsgi.worker_id() or uwsgi.mule_id():
         return
     if (uwsgi.masterpid() or uwsgi.numproc > 1) and not uwsgi.opt.get("py-call-uwsgi-fork-hooks"):
-        warnings.warn(UWSGI_WARNING, RuntimeWarning, stacklevel=1)
+        warn(UWSGI_WARNING, RuntimeWarning)

@@ -80,7 +80,7 @@ class Lock:
 
     @property
     def lost(self) -> bool:
-        """True if the lock is released or its lease is lost. It turns true before the next holder starts."""
+        """True if the lock is released, its lease is lost, or its key is found deleted."""
         return self.lease.lost
 
     @classmethod
@@ -140,6 +140,10 @@ class MutexHandle(BaseMutex[Lease]):
             fresh = client.lock(self.name, ttl=self._ttl, lease=lease_on_trio(self._lease))
         else:
             fresh = client.semaphore(self.name, self._holders, ttl=self._ttl).new_permit()
+        fresh._waits = self._waits
+        for earlier in self._mutexes.copy():
+            if earlier.over.is_set:  # an asyncio client has another thread whenever it opens
+                self._mutexes.pop(earlier, None)
         mutex = self._mutexes.setdefault(thread, fresh)
         return HeldContext(
             thread, partial(mutex.holding, timeout_s), waits_for_leave=True, client=self._client
@@ -178,7 +182,12 @@ class ElectionHandle:
     @property
     def _election(self) -> Election:
         first = self._first_election
-        return first if self._client is None else self._client.on_trio.election(first.name, ttl=first.ttl)
+        return first if self._client is None else first._at(self._client.on_trio)
+
+    def cancel(self) -> None:
+        """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, now and later. A
+        leader keeps leading. Any thread or a signal handler may call this."""
+        self._first_election.cancel()
 
 
 class LeadershipHandle:
@@ -197,7 +206,7 @@ class LeadershipHandle:
 
     @property
     def lost(self) -> bool:
-        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
+        """True if this client has resigned, its lease is lost, or its key is found deleted."""
         return self.lease.lost or self._leadership.lost
 
 

@@ -6,17 +6,18 @@ arrives while its caller is being cancelled or interrupted goes to the next call
 
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Generic, TypeVar
 
 import trio
 
 from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.connection.subscription import WATCH_CLOSED
-from clientctl.election import Observation
 from clientctl.errors import WaitTimeout
 from clientctl.handles.blocks import OpenBlocks
+from clientctl.handles.dropping import token_of
+from clientctl.handles.waits import Closable, Reader
 from clientctl.schedule import Schedule
 from clientctl.threads.trio_thread import TrioThread
 from clientctl.watch import Watch
@@ -26,37 +27,70 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 _T = TypeVar("_T")
 
 
-class IteratorHandle(Generic[_T]):
+class IteratorHandle(Closable, Generic[_T]):
     """A handle to an async iterator. It references `owner`, to keep the client from being garbage
     collected."""
 
-    def __init__(self, thread: TrioThread, iterator: AsyncIterator[_T], owner: object) -> None:
+    def __init__(self, thread: TrioThread, iterator: Reader[_T], owner: object) -> None:
+        super().__init__()
         self._thread = thread
         self._iterator = iterator
         self._owner = owner
         self._items: deque[_T] = deque()
         self._filling = trio.Lock()  # a cancelled step may still be running
-        self._is_closed = False
-        self._finalize = weakref.finalize(self, _clean_up, thread, iterator, self._items)
+        self._steps: list[None] = []
+        self._finalize = weakref.finalize(token_of(self), _clean_up, thread, iterator, self._items)
 
     def __repr__(self) -> str:
         return repr(self._iterator)
+
+    def close(self) -> None:
+        """End the iteration. A loop that is waiting ends too. Any thread or a signal handler may call it."""
+        self._is_closed = True
+        if not self._steps:
+            self._finalize.detach()
+        self._thread.call_soon(self._iterator.close)
+        self._discard_if_closed()
+
+    @contextmanager
+    def _step(self) -> Iterator[None]:
+        """A step that is running at `close` still gets an item that arrives, such as a claimed tick."""
+        try:
+            try:
+                self._steps.append(None)
+                yield
+            finally:
+                with suppress(IndexError):
+                    self._steps.pop()
+        except BaseException:
+            self._discard_if_closed()
+            raise
 
     async def _fill(self) -> None:
         async with self._filling:
             if not self._items:
                 self._items.append(await anext(self._iterator))
+                self._discard_if_closed()
 
-    def _close(self) -> None:
-        self._is_closed = True
-        self._finalize()
+    def _discard_if_closed(self) -> None:
+        if self._is_closed and not self._steps:
+            _discard(self._iterator, self._items)
 
 
-def _clean_up(thread: TrioThread, iterator: object, unread: deque[Any]) -> None:
-    if isinstance(iterator, Observation):
-        thread.call_soon(iterator.close)
-    elif isinstance(iterator, Schedule):
+def _clean_up(thread: TrioThread, iterator: Reader[_T], unread: deque[_T]) -> None:
+    thread.call_soon(iterator.close)
+    _discard(iterator, unread)
+
+
+def _discard(iterator: object, unread: deque[Any]) -> None:
+    if isinstance(iterator, Schedule):
         iterator.warn_of(unread)
+
+
+def read_filters(arguments: dict[str, Any]) -> None:
+    """Iterate over a watch's `filters` on the caller's thread, because they may be a generator."""
+    if "filters" in arguments:
+        arguments["filters"] = list(arguments["filters"])
 
 
 class WatchHandle:

@@ -16,9 +16,9 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from clientctl.errors import KeyValueError
 from clientctl.handles.dropping import Finalizer, unreleasable, warn_of_drop, when_dropped
-from clientctl.handles.failures import log
+from clientctl.handles.program_code import this_thread
+from clientctl.leases import Lease, log_loss
 from clientctl.threads import forks, greenlets, mod_wsgi
 from clientctl.threads.promise import Promise
 from raftd.shared.tasks import event_loop
@@ -33,7 +33,11 @@ class ThreadEnded(RuntimeError):
 
 
 def _start_thread(function: Callable[[], object], context: Context) -> None:
-    threading.Thread(target=context.run, args=(function,), name="clientctl", daemon=True).start()
+    def run() -> None:
+        this_thread.is_a_clients = True
+        context.run(function)
+
+    threading.Thread(target=run, name="clientctl", daemon=True).start()
 
 
 class _SharedRun:
@@ -353,8 +357,8 @@ class HeldContext(Generic[_T]):
         return self.is_left or self.ending.is_set
 
     def _fail(self, error: Exception) -> None:
-        if self.orphan and isinstance(error, KeyValueError):
-            log.warning("%s is lost: %s", self.orphan, error)
+        if self.orphan:
+            log_loss(self.orphan, error)
         self.over.set(error if self.value.is_set else None)
         self.value.set(error)
 
@@ -408,7 +412,7 @@ class HeldContext(Generic[_T]):
         self.orphan = what
         if self.is_over:
             self.abandon()  # it is lost, and has only waited for its holder to leave
-        elif not self.thread.over.is_set:
+        elif not (self.thread.over.is_set or _lease_of(self.value.result()).has_ended):
             warn_of_drop(unreleasable(what))
 
     def _detach(self) -> None:
@@ -419,6 +423,11 @@ class HeldContext(Generic[_T]):
         if not self.value.is_set:
             self._scope.cancel()
         self._leaving.set()
+
+
+def _lease_of(held: Any) -> Lease:
+    """Return the lease of a lock, a leadership or a job, or a lease itself."""
+    return held if isinstance(held, Lease) else held.lease
 
 
 def _finish(result: Future[_T], value: _T) -> None:

@@ -159,6 +159,7 @@ BUGS = {
     "lock-without-a-block-is-never-lost": Bug(
         "clientctl", "return self.has_left or self.lease.lost", "return False"
     ),
+    "holder-ignores-its-deleted-key": Bug("clientctl", "if not is_held and self.needs_check:", "if False:"),
     "holder-trusts-its-lease-for-too-long": Bug(
         "clientctl", "(1 - CLOCK_DRIFT_MAX) - LEASE_MARGIN_S", "(1 + CLOCK_DRIFT_MAX) + LEASE_MARGIN_S"
     ),

@@ -11,7 +11,7 @@ import trio
 
 from clientctl.client import Client
 from clientctl.connection.link import KV, LEASE, WATCH, WrappedLink, dial
-from clientctl.errors import KeyValueError
+from clientctl.errors import KeyValueError, LeaseLost
 from clientctl.user import User
 from raftd.services.auth.authentication import Authenticator
 from raftd.shared.errors import Status
@@ -61,6 +61,8 @@ class HoldingClient(LongLeaseClient):
                 nursery.start_soon(holder.run)
             await trio.sleep(seconds)
             await witness.put(WATCHED, "event")
+            for holder in holders:
+                holder.has_recovered.set()
             await trio.sleep(SETTLE_S)
             for holder in holders:
                 self.story.tell(f"holder {holder.name} loses: {' '.join(sorted(await holder.losses()))}")
@@ -91,6 +93,7 @@ def _dialling(login, sign_in, **options):
 class _Holder:
     def __init__(self, endpoints, login, sign_in, witness):
         self.name = f"{type(self).__name__.lower()} {endpoints} {login}"
+        self.has_recovered = trio.Event()
         self._addresses = [*map(endpoint_of, ENDPOINTS[endpoints])]
         self._login, self._sign_in, self._witness = login, sign_in, witness
         self._key = f"{PREFIX}{self.name}"
@@ -103,6 +106,7 @@ class _Holder:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch)
                 nursery.start_soon(self._hold_lock)
+                nursery.start_soon(self._lose_a_key)
                 for which in WRITES_AT_S:
                     nursery.start_soon(self._write, which)
                     nursery.start_soon(self._look_for_write, which)
@@ -110,6 +114,9 @@ class _Holder:
     async def losses(self):
         has_lock = (await self._witness.get(f"{self._key}/lock/", prefix=True)).count
         return self._lost | (set() if has_lock else {"lock"})
+
+    async def _lose_a_key(self):
+        """Only the library promises that a holder notices that."""
 
     @contextmanager
     def _trying(self, what):
@@ -137,6 +144,18 @@ class Library(_Holder):
 
     async def _connect(self, stack):
         self._client = await stack.enter_async_context(self._new_client())
+
+    async def _lose_a_key(self):
+        self._lost.add("deletion")
+        await self.has_recovered.wait()
+        with suppress(KeyValueError), trio.CancelScope() as patience:
+            try:
+                async with self._client.lock(f"{self._key}/deleted", ttl=TTL_S) as lock:
+                    await self._witness.delete(lock.key)
+                    patience.relative_deadline = TTL_S / 3
+                    await trio.sleep_forever()
+            except LeaseLost:
+                self._lost.remove("deletion")
 
     async def _watch(self):
         with self._trying("watch"):

@@ -19,6 +19,7 @@ LOCK, ELECTION = map(str.encode, QUEUES)
 TTL_S = 2
 GRAIN_S = 0.001
 """Of cluster time."""
+READS_UNTIL_NOTICED = 4
 WAIT_S = 1.5
 """A client leaves the queue if its turn has not come by then."""
 
@@ -82,6 +83,22 @@ class LockingClient(Client):
         if await lock.acquire(timeout=wait_s):
             await self._believe(LOCK, seconds, lambda: not lock.lost)
             await lock.release()
+
+    @means("holds the lock until its key is deleted", 1, "locks")
+    async def lose_key(self) -> None:
+        await self.keep_lock("until-deleted", 0)
+
+    async def _lock_until_deleted(self, seconds: float, wait_s: float) -> None:
+        """A fault may delay the news, but not while the holder's own reads are served."""
+        async with self.connection.lock(LOCK, ttl=TTL_S, timeout=wait_s) as lock:
+            await self._believe(LOCK, seconds)
+            await self.connection.delete(lock.key)
+            self.story.count("keys of locks deleted")
+            self.story.tell(f"{self.name} has the key of {LOCK.decode()} deleted")
+            for _ in range(READS_UNTIL_NOTICED):
+                await trio.sleep(TTL_S / 3)
+                await self.connection.get(lock.key, timeout=TTL_S / 3)
+            self.story.fail("a holder does not notice that its key is deleted", self.name)
 
     @means("observes the election", 1, "locks")
     async def observe(self) -> None:

@@ -294,6 +294,14 @@ def test_a_malformed_story_is_refused_before_it_is_played(line: str) -> None:
         check(Script.parse(line))
 
 
+@pytest.mark.slow
+def test_a_holder_notices_that_its_key_is_deleted():
+    replay = ("--replay", STORIES / "deleted_key.txt")
+    assert len(re.findall(r"the holder's key \S+ was deleted", simulate(*replay))) == 2
+    story = simulate(*replay, "--bug", "holder-ignores-its-deleted-key", status=1)
+    assert "FAILED: a holder does not notice" in story
+
+
 def test_random_scripts_are_well_formed() -> None:
     for seed in range(50):
         check(script_of(seed))

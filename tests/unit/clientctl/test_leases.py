@@ -8,6 +8,7 @@ from trio.testing import MockClock
 
 from clientctl.client import Client
 from clientctl.errors import LeaseLost
+from clientctl.handles import suspensions
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import LeaseGrantResponse
@@ -154,3 +155,46 @@ async def test_a_slow_grant_is_lost_only_if_it_has_expired(autojump_clock, serve
         with pytest.raises(LeaseLost) if has_expired else nullcontext():
             async with client.lease(9):
                 await trio.sleep(20)
+
+
+@pytest.fixture
+def suspend(monkeypatch):
+    monkeypatch.setattr(suspensions, "_known_s", 0.0)
+    monkeypatch.setattr(suspensions, "_measure_s", lambda: 0.0)
+    return lambda seconds: monkeypatch.setattr(suspensions, "_measure_s", lambda: seconds)
+
+
+@pytest.mark.parametrize("suspended_s", [80, 3600])
+async def test_a_suspension_counts_against_a_lease(autojump_clock, server, suspend, suspended_s):
+    async def hold(client):
+        async with client.keep_lease(7, 90) as lease:
+            server.kill()
+            suspend(suspended_s)
+            assert lease.lost == (suspended_s > 90)
+            await trio.sleep_forever()
+
+    async with client_of(server) as client:
+        with trio.fail_after(10), pytest.raises(LeaseLost):
+            await hold(client)
+
+
+async def test_a_lease_that_has_outlasted_a_suspension_is_renewed_at_once(autojump_clock, server, suspend):
+    server.renew = lambda lease: 90
+    async with client_of(server) as client, client.keep_lease(7, 90) as lease:
+        suspend(85)
+        await trio.sleep(200)
+        assert not lease.lost
+
+
+async def test_a_suspension_during_the_grant_counts_too(autojump_clock, server, suspend):
+    async def grant(ttl, lease_id):
+        suspend(4)
+        return LeaseGrantResponse(ID=7, TTL=ttl)
+
+    async def leave_unrevoked(lease_id):
+        pass
+
+    async with client_of(server) as client:
+        client.lease_grant, client.revocations.give_up = grant, leave_unrevoked
+        async with client.lease(9) as lease:
+            assert lease.remaining_s == pytest.approx(5, abs=0.1)

@@ -15,8 +15,10 @@ from clientctl import Client, aio, etcd3
 from clientctl.config import LeaseLimits
 from clientctl.errors import InvalidRequest, LeaseLost, NotDone, WaitTimeout
 from clientctl.etcd3.exceptions import WatchTimedOut
+from clientctl.handles.suspensions import Moment
+from clientctl.requests import put_request
 from raftd.shared import errors
-from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, TxnResponse
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S
 from tests.unit.clientctl.three_clients import block, done, each_async_client, each_client
@@ -363,7 +365,7 @@ async def test_a_reply_of_another_cluster_loses_the_lock(cluster, rival, monkeyp
     async def hold():
         async with client.lease(600) as lease, client.lock("name", lease=lease) as lock:
             assert told_by == "renewal"
-            lock.lease.sent.append(trio.current_time())
+            lock.lease.sent.append(Moment.now())
             lock.lease.renewed(LeaseKeepAliveResponse(TTL=600, header={"cluster_id": 1}), 0)
             assert lock.lost
             await forever()
@@ -434,3 +436,12 @@ async def test_a_request_that_is_cancelled_with_its_grant_in_flight_leaves_nothi
         assert scope.cancelled_caught
         assert rival.get_dict("") == {}
         assert {lease.ID for lease in rival.leases().leases} <= leases
+
+
+@each_client
+async def test_the_reply_of_a_transaction_is_true_only_if_its_conditions_hold(client, cluster):
+    async with block(client.lock("name")) as lock:
+        replies = [await done(client.txn([lock.held], writes)) for writes in ([], [put_request("k")])]
+    replies += [await done(client.txn([lock.held], writes)) for writes in ([], [put_request("k")])]
+    assert [bool(reply) for reply in replies] == [True, True, False, False]
+    assert {type(reply) for reply in replies} == {TxnResponse}

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import logging
 import threading
 import warnings
 import weakref
@@ -12,12 +13,13 @@ import pytest
 import trio
 
 from clientctl import sync
-from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.errors import ClientClosed, KeyValueError, LeaseLost, WaitCancelled
 from clientctl.etcd3.exceptions import Etcd3Exception
-from clientctl.handles import failures
+from clientctl.handles import failures, program_code
+from clientctl.recipes import held_keys
 from raftd.testing import Cluster
-from tests.support.waiting import block_until
-from tests.unit.clientctl.handles.subjects import KEY, Subject, enter, following, leave, new_client
+from tests.support.waiting import BOUND_S, block_until
+from tests.unit.clientctl.handles.subjects import KEY, TTL_S, Subject, enter, following, leave, new_client
 from tests.unit.clientctl.three_clients import block, done, together
 
 CLOSED = (ClientClosed, trio.ClosedResourceError)
@@ -344,7 +346,7 @@ async def decorator(scene):
     return ", ".join(covered) or "TypeError"
 
 
-async def keeps_failing(scene):
+async def keeps_failing(scene, on_opened=lambda client: None):
     """The server goes away while the program waits, and returns."""
     scene.monkeypatch.setattr(failures, "FAILURE_LOGGED_S", SHORT_TIMEOUT_S / 2)
     member, errors, has_ended = scene.cluster.members[0], [], threading.Event()
@@ -373,6 +375,7 @@ async def keeps_failing(scene):
 
     async with block(new_client(scene.kind, scene.cluster, **options)) as client:
         await _until_served(client)
+        on_opened(client)
         scene.subject.feed(scene.other)
         if early := bool(scene.subject.count) and not scene.holds:
             handle = scene.subject.make(client)
@@ -386,6 +389,8 @@ async def keeps_failing(scene):
         await scene.until(lambda: not restarter.is_alive())
         if early:
             await end_use(scene, handle)
+        await _until_served(client)
+    program_code.flush(BOUND_S)
     if errors:
         return "raises"
     # On a slow machine, calls may outlast their short timeout later too.
@@ -400,4 +405,84 @@ async def _until_served(client):
             return await done(client.get(KEY))
 
 
-SITUATIONS = (dropped, cancelled, shared, entered_twice, closed, client_closed, decorator, keeps_failing)
+class _HostileHandler(logging.Handler):
+    """It waits for the client's thread, as a call of the client does, and then raises."""
+
+    thread = None
+    has_hung = False
+
+    def emit(self, record):
+        if self.thread is not None and not self.thread.over.is_set:
+            has_run = threading.Event()
+            self.thread.call_soon(has_run.set)
+            self.thread.over.when_set(has_run.set)
+            self.has_hung |= self.thread.is_current or not has_run.wait(BOUND_S)
+        raise ConnectionRefusedError("the collector of logs is down")
+
+
+async def hostile_log_handler(scene):
+    """As in `keeps_failing`, with a log handler that needs the client, and fails."""
+
+    def on_opened(client):
+        handler.thread = getattr(getattr(client, "_client", client), "thread", None)
+
+    handler, root = _HostileHandler(), logging.getLogger()
+    handler.addFilter(logging.Filter("clientctl"))
+    root.addHandler(handler)  # after the handler of `caplog`
+    try:
+        result = await keeps_failing(scene, on_opened)
+    finally:
+        root.removeHandler(handler)
+    return "hangs" if handler.has_hung else result
+
+
+async def key_deleted(scene):
+    """Somebody deletes the key by which the handle holds something, long before its lease is renewed."""
+    scene.monkeypatch.setattr(held_keys, "KEY_CHECKS_PER_TTL", TTL_S * 20)
+    handle, result = scene.make(), "unnoticed"
+
+    async def hold():
+        nonlocal result
+        async with block(handle) as held:
+            scene.other.delete("handle/claims/" if hasattr(held, "attempts") else "handle/", prefix=True)
+            if scene.kind == "blocking":
+                block_until(lambda: held.lost)
+                result = "lost"
+                return
+            try:
+                await (trio.Event() if scene.kind == "trio" else asyncio.Event()).wait()
+            finally:
+                result = "lost, cancelled" if held.lost else "cancelled"
+
+    with pytest.raises(LeaseLost, match="was deleted"):
+        await hold()
+    return result
+
+
+async def closed_while_waiting(scene):
+    """Another task or thread closes or cancels what a program waits for. The client stays open."""
+    wait, stop, has_begun = scene.subject.blocked(scene)
+    results = []
+
+    async def waiter():
+        try:
+            await wait()
+        except EOFError:
+            results.append("ends")
+        except (WaitCancelled, *CLOSED) as error:
+            results.append(type(error).__name__)
+
+    async def stopper():
+        await (trio.to_thread.run_sync if scene.kind == "trio" else asyncio.to_thread)(block_until, has_begun)
+        stop()
+
+    await together(scene.client, waiter, stopper)
+    await scene.until(lambda: not has_begun())
+    await done(scene.client.get(KEY))
+    return results[0]
+
+
+SITUATIONS = (
+    *(dropped, cancelled, shared, entered_twice, closed, client_closed, decorator, keeps_failing),
+    *(hostile_log_handler, key_deleted, closed_while_waiting),
+)

@@ -3,8 +3,10 @@
 import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from clientctl import aio, client, etcd3, sync
+from clientctl.recipes import skipped_time
 from tests.support.waiting import BOUND_S
 from tests.unit.clientctl.three_clients import done
 
@@ -79,6 +81,44 @@ class Subject:
     kinds: tuple[str, ...] = tuple(CLIENTS)
     steps: int = 1
     """How often it must be used to be at the server."""
+    blocked: Callable | None = None
+    """Takes a scene. Returns a wait that does not end by itself, a function that stops it, and one that tells
+    whether it is waiting."""
+
+
+def blocked_reader(scene):
+    handle = scene.subject.make(scene.client)
+    return partial(following, handle), handle.close, lambda: scene.count() == 1
+
+
+def blocked_etcd3_watch(scene):
+    events, cancel = scene.client.watch(KEY)
+    return partial(following, events), cancel, lambda: scene.count() == 1
+
+
+def blocked_schedule(scene):
+    ticks = scene.client.every("handle", seconds=1e9)
+    return partial(following, ticks), ticks.close, lambda: bool(skipped_time._sleepers)
+
+
+def behind_rivals(scene):
+    """Fill the queue. Return a function that tells whether anybody else is in it."""
+    for number in range(2):
+        scene.other.put(f"handle/{(lease := scene.other.lease_grant(TTL_S).ID):x}", str(number), lease=lease)
+    return lambda: scene.count() == 3
+
+
+def blocked_lock(scene):
+    handle = scene.make()
+    return partial(acquire, handle), handle.cancel, behind_rivals(scene)
+
+
+def blocked_leader(scene):
+    async def lead():
+        await done(election.lead(print))
+
+    election = scene.client.election("handle", ttl=TTL_S)
+    return lead, election.cancel, behind_rivals(scene)
 
 
 async def acquire(handle):
@@ -110,7 +150,14 @@ async def refresh(lease):
 ETCD3 = ("etcd3",)
 SUBJECTS = {
     "client": Subject(("Client.from_config",), lambda client: client, read, kinds=(*CLIENTS, "etcd3")),
-    "watch": Subject(("Client.watch", "Client.watch_request"), from_the_start, following, put, watches),
+    "watch": Subject(
+        ("Client.watch", "Client.watch_request"),
+        from_the_start,
+        following,
+        put,
+        watches,
+        blocked=blocked_reader,
+    ),
     "observer": Subject(
         ("Election.observe",),
         lambda client: client.election("handle").observe(),
@@ -118,9 +165,15 @@ SUBJECTS = {
         put,
         watches,
         steps=2,
+        blocked=blocked_reader,
     ),
     "cache": Subject(("Client.cache",), lambda client: client.cache("handle/"), use_cache, count=watches),
-    "schedule": Subject(("Client.every",), lambda client: client.every("handle", seconds=0.001), following),
+    "schedule": Subject(
+        ("Client.every",),
+        lambda client: client.every("handle", seconds=0.001),
+        following,
+        blocked=blocked_schedule,
+    ),
     "pages": Subject(
         ("Client.get_pages", "Client.execute_range_pages"),
         lambda client: client.get_pages(KEY, prefix=True),
@@ -129,24 +182,31 @@ SUBJECTS = {
     ),
     "lease": Subject(("Client.lease", "Client.keep_lease"), lambda client: client.lease(TTL_S), count=leases),
     "lock": Subject(
-        ("Client.lock",), lambda client: client.lock("handle", ttl=TTL_S), acquire, count=keys("handle/")
+        ("Client.lock",),
+        lambda client: client.lock("handle", ttl=TTL_S),
+        acquire,
+        count=keys("handle/"),
+        blocked=blocked_lock,
     ),
     "semaphore": Subject(
         ("Client.semaphore",),
         lambda client: client.semaphore("handle", 2, ttl=TTL_S),
         acquire,
         count=keys("handle/"),
+        blocked=blocked_lock,
     ),
     "permit": Subject(
         ("Semaphore.new_permit",),
         lambda client: client.semaphore("handle", 2, ttl=TTL_S).new_permit(),
         acquire,
         count=keys("handle/"),
+        blocked=blocked_lock,
     ),
     "leadership": Subject(
         ("Client.election", "Election.campaign"),
         lambda client: client.election("handle", ttl=TTL_S).campaign("me"),
         count=keys("handle/"),
+        blocked=blocked_leader,
     ),
     "job": Subject(
         ("Client.queue", "Queue.take"),
@@ -154,7 +214,9 @@ SUBJECTS = {
         feed=put_job,
         count=keys("handle/claims/"),
     ),
-    "etcd3 watch": Subject(("etcd3.Watch",), etcd3_events, following, put, watches, ETCD3),
+    "etcd3 watch": Subject(
+        ("etcd3.Watch",), etcd3_events, following, put, watches, ETCD3, blocked=blocked_etcd3_watch
+    ),
     "etcd3 lock": Subject(
         ("etcd3.Lock",),
         lambda client: client.lock("handle", TTL_S),

@@ -233,7 +233,7 @@ async def test_a_loop_over_a_watch_raises_if_its_client_fails(client, cluster, c
             await anext(events, None) if isinstance(watch, aio.Watch) else next(events, None)
     with pytest.raises(ExceptionGroup):
         await done(failing.close())
-    assert "ValueError: a bug" in caplog.text
+    block_until(lambda: "ValueError: a bug" in caplog.text)
 
 
 def test_a_callback_gets_the_failure_of_its_client(cluster):

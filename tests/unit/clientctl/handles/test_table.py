@@ -22,6 +22,8 @@ from tests.unit.clientctl.three_clients import block
 IMPOSSIBLE = None
 """Trio cannot leave a block without exiting it, so a program cannot drop what only a block holds. Python
 lets only one thread at a time run a generator."""
+NO_KEY = NO_WAIT = None
+"""The handle holds no key that it could report as lost, or has no wait that another thread could end."""
 
 
 def unless(usual, **exceptions):
@@ -37,8 +39,12 @@ READER = {
     "client_closed": "refused",
     "decorator": "TypeError",
     "keeps_failing": "logs",
+    "hostile_log_handler": "logs",
+    "key_deleted": NO_KEY,
+    "closed_while_waiting": "ends",
 }
-ITERATOR = READER | {"entered_twice": "no block", "closed": unless("ends", trio="no close")}
+ITERATOR = READER | {"entered_twice": "works", "closed": "refused"}
+RAISES = {"keeps_failing": "raises", "hostile_log_handler": "raises", "closed_while_waiting": NO_WAIT}
 LOCK = {
     "dropped": HELD,
     "cancelled": "works",
@@ -48,6 +54,9 @@ LOCK = {
     "client_closed": "refused",
     "decorator": GUARDS,
     "keeps_failing": "logs",
+    "hostile_log_handler": "logs",
+    "key_deleted": unless("lost, cancelled", blocking="lost"),
+    "closed_while_waiting": "WaitCancelled",
 }
 BLOCK = LOCK | {"dropped": unless(HELD, trio=IMPOSSIBLE), "shared": "refused", "entered_twice": "refused"}
 TABLE = {
@@ -59,30 +68,33 @@ TABLE = {
         "closed": unless("refused", asyncio="works"),
         "client_closed": "refused",
         "decorator": "TypeError",
-        "keeps_failing": "raises",
+        "key_deleted": NO_KEY,
+        **RAISES,
     },
-    "watch": READER | {"entered_twice": "works", "closed": "refused"},
-    "observer": READER
-    | {"entered_twice": unless("no block", trio="works"), "closed": unless("ends", trio="works")},
+    "watch": ITERATOR | {"closed_while_waiting": unless("ends", trio="ClosedResourceError")},
+    "observer": ITERATOR,
     "cache": READER
     | {
         "shared": unless("works", asyncio="refused"),
         "entered_twice": unless("works", asyncio="refused"),
         "closed": unless("refused", asyncio="works"),
         "decorator": unless("TypeError", asyncio="function, coroutine"),
+        "closed_while_waiting": NO_WAIT,
     },
     "schedule": ITERATOR,
-    "pages": ITERATOR | {"keeps_failing": "raises"},
-    "lease": BLOCK | {"keeps_failing": "raises"},  # a grant is a write; `test_failures.py` has the renewals
+    "pages": ITERATOR | RAISES,
+    "lease": BLOCK | RAISES | {"key_deleted": NO_KEY},  # a grant is a write; see also `test_failures.py`
     "lock": LOCK,
     "semaphore": LOCK | {"shared": "works", "entered_twice": "works"},
     "permit": LOCK,
     "leadership": BLOCK,
-    "job": BLOCK,
+    "job": BLOCK | {"closed_while_waiting": NO_WAIT},
     # As in python-etcd3, the events come from a generator, and only the program renews locks and leases.
     "etcd3 watch": READER
     | {"cancelled": "ends", "shared": IMPOSSIBLE, "entered_twice": "no block", "closed": "ends"},
-    "etcd3 lock": LOCK | {"dropped": "expires, warns", "decorator": "TypeError", "keeps_failing": "raises"},
+    "etcd3 lock": LOCK
+    | RAISES
+    | {"dropped": "expires, warns", "decorator": "TypeError", "key_deleted": NO_KEY},
     "etcd3 lease": {
         "dropped": "expires",
         "cancelled": "works",
@@ -91,7 +103,8 @@ TABLE = {
         "closed": "no close",
         "client_closed": "refused",
         "decorator": "TypeError",
-        "keeps_failing": "raises",
+        "key_deleted": NO_KEY,
+        **RAISES,
     },
 }
 
@@ -129,6 +142,7 @@ def test_cell(subject, situation, kind, result, monkeypatch, caplog):
 NO_HANDLES = {
     *("Client.begin_reads", "Client.begin_writes", "Client.continue_session", "Client.has_sessions"),
     *("Semaphore.locked", "Client.lease_with_txn", "Queue.claim", "etcd3.Etcd3Client"),
+    *("Semaphore.cancel", "Election.cancel"),
 }
 """These return plain values, are internal, or have the row of the client."""
 

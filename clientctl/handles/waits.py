@@ -1,0 +1,124 @@
+"""Ends the waits of one handle, from any thread, while its client stays open."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Generic, Self, TypeVar
+
+import trio
+
+from clientctl.errors import WaitCancelled
+from clientctl.handles.blocks import OpenBlocks
+from raftd.shared import errors
+
+_T = TypeVar("_T")
+
+
+class Waits:
+    """The waits of a handle. Cancelling them is final, or a wait that began a moment later would miss it."""
+
+    def __init__(self) -> None:
+        self.parent: Waits | None = None
+        """Those of a handle whose cancellation covers this one."""
+        self._is_cancelled = False
+        self._running: dict[Callable[[], None], trio.lowlevel.TrioToken] = {}
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self._is_cancelled or (self.parent is not None and self.parent.is_cancelled)
+
+    def cancel(self) -> None:
+        """Safe in any thread, and in a signal handler."""
+        self._is_cancelled = True
+        for interrupt, token in self._running.copy().items():
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(interrupt)
+
+    def check(self) -> None:
+        """Raise `WaitCancelled` after `cancel`."""
+        if self.is_cancelled:
+            raise WaitCancelled(errors.CANCELLED, "the wait was cancelled")
+
+    @contextmanager
+    def wait(self, grace_s: float = 0) -> Iterator[Callable[[], None]]:
+        """Cancel the block `grace_s` after `cancel`, and raise `WaitCancelled`. A block that goes on to hold
+        what it has waited for first calls the function that it gets, and is then safe."""
+        owners = (self,) if self.parent is None else (self, self.parent)
+
+        def interrupt() -> None:
+            if interrupt in self._running:
+                scope.deadline = min(scope.deadline, trio.current_time() + grace_s)
+
+        def forget() -> None:
+            for owner in owners:
+                owner._running.pop(interrupt, None)
+
+        def end_wait() -> None:
+            forget()
+            self.check()
+
+        with trio.CancelScope() as scope:
+            try:
+                for owner in owners:  # first, so that either `cancel` sees the wait or this sees `cancel`
+                    owner._running[interrupt] = trio.lowlevel.current_trio_token()
+                self.check()
+                yield end_wait
+            finally:
+                forget()
+        if scope.cancelled_caught:
+            self.check()
+
+
+class Closable(ABC):
+    """An iterator that ends with the last of its `with` or `async with` blocks."""
+
+    def __init__(self) -> None:
+        self._blocks = OpenBlocks()
+        self._is_closed = False
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the iteration. A loop that is waiting ends too."""
+
+    def __enter__(self) -> Self:
+        if self._is_closed:
+            raise trio.ClosedResourceError("the iterator is closed")
+        self._blocks.begin()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._blocks.end():
+            self.close()
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
+
+
+class Reader(Closable, Generic[_T]):
+    """An iterator of the Trio client."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._waits = Waits()
+
+    @abstractmethod
+    async def _next_item(self) -> _T:
+        """Return the next item. It must wait within `_waits`."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> _T:
+        try:
+            return await self._next_item()
+        except (WaitCancelled, trio.ClosedResourceError):
+            if self._is_closed:
+                raise StopAsyncIteration from None
+            raise
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._waits.cancel()
