@@ -5,6 +5,7 @@ parent, and on Windows none.
 """
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Collection, Iterable
@@ -86,6 +87,27 @@ def with_descendants(roots: Collection[int], processes: Collection[Process]) -> 
             process for process in processes if process.parent in found and process.pid not in found
         ]
     return list(found.values())
+
+
+def kill_with_descendants(roots: Collection[str]) -> None:
+    """Kill the processes that are given as "PID:STARTED", and all their descendants."""
+    stopped: set[int] = set()
+    while True:
+        everything = all_processes()
+        living = {process.pid for process in everything if f"{process.pid}:{process.started}" in roots}
+        found = {process.pid for process in with_descendants(living | stopped, everything)}
+        if found <= stopped:
+            break
+        # The child of a killed process could not be found any more, whereas a stopped one starts no others.
+        _signal_each(found - stopped, signal.SIGSTOP)
+        stopped |= found
+    _signal_each(stopped, signal.SIGKILL)
+
+
+def _signal_each(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with suppress(OSError):  # it has ended, or belongs to another user
+            os.kill(pid, number)
 
 
 def _read(pid: int) -> Process | None:

@@ -4,6 +4,7 @@ A job is a command with the processes that it starts. It stays in this program's
 terminal, Ctrl-Z, pipelines and a SIGKILL to the group work as they would without this program.
 """
 
+import math
 import os
 import signal
 import subprocess
@@ -16,6 +17,7 @@ import trio
 
 from clientctl.cli.command import race
 from clientctl.cli.jobs import processes
+from clientctl.cli.jobs.guardian import Guardian
 from clientctl.cli.jobs.signal_witness import SignalWitness
 from clientctl.cli.output.streams import COMMAND_NOT_RUN, say
 from raftd.shared.systems import IS_WINDOWS
@@ -46,6 +48,9 @@ class Supervisor:
 
     def __init__(self, *, as_etcdctl: bool) -> None:
         self.stop_signal = 0
+        self.kill_at = math.inf
+        """When jobs that are being terminated get SIGKILL at the latest, on Trio's clock."""
+        self._guardian = Guardian()
         self._stdin = subprocess.DEVNULL if as_etcdctl else None
         self._witness = SignalWitness()
         self._outside_witness = SignalWitness(in_own_group=True)
@@ -73,12 +78,14 @@ class Supervisor:
             handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
             processes.adopt_orphans()
+            await self._guardian.start()
             await self._witness.start(numbers)
             await self._outside_witness.start(numbers)
             return await race(self._until_stopped, operate)
         finally:
             with trio.CancelScope(shield=True):
                 await self._terminate()
+            await self._guardian.stop()
             await self._witness.stop()
             await self._outside_witness.stop()
             for number, handler in handlers.items():
@@ -94,6 +101,7 @@ class Supervisor:
                     command, stdin=self._stdin, env={**os.environ, **variables}, close_fds=IS_WINDOWS
                 )
                 self._commands[process] = processes.start_of(process.pid)
+                self._tell_guardian()
         except OSError as error:
             return COMMAND_NOT_RUN, f"{command[0]}: {error.strerror}"
         status = await process.wait()
@@ -101,11 +109,16 @@ class Supervisor:
         if self.stop_signal or status < 0:
             await self._wait_for_the_rest()
         del self._commands[process]
+        self._tell_guardian()
         self._changed.set()
         await self._halt_if_stopping()
         if status < 0:
             return 128 - status, f"signal {-status}"
         return status, f"exit status {status}" if status else ""
+
+    def _tell_guardian(self) -> None:
+        commands = {(process.pid, started) for process, started in self._commands.items()}
+        self._guardian.guard(commands | self._known if commands else ())
 
     async def _halt_if_stopping(self) -> None:
         if self.stop_signal:
@@ -125,8 +138,8 @@ class Supervisor:
             async with self._starting:
                 if self.stop_signal and not self._commands:
                     return
-                witnesses = self._witness.pids | self._outside_witness.pids
-                processes.reap_orphans({process.pid for process in self._commands} | witnesses)
+                helpers = self._witness.pids | self._outside_witness.pids | self._guardian.pids
+                processes.reap_orphans({process.pid for process in self._commands} | helpers)
             if self._received:
                 await self._pass_on_signals()
             with trio.move_on_after(REAP_S):
@@ -160,7 +173,7 @@ class Supervisor:
 
     async def _terminate(self) -> None:
         await self._send(signal.SIGTERM)
-        with trio.move_on_after(KILL_AFTER_S):
+        with trio.move_on_at(min(trio.current_time() + KILL_AFTER_S, self.kill_at)):
             await self._until_all_ended()
         with trio.move_on_after(KILLING_S):
             while not IS_WINDOWS and await self._running():
@@ -185,4 +198,5 @@ class Supervisor:
         adopted = processes.children_since(min(commands.values()), everything) - self._witness.pids
         found = processes.with_descendants({*own, *known, *adopted}, everything)
         self._known = {(process.pid, process.started) for process in found}
+        self._tell_guardian()
         return own + [process.pid for process in found if not process.has_ended and process.pid not in own]

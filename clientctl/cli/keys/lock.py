@@ -3,11 +3,11 @@
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from clientctl.cli.command import subcommand, until_signal, with_client
+from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.options import TTL, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, Interrupted, is_read_by_person, say, say_error
@@ -15,10 +15,17 @@ from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
 
 if TYPE_CHECKING:
+    from clientctl.cli.jobs.supervisor import Supervisor
     from clientctl.client import Client
+    from clientctl.leases import Lease
     from raftd.shared.pb.rpc_pb2 import RangeResponse
 
 _TTL_HELP = "Seconds, or a duration such as 2m, until it is released if this program crashes."
+_GRACE_SHARE: Final = 0.2
+"""A command is stopped once only this share of the TTL remains. With more, a silent server would stop it
+before the renewal is repeated at another one, which happens when a third remains."""
+_KILL_MARGIN_S: Final = 0.25
+"""The time for finding and killing the command's processes."""
 
 
 def add_commands(group: click.Group) -> None:
@@ -47,7 +54,8 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
     revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status.
 
     Signals are passed on to the command and the programs that it has started, and the lock is held until they
-    have ended. If the lock is lost, they get SIGTERM, and SIGKILL 5 seconds later.
+    have ended. If the lock cannot be renewed, they get SIGTERM in the last fifth of --ttl, and SIGKILL before
+    it expires. If somebody else ends the lock, they get SIGTERM, and SIGKILL 5 seconds later.
     """
     from trio import sleep_forever
 
@@ -66,7 +74,10 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
                 await sleep_forever()
             variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
             jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
-            result = await jobs.supervise(lambda: jobs.run(command, variables))
+            result = await race(
+                lambda: _fail_before_expiry(lock.lease, jobs),
+                lambda: jobs.supervise(lambda: jobs.run(command, variables)),
+            )
         if result is not None:
             status, problem = result
             if problem:
@@ -78,6 +89,22 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
     if status is None:
         raise Interrupted("interrupted; the lock is not held")
     return status
+
+
+async def _fail_before_expiry(lease: "Lease", jobs: "Supervisor") -> None:
+    """Raise `LeaseLost` while there is still time to end the jobs before the lock can pass on."""
+    import trio
+
+    from clientctl.cli.jobs.supervisor import KILL_AFTER_S
+    from clientctl.config import SUSPENSION_CHECK_S
+    from clientctl.errors import LeaseLost
+    from raftd.shared.errors import UNAVAILABLE
+
+    grace_s = min(lease.ttl * _GRACE_SHARE, KILL_AFTER_S + _KILL_MARGIN_S)
+    while (spare_s := lease.remaining_s - grace_s) > 0:  # noqa: ASYNC110 (it waits for a time)
+        await trio.sleep(min(spare_s, SUSPENSION_CHECK_S))
+    jobs.kill_at = trio.current_time() + lease.remaining_s - min(_KILL_MARGIN_S, grace_s / 2)
+    raise LeaseLost(UNAVAILABLE, "the lock could not be renewed in time, so the command was stopped")
 
 
 def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:

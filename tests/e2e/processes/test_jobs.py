@@ -128,6 +128,28 @@ def test_the_loss_of_the_lock_ends_the_whole_job(client, start):
     assert holder.wait(BOUND_S) == 3
 
 
+def test_a_job_is_ended_while_a_lock_that_is_not_renewed_still_lasts(client, start):
+    """The lease's clock shows a tenth of a second once the worker runs, although the server's has minutes."""
+    running_out = """from clientctl.cli.jobs import supervisor; from clientctl.leases import Lease
+supervisor.KILL_AFTER_S = 600
+signal.signal(signal.SIGALRM, lambda *_: setattr(Lease, "remaining_s", 0.1))"""
+    holder = start(*LOCK, *SCRIPT, prelude=running_out)
+    until_started(holder)
+    holder.send_signal(signal.SIGALRM)
+    assert holder.stdout.read() == b""
+    assert holder.wait(BOUND_S) == 3
+    assert b"could not be renewed in time" in holder.stderr.read()
+
+
+@pytest.mark.parametrize("command", [LOCK, ("watch", "key", "--rev=1")], ids=["lock", "watch"])
+def test_a_whole_job_dies_with_clientctl(client, start, command):
+    client.put("key", "")
+    holder = start(*command, *SCRIPT)
+    until_started(holder)
+    holder.send_signal(signal.SIGKILL)
+    assert holder.stdout.read() == b""  # it ends with the last process that has it open
+
+
 def test_watch_outlasts_its_command(client, start):
     watcher = start("watch", "key", f"--rev={client.put('key', '').header.revision}", *SCRIPT)
     until_started(watcher)
