@@ -15,6 +15,8 @@ README_SECTION = r"<!-- The site shows the README's section (.+) here\. -->"
 CELL = r"(<t[dh]\b[^>]*)>(.*?)(?=</t[dh]>)"
 ROW_CHARACTERS = 75
 """A table with a longer row does not fit on a phone."""
+SEARCH_TERMS = {"guides/backup.md": ["backup", "restore"], "guides/security.md": ["TLS", "authentication"]}
+"""The search finds these guides first, although their titles lack the words."""
 
 
 def on_config(config):
@@ -31,7 +33,9 @@ def on_files(files, config):
     files.append(File.generated(config, "changelog.md", content=from_the_top("CHANGELOG.md")))
 
 
-def on_page_markdown(markdown, **_):
+def on_page_markdown(markdown, page, **_):
+    if page.file.src_uri in SEARCH_TERMS:
+        page.meta["tags"] = SEARCH_TERMS[page.file.src_uri]
     readme = from_the_top("README.md")
     sections = {it.partition("\n")[0]: f"## {it}" for it in readme.split("\n## ")}
     first_screen = readme.partition("\n## ")[0].partition("\n")[2]

@@ -93,3 +93,12 @@ async def test_the_copy_buttons_copy_the_commands_without_prompts_or_output(orig
         )
     commands = [step.command for section in sections(page).values() for step in section]
     assert "\n".join(copied) == "\n".join(commands)
+
+
+@pytest.mark.needs("chromium")
+@pytest.mark.parametrize(("term", "page"), [("backup", "guides/backup.md"), ("tls", "guides/security.md")])
+async def test_the_search_finds_the_guide_first(origin, tmp_path, term, page):
+    async with a_browser(tmp_path) as browser:
+        await browser.open(f"{origin}?q={term}")
+        first = await browser.until_true("document.querySelector('.md-search-result__link')?.pathname")
+    assert first == f"/{path_of(page)}"
