@@ -26,6 +26,7 @@ class _CallersKeys(Keys):
     def __init__(self, kv: KV, call: Call) -> None:
         self._kv = kv
         self._call = call
+        self.has_written = False
 
     async def execute_range(
         self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
@@ -34,9 +35,13 @@ class _CallersKeys(Keys):
         return RangeResponse.FromString(bytes(reply))
 
     async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
-        return TxnResponse.FromString(
+        reply = TxnResponse.FromString(
             bytes(await invoke(self._kv.txn, request.SerializeToString(), self._call))
         )
+        self.has_written |= reply.succeeded and not all(
+            it.HasField("request_range") for it in request.success
+        )
+        return reply
 
 
 class KeysService:
@@ -83,7 +88,10 @@ class KeysService:
         parts = self._parts(request, call)
         if (part := await anext(parts, None)) is None:
             return keys_pb2.TakeBackResponse(succeeded=True)
-        skipped = await take_back_part(keys, part)
+        try:
+            skipped = await take_back_part(keys, part)
+        except Status as failed:  # a part may take several transactions
+            raise (failed.with_outcome(Outcome.UNKNOWN) if keys.has_written else failed) from None
         return keys_pb2.TakeBackResponse(
             succeeded=not skipped,
             next=parts.next_key or b"",

@@ -1,6 +1,6 @@
 """Wraps one HTTP request for the gateway: its caller, its body, and the JSON response."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from http.client import responses
 from typing import Final
 
@@ -14,10 +14,10 @@ from raftd.shared.gateway.encoding import compact
 from raftd.shared.gateway.origin_checks import check_host, check_site
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
-from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.admission import Account
+from raftd.shared.transport.call import trailers_of
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 
 HTTP_STATUSES: Final = {
@@ -160,13 +160,14 @@ class Exchange:
             await self._send({"type": "http.response.body", "body": line.encode()})
         else:
             error = {"error": status.text, "code": status.code, "message": status.text}
-            await self._start(http_status, encoded_reason=encode_reason(status))
+            await self._start(http_status, trailers=trailers_of(status))
             await self._send({"type": "http.response.body", "body": compact(error).encode()})
 
-    async def _start(self, status: int, content_type: bytes = _JSON, encoded_reason: str = "") -> None:
+    async def _start(
+        self, status: int, content_type: bytes = _JSON, trailers: Mapping[str, str] | None = None
+    ) -> None:
         headers = [(b"content-type", content_type)]
-        if encoded_reason:
-            headers.append((REASON_TRAILER.encode(), encoded_reason.encode()))
+        headers += [(name.encode(), value.encode()) for name, value in (trailers or {}).items()]
         await self._send({"type": "http.response.start", "status": status, "headers": headers})
 
 

@@ -10,12 +10,16 @@ from raftd.shared.errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
     INTERNAL,
+    OUTCOME_TEXTS,
     Status,
     status_for,
     without_groups,
 )
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import CACHE_ENTRIES
+from raftd.shared.outcomes import Outcome
+from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
+from raftd.shared.reasons import NOT_SENT_REASONS
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.http2_stream import StreamMessages, decoded
 from raftd.shared.transport.method import Method
@@ -32,6 +36,19 @@ OUTCOME_TRAILER: Final = "outcome"
 """The trailer that carries `Status.known_outcome`."""
 
 _NEVER: Final = float("inf")
+
+
+def trailers_of(status: Status) -> dict[str, str]:
+    """Return what tells a client a failure's outcome and reason."""
+    outcome = status.known_outcome
+    if outcome is None and status.reason in NOT_SENT_REASONS:
+        # This is another call's failure being passed on. Our client would mistake it for its own, and
+        # conclude that nothing was done.
+        outcome = Outcome.UNKNOWN
+    trailers = {} if outcome is None else {OUTCOME_TRAILER: OUTCOME_TEXTS[outcome]}
+    if status.reason is not None:
+        trailers[REASON_TRAILER] = encode_reason(status)
+    return trailers
 
 
 class EndOfRequests(StreamEnded):

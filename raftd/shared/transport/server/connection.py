@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from raftd.shared import budgets
-from raftd.shared.errors import CANCELLED, INTERNAL, OK, OUTCOME_TEXTS, UNAVAILABLE, UNIMPLEMENTED, Status
+from raftd.shared.errors import CANCELLED, INTERNAL, OK, UNAVAILABLE, UNIMPLEMENTED, Status
 from raftd.shared.http2 import grpc
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.events import Broken, Ponged, Received, Refused, Reset, Writable
@@ -19,13 +19,12 @@ from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
 from raftd.shared.metadata import USER_AGENT
 from raftd.shared.outcomes import Outcome
-from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
-from raftd.shared.reasons import NOT_SENT_REASONS, Reason
+from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.transport import options
-from raftd.shared.transport.call import OUTCOME_TRAILER, Call, Metadata, client_left
+from raftd.shared.transport.call import Call, Metadata, client_left, trailers_of
 from raftd.shared.transport.server import asgi
 from raftd.shared.transport.server.call_counters import MethodCalls, Route
 from raftd.shared.transport.server.http2_asgi import Http2Responder, page_method
@@ -384,17 +383,9 @@ class ServedConnection:
             self._finish_if_idle()
 
     def _end(self, stream: Stream, status: Status) -> None:
-        outcome = status.known_outcome
-        if outcome is None and status.reason in NOT_SENT_REASONS:
-            # This is another call's failure being passed on. Our client would mistake it for its own, and
-            # conclude that nothing was done.
-            outcome = Outcome.UNKNOWN
-        trailers = {} if outcome is None else {OUTCOME_TRAILER: OUTCOME_TEXTS[outcome]}
-        if status.reason is not None:
-            trailers[REASON_TRAILER] = encode_reason(status)
         block = grpc.trailers if stream.is_answered else grpc.refusal
         text = status.text.encode()[:STATUS_TEXT_BYTES].decode("utf-8", "ignore")
-        self._http2.end(stream, block(status.code, text, trailers))
+        self._http2.end(stream, block(status.code, text, trailers_of(status)))
 
     # For `StreamMessages`.
 
