@@ -1,7 +1,7 @@
 """Finds the problems in the servers' reports, for `clientctl doctor`."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from clientctl.arguments.endpoints import parse_endpoint
@@ -10,14 +10,15 @@ from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup.times import format_time, now_ms
 from clientctl.tools.members.steps import MemberState
-from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from clientctl.tools.members.survey import Problem as Problem
+from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
 from raftd.shared.errors import root_cause
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
+from raftd.shared.quorum import LAGGING_ENTRIES, START_ALL, Quorum, how_to_get_a_leader, judge_quorum
 from raftd.shared.reasons import Reason, WarningKind
 from raftd.shared.settings.installed_version import version_in
 from raftd.shared.settings.units import format_duration, format_size
@@ -55,11 +56,7 @@ _CERTIFICATE_REMEDIES: Final = {
     WarningKind.AUTHORITY_EXPIRES.value: 'see "Revoke and replace" in the security guide',
 }
 _RENEW_EXPIRED: Final = 'renew the certificates; see "certificate has expired" in the runbook'
-_NO_NODE: Final = Problem(
-    "cluster",
-    "no node serves, so all are down or waiting",
-    "on each node, run `systemctl status 'raftd@*'`, and see \"no leader\" in the runbook",
-)
+_NO_NODE: Final = Problem("cluster", "no node serves, so all are down or waiting", START_ALL)
 
 
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
@@ -73,18 +70,13 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         return Diagnosis("The cluster's state is unknown.", -1, problems)
     if mixed := list(_mixed_clusters(survey)):
         return Diagnosis("The cluster's state is unknown.", -1, [*problems, *mixed])
-    newest = max(survey.nodes.values(), key=lambda report: report.table.members_index, default=ServerReport())
-    view = (survey.leader or newest).node
-    voters = [member.id for member in survey.members if member.id not in view.learners]
-    voting = [voter for voter in voters if _takes_part(survey, voter)]
+    view, quorum = survey.view, judge_quorum(survey)
     healthy = [
         voter
-        for voter in voting
-        if (voter, rpc_pb2.NOSPACE) not in _raised(survey) and not survey.ailment_of(voter)
+        for voter in quorum.voting
+        if (voter, rpc_pb2.NOSPACE) not in survey.alarms() and not survey.ailment_of(voter)
     ]
-    has_leader = survey.leader is not None or any(report.table.leader for report in survey.nodes.values())
-    tolerated = max(-1, len(voting) - (len(voters) // 2 + 1)) if has_leader else -1
-    problems += _quorum(survey, voters, tolerated, has_leader=has_leader)
+    problems += _quorum(survey, quorum)
     for member in survey.members:
         problems += _member(survey, member, view)
     problems += _outsiders(survey)
@@ -92,7 +84,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     for name, report in survey.servers():
         if report.HasField("node"):
             problems += (*_timing(name, report), *_space(name, report.node))
-        elif not report.table.member_id and has_leader and not report.table.leader:
+        elif not report.table.member_id and quorum.has_leader and not report.table.leader:
             remedy = ("run ", DELIVER, "; if this lasts, check its endpoints, and its way to the nodes")
             problems.append(Problem(name, "knows no leader", remedy))
         problems += _certificates(name, report)
@@ -104,13 +96,9 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     problems += _revocation_lists(survey)
     problems += _releases(survey)
     problems += _backup(survey) if expects_backup else ()
-    state = (
-        f"can tolerate {tolerated} more failure{'s' * (tolerated != 1)}"
-        if tolerated >= 0
-        else "has no quorum"
-    )
-    summary = f"{len(healthy)} of {len(voters)} voters are healthy: the cluster {state}."
-    return Diagnosis(summary + _reach(survey) + _plaintext(survey) + _versions(survey), tolerated, problems)
+    summary = f"{len(healthy)} of {len(quorum.voters)} voters are healthy: the cluster {quorum.verdict}."
+    summary += _reach(survey) + _plaintext(survey) + _versions(survey)
+    return Diagnosis(summary, quorum.tolerated, problems)
 
 
 def _versions(survey: Survey) -> str:
@@ -153,18 +141,6 @@ def _plaintext(survey: Survey) -> str:
     # Without the noun, a member with the default name would read "by default".
     servers = f"the server{'s' * (len(allowed) > 1)} {', '.join(allowed)}"
     return f" Plaintext is allowed on {', '.join(networks)}, by {servers}." if allowed else ""
-
-
-def _takes_part(survey: Survey, member_id: int) -> bool:
-    """True if the quorum can count on this member."""
-    leader = survey.leader
-    is_corrupt = (member_id, rpc_pb2.CORRUPT) in _raised(survey)
-    if is_corrupt or survey.has_hung_disk(member_id) or survey.stands_aside(member_id):
-        return False
-    if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
-        return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
-    followed = {report.table.leader for report in survey.nodes.values()}
-    return member_id in followed or (member_id in survey.nodes and bool(survey.nodes[member_id].table.leader))
 
 
 def _endpoints(survey: Survey) -> Iterator[Problem]:
@@ -217,40 +193,13 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
         yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_STRANGER)
 
 
-def _newest(survey: Survey) -> str:
-    """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index says nothing: it
-    is that of the last flush at a node that has restarted."""
-    logs = {
-        member: (report.node.last_term, report.node.last_index) for member, report in survey.nodes.items()
-    }
-    if not logs or not all(index for _, index in logs.values()):
-        return "the member with the newest data"
-    return f"{survey.name_of(max(logs, key=logs.__getitem__))}, which has the newest log of those that answer"
-
-
-def _no_leader(survey: Survey, voters: Sequence[int]) -> Problem:
-    """Forcing needs a node with data, and is the first advice only if a majority is known to have none."""
+def _quorum(survey: Survey, quorum: Quorum) -> Iterator[Problem]:
+    voters, tolerated = len(quorum.voters), quorum.tolerated
     if not survey.nodes:
-        return _NO_NODE
-    silent = [survey.name_of(voter) for voter in voters if voter not in survey.nodes]
-    empty = [name for name in silent if survey.absent().get(name) == 0]
-    survivor = f'see "no quorum" in the runbook, where the survivor is {_newest(survey)}'
-    if len(voters) - len(empty) <= len(voters) // 2:
-        remedy = f"put back the old disks of {', '.join(empty)}, or {survivor}"
-    elif len(voters) - len(set(silent) - (survey.running - set(empty))) <= len(voters) // 2:
-        down = ", ".join(name for name in silent if name not in empty and name not in survey.running)
-        remedy = f"start {down}; only if a majority has lost its data for good, {survivor}"
-    else:
-        remedy = 'check that the nodes reach each other\'s peer ports; see "no leader" in the runbook'
-    return Problem("cluster", "has no leader, so it takes no writes", remedy)
-
-
-def _quorum(
-    survey: Survey, voter_ids: Sequence[int], tolerated: int, *, has_leader: bool
-) -> Iterator[Problem]:
-    voters = len(voter_ids)
-    if not has_leader:
-        yield _no_leader(survey, voter_ids)
+        yield _NO_NODE
+    elif not quorum.has_leader:
+        remedy = how_to_get_a_leader(survey, quorum, survey.running)
+        yield Problem("cluster", "has no leader, so it takes no writes", remedy)
     elif tolerated < (voters - 1) // 2:
         problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"
         yield Problem(
@@ -296,7 +245,7 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     elif survey.has_hung_disk(member.id):
         problem = f"has a disk that hangs: a sync has been running for {report.node.syncing_ms // 1000} s"
         yield Problem(name, problem, "check its disk; if that is dead, replace the machine")
-    elif survey.ailment_of(member.id) and all(member.id != alarmed for alarmed, _ in _raised(survey)):
+    elif survey.ailment_of(member.id) and all(member.id != alarmed for alarmed, _ in survey.alarms()):
         yield Problem(name, survey.ailment_of(member.id), _CURE)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
@@ -403,18 +352,8 @@ def _follows(survey: Survey, member_id: int) -> bool:
     return report is not None and bool(report.table.leader or survey.leader is None)
 
 
-def _raised(survey: Survey) -> list[tuple[int, int]]:
-    return sorted(
-        {
-            (alarm.member_id, alarm.alarm)
-            for node in survey.nodes.values()
-            for alarm in node.table.alarms.raised
-        }
-    )
-
-
 def _alarms(survey: Survey) -> Iterator[Problem]:
-    for member_id, alarm in _raised(survey):
+    for member_id, alarm in survey.alarms():
         name = survey.name_of(member_id) if member_id else "cluster"
         if alarm == rpc_pb2.CORRUPT:
             remedy: Remedy = 'wait for its repair; if this lasts, see "corrupt cluster" in the runbook'

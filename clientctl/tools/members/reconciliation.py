@@ -28,9 +28,10 @@ from clientctl.tools.members.steps import ClusterState as ClusterState
 from clientctl.tools.members.steps import MemberState as MemberState
 from clientctl.tools.members.steps import Step as Step
 from clientctl.tools.members.steps import check_names, next_removal, next_step
-from clientctl.tools.members.survey import LAGGING_ENTRIES, survey
+from clientctl.tools.members.survey import survey
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.quorum import LAGGING_ENTRIES
 
 POLL_S: Final = 0.5
 _PERMANENT_CODES: Final = (errors.PERMISSION_DENIED, errors.UNAUTHENTICATED, errors.INVALID_ARGUMENT)

@@ -12,14 +12,11 @@ from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.tools.remedies import Place, Remedy
 from raftd.shared import errors
-from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport, TableMember, TableUpdate
+from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport
+from raftd.shared.quorum import Reports
 from raftd.shared.reasons import Reason
 
 REPORT_TIMEOUT_S: Final = 3.0
-LAGGING_ENTRIES: Final = 1_000
-"""A member that lacks this many entries is not healthy."""
-HUNG_SYNC_MS: Final = 10_000
-"""Nor is one whose disk has been busy with one sync for this long, which also fails its /livez."""
 
 
 class Problem(NamedTuple):
@@ -32,11 +29,9 @@ class Problem(NamedTuple):
 
 
 @dataclass
-class Survey:
-    """What the servers have answered: `nodes` by member id, `proxies` and `failures` by endpoint."""
+class Survey(Reports):
+    """What the servers have answered, and the `failures` by endpoint."""
 
-    nodes: dict[int, ServerReport] = field(default_factory=dict)
-    proxies: dict[str, ServerReport] = field(default_factory=dict)
     failures: dict[str, KeyValueError] = field(default_factory=dict)
     own_warning: str = ""
     """About the caller's certificate."""
@@ -64,34 +59,12 @@ class Survey:
             else:
                 self.proxies[endpoint] = report
 
-    @property
-    def members(self) -> Sequence[TableMember]:
-        """The newest membership that any server knows."""
-        return sorted(self._newest_table().members, key=lambda member: member.name)
-
     def unheard_urls(self) -> list[str]:
         """Return an endpoint for each member that has not reported."""
         urls = [
             url for member in self.members if member.id not in self.nodes for url in member.client_urls[:1]
         ]
         return advertised(urls, self._newest_table().cluster_id)
-
-    def _newest_table(self) -> TableUpdate:
-        tables = [
-            report.table for report in (*self.nodes.values(), *self.proxies.values()) if report.table.members
-        ]
-        # A proxy may still serve a cluster that the nodes have replaced, whose terms mean nothing here.
-        of_nodes = {report.table.cluster_id for report in self.nodes.values()}
-        return max(
-            tables,
-            key=lambda table: (table.cluster_id in of_nodes, table.members_index, table.term),
-            default=TableUpdate(),
-        )
-
-    @property
-    def leader(self) -> ServerReport | None:
-        leaders = [report for member, report in self.nodes.items() if report.table.leader == member]
-        return max(leaders, key=lambda report: report.table.term, default=None)
 
     def is_running(self, member_id: int) -> bool:
         """True if the member has answered, or another one is in contact with it."""
@@ -100,33 +73,12 @@ class Survey:
             for report in self.nodes.values()
         )
 
-    def has_hung_disk(self, member_id: int) -> bool:
-        return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
-
-    def ailment_of(self, member_id: int) -> str:
-        """Return why a member is sick, in its own words or else the leader's; empty if it is not."""
-        report = self.nodes.get(member_id) or self.leader
-        return "" if report is None else report.node.ailments.get(member_id, "")
-
-    def stands_aside(self, member_id: int) -> bool:
-        """True if the member is sick, and turns its clients away."""
-        return member_id not in self.nodes and bool(self.ailment_of(member_id))
-
-    def absent(self) -> dict[str, int]:
-        """Return what answers in the place of the nodes that others miss: the id of each one's cluster by
-        name, or 0 if it waits without one."""
-        return {name: found for report in self.nodes.values() for name, found in report.node.absent.items()}
-
     def is_foreign(self, name: str) -> bool:
         """True if a node of another cluster answers in the place of this one."""
         return any(
             report.node.absent.get(name, 0) not in (0, report.table.cluster_id)
             for report in self.nodes.values()
         )
-
-    def name_of(self, member_id: int) -> str:
-        names = (member.name or member.expected_name for member in self.members if member.id == member_id)
-        return next(names, "") or f"{member_id:x}"
 
     def servers(self) -> Iterator[tuple[str, ServerReport]]:
         yield from sorted(

@@ -1,0 +1,149 @@
+"""Judges a cluster's quorum from its servers' reports, for `clientctl doctor` and the status page."""
+
+from collections.abc import Sequence, Set
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from raftd.shared.pb.rpc_pb2 import CORRUPT
+from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember, TableUpdate
+
+LAGGING_ENTRIES: Final = 1_000
+"""A member that lacks this many entries is not healthy."""
+HUNG_SYNC_MS: Final = 10_000
+"""Nor is one whose disk has been busy with one sync for this long, which also fails its /livez."""
+START_ALL: Final = "on each node, run `systemctl status 'raftd@*'`, and see \"no leader\" in the runbook"
+
+
+@dataclass
+class Reports:
+    """What the servers have answered: `nodes` by member id, and `proxies` by endpoint."""
+
+    nodes: dict[int, ServerReport] = field(default_factory=dict)
+    proxies: dict[str, ServerReport] = field(default_factory=dict)
+
+    @property
+    def members(self) -> Sequence[TableMember]:
+        """The newest membership that any server knows."""
+        return sorted(self._newest_table().members, key=lambda member: member.name)
+
+    def _newest_table(self) -> TableUpdate:
+        tables = [
+            report.table for report in (*self.nodes.values(), *self.proxies.values()) if report.table.members
+        ]
+        # A proxy may still serve a cluster that the nodes have replaced, whose terms mean nothing here.
+        of_nodes = {report.table.cluster_id for report in self.nodes.values()}
+        return max(
+            tables,
+            key=lambda table: (table.cluster_id in of_nodes, table.members_index, table.term),
+            default=TableUpdate(),
+        )
+
+    @property
+    def leader(self) -> ServerReport | None:
+        leaders = [report for member, report in self.nodes.items() if report.table.leader == member]
+        return max(leaders, key=lambda report: report.table.term, default=None)
+
+    @property
+    def view(self) -> NodeReport:
+        """The report of the node that knows the members best."""
+        newest = max(self.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
+        return (self.leader or newest).node
+
+    def alarms(self) -> list[tuple[int, int]]:
+        """Return the raised alarms, each after its member's id."""
+        raised = (alarm for node in self.nodes.values() for alarm in node.table.alarms.raised)
+        return sorted({(alarm.member_id, alarm.alarm) for alarm in raised})
+
+    def has_hung_disk(self, member_id: int) -> bool:
+        return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
+
+    def ailment_of(self, member_id: int) -> str:
+        """Return why a member is sick, in its own words or else the leader's; empty if it is not."""
+        report = self.nodes.get(member_id) or self.leader
+        return "" if report is None else report.node.ailments.get(member_id, "")
+
+    def stands_aside(self, member_id: int) -> bool:
+        """True if the member is sick, and turns its clients away."""
+        return member_id not in self.nodes and bool(self.ailment_of(member_id))
+
+    def absent(self) -> dict[str, int]:
+        """Return what answers in the place of the nodes that others miss: the id of each one's cluster by
+        name, or 0 if it waits without one."""
+        return {name: found for report in self.nodes.values() for name, found in report.node.absent.items()}
+
+    def name_of(self, member_id: int) -> str:
+        names = (member.name or member.expected_name for member in self.members if member.id == member_id)
+        return next(names, "") or f"{member_id:x}"
+
+
+class Quorum(NamedTuple):
+    """The voters, and those of them on which the quorum can count."""
+
+    voters: list[int]
+    voting: list[int]
+    has_leader: bool
+
+    @property
+    def needed(self) -> int:
+        return len(self.voters) // 2 + 1
+
+    @property
+    def tolerated(self) -> int:
+        """How many more voters may fail; -1 if there is no quorum now."""
+        return max(-1, len(self.voting) - self.needed) if self.has_leader else -1
+
+    @property
+    def verdict(self) -> str:
+        """What follows "the cluster" in a sentence."""
+        count = self.tolerated
+        return f"can tolerate {count} more failure{'s' * (count != 1)}" if count >= 0 else "has no quorum"
+
+
+def judge_quorum(reports: Reports) -> Quorum:
+    voters = [member.id for member in reports.members if member.id not in reports.view.learners]
+    has_leader = any(report.table.leader for report in reports.nodes.values())
+    return Quorum(voters, [voter for voter in voters if _takes_part(reports, voter)], has_leader)
+
+
+def how_to_get_a_leader(reports: Reports, quorum: Quorum, running: Set[str] = frozenset()) -> str:
+    """Return what to do about a cluster without a leader. `running` names the nodes whose services are known
+    to run. Forcing needs a node with data, and is the first advice only if a majority is known to have
+    none."""
+    if not reports.nodes:
+        return START_ALL
+    silent = [reports.name_of(voter) for voter in quorum.voters if voter not in reports.nodes]
+    empty = [name for name in silent if reports.absent().get(name) == 0]
+    down = [name for name in silent if name not in empty and name not in running]
+    survivor = f'see "no quorum" in the runbook, where the survivor is {_newest(reports)}'
+    if len(quorum.voters) - len(empty) < quorum.needed:
+        return f"put back the old disks of {', '.join(empty)}, or {survivor}"
+    if len(quorum.voters) - len(empty) - len(down) < quorum.needed:
+        return f"start {', '.join(down)}; only if a majority has lost its data for good, {survivor}"
+    return 'check that the nodes reach each other\'s peer ports; see "no leader" in the runbook'
+
+
+def _takes_part(reports: Reports, member_id: int) -> bool:
+    """True if the quorum can count on this member."""
+    leader = reports.leader
+    is_corrupt = (member_id, CORRUPT) in reports.alarms()
+    if is_corrupt or reports.has_hung_disk(member_id) or reports.stands_aside(member_id):
+        return False
+    if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
+        return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
+    followed = {report.table.leader for report in reports.nodes.values()}
+    return member_id in followed or (
+        member_id in reports.nodes and bool(reports.nodes[member_id].table.leader)
+    )
+
+
+def _newest(reports: Reports) -> str:
+    """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index says nothing: it
+    is that of the last flush at a node that has restarted."""
+    logs = {
+        member: (report.node.last_term, report.node.last_index) for member, report in reports.nodes.items()
+    }
+    if not logs or not all(index for _, index in logs.values()):
+        return "the member with the newest data"
+    return (
+        f"{reports.name_of(max(logs, key=logs.__getitem__))}, which has the newest log of those that answer"
+    )
