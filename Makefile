@@ -1,6 +1,6 @@
 # The commands of this project. `make demo` and `make test` need git, make and Python 3.11 to 3.15 with venv, nothing else.
 
-.PHONY: help demo programs venv test check test-all lint clean
+.PHONY: help demo programs venv test check test-all lint lint-pages clean
 
 help:
 	@echo 'Try and install:'
@@ -13,6 +13,7 @@ help:
 	@echo '  make test                 run the tests in process, a sample of each simulation and one real cluster'
 	@echo '  make test-all             before a release: all but the searches, in steps; resumes with those that have not passed'
 	@echo '  make lint                 run ruff and mypy'
+	@echo '  make lint-pages           run Biome, which comes from micromamba, on the scripts of the web pages'
 	@echo '  make venv                 install the programs and the development tools into $(VENV)'
 	@echo '  make clean                remove $(VENV) and all caches'
 	@echo
@@ -56,6 +57,13 @@ lint: $(READY)
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
+
+BIOME ?= build/biome/bin/biome
+lint-pages: $(RUNNABLE) | $(BIOME)
+	@$(BIN)/python -m tests.harness.page_scripts $(BIOME)
+
+build/biome/bin/biome:
+	@micromamba create --quiet --yes --prefix $(abspath build/biome) --channel conda-forge biome=2.4
 
 clean:
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist *.egg-info

@@ -119,9 +119,9 @@ class ProxyMonitoring:
         yield counter(
             "proxyd_commands_relayed_total", "Commands of session streams.", counts["commands_relayed"]
         )
-        about = "How long reads take; one in 16 calls and messages is measured."
+        about = "How long successful reads take; one in 16 calls and messages is measured."
         yield histogram("proxyd_read_duration_seconds", about, proxy.read_durations)
-        about = "How long writes take; one in 16 calls and messages is measured."
+        about = "How long successful writes take; one in 16 calls and messages is measured."
         yield histogram("proxyd_write_duration_seconds", about, proxy.write_durations)
         pending = counts["commands_pending"]
         yield gauge("proxyd_commands_pending", "Commands that the leader has not answered.", pending)

@@ -141,6 +141,7 @@ class UserProxy:
             "reads_moved": self.read_counters.retried,
             "writes": self.writes.executed,
             "commands_relayed": self.relay.relayed,
+            "commands_executed": self.relay.executed,
             "commands_pending": len(self.leader_link.pipeline),
             "watches": self.shared_watches.watches,
             "watched_ranges": self.shared_watches.feeds,

@@ -4,7 +4,7 @@ certificate, so it has only their permissions."""
 import math
 from collections.abc import Mapping
 
-from proxyd.pages.responses import html_page, json_page
+from proxyd.pages.responses import html_page, json_page, redirect
 from proxyd.proxy import Proxy
 from proxyd.routing.first_news import until_users_known
 from raftd.shared.process.monitoring import Page
@@ -19,7 +19,11 @@ class KeysPage:
 
     def pages(self) -> Mapping[str, Page]:
         """Return the page and its JSON by their paths."""
-        return {"/keys": html_page("keys_page.html"), "/keys.json": json_page(self.permissions)}
+        return {
+            "/keys": html_page("keys_page.html"),
+            "/keys/": redirect("../keys"),
+            "/keys.json": json_page(self.permissions),
+        }
 
     async def permissions(self) -> dict[str, bool]:
         """Return whether the page should offer changes and signing in. Raises Status."""

@@ -6,6 +6,7 @@ import hashlib
 import json
 import re
 from collections.abc import Awaitable, Callable
+from http import HTTPStatus
 from importlib import resources
 from typing import Any, Final
 
@@ -14,10 +15,14 @@ from raftd.shared.process.monitoring import Page
 _NO_STORE: Final = (b"cache-control", b"no-store")
 
 
+def assembled(name: str) -> bytes:
+    """Return a file of this package, with each {{NAME}} replaced by the file of that name."""
+    return re.sub(rb"\{\{([a-z_]+\.[a-z]+)\}\}", lambda found: _read(found[1].decode()), _read(name))
+
+
 def html_page(name: str) -> Page:
-    """Return a page that serves a file of this package, with each {{NAME}} replaced by the file of that
-    name."""
-    html = re.sub(rb"\{\{([a-z]+\.[a-z]+)\}\}", lambda found: _read(found[1].decode()), _read(name))
+    """Return a page that serves the `assembled` file."""
+    html = assembled(name)
 
     async def body() -> bytes:
         return html
@@ -28,6 +33,15 @@ def html_page(name: str) -> Page:
         (b"referrer-policy", b"no-referrer"),
     ]
     return Page("text/html; charset=utf-8", body, headers)
+
+
+def redirect(location: str) -> Page:
+    """Return a page that sends browsers to another."""
+
+    async def body() -> bytes:
+        return b""
+
+    return Page("text/plain", body, [(b"location", location.encode())], HTTPStatus.FOUND.value)
 
 
 def json_page(produce: Callable[[], Awaitable[Any]]) -> Page:

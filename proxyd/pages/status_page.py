@@ -10,32 +10,38 @@ from typing import Any
 
 import trio
 
-from proxyd.pages.releases import Releases
-from proxyd.pages.responses import html_page, json_page
+from proxyd.pages.member_reports import MemberReports
+from proxyd.pages.responses import html_page, json_page, redirect
 from proxyd.proxy import Proxy
-from raftd.shared.pb.table_pb2 import TableMember
+from raftd.shared.pb.table_pb2 import ServerReport, TableMember
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.monitoring import Page
+from raftd.shared.quorum import Reports, how_to_get_a_leader, judge_quorum
 from raftd.shared.settings.installed_version import version_in
 
 
 class StatusPage:
     def __init__(self, proxy: Proxy) -> None:
         self._proxy = proxy
-        self._releases = Releases(proxy.table, proxy.endpoints)
+        self._reports = MemberReports(proxy.table, proxy.endpoints)
 
     def pages(self) -> Mapping[str, Page]:
-        """Return the page and its JSON by path. /status is for ports that serve something else at /."""
+        """Return the page and its JSON by path."""
         page = html_page("status_page.html")
-        return {"/": page, "/status": page, "/status.json": json_page(self.status)}
+        return {
+            "/": page,
+            "/status": page,
+            "/status/": redirect("../status"),
+            "/status.json": json_page(self.status),
+        }
 
     async def status(self) -> dict[str, Any]:
         """Return the page's data. `alarms` is null if they are unknown. `leader` is null if none is known,
         and `reason` may then say why."""
         async with trio.open_nursery() as asking:  # a hung leader delays both
-            asking.start_soon(self._releases.update)
+            asking.start_soon(self._reports.update)
             alarms = await self._alarms()
-        table = self._proxy.table
+        table, reports = self._proxy.table, self._reports.current()
         members = sorted(table.members, key=lambda member: table.name_of(member.id))
         return {
             "proxy": self._proxy.id,
@@ -44,11 +50,12 @@ class StatusPage:
             "cluster_id": f"{table.cluster_id:x}",
             "leader": None if table.leader is None else table.name_of(table.leader.member_id),
             "reason": table.no_endpoint,
+            "quorum": _quorum(reports),
             "has_users": table.has_users,
             "plaintext_networks": self._proxy.plaintext_networks,
             "term": table.term,
             "revision": table.revision,
-            "members": [self._member(member) for member in members],
+            "members": [self._member(member, reports) for member in members],
             "alarms": alarms,
             "backup_age_s": self._proxy.backup_age.seconds(),
             "counters": self._proxy.counters(),
@@ -66,7 +73,7 @@ class StatusPage:
             {"member": name_of(member) if member else "the cluster", "alarm": name} for member, name in raised
         ]
 
-    def _member(self, member: TableMember) -> dict[str, Any]:
+    def _member(self, member: TableMember, reports: Reports) -> dict[str, Any]:
         table, now = self._proxy.table, trio.current_time()
         view = table.view_of(member.id)
         is_live = view is not None and view.live
@@ -75,7 +82,7 @@ class StatusPage:
             "id": f"{member.id:x}",
             "name": table.name_of(member.id),
             "client_urls": list(member.client_urls),
-            "version": version_in(self._releases.by_member.get(member.id, "")) or None,
+            "version": version_in(reports.nodes.get(member.id, ServerReport()).release) or None,
             "role": "leader" if leads else "follower" if is_live else None,
             "state": "joining" if member.joining else table.health(view, now).value,
             "entries_behind": table.entries_behind(view) if view is not None and is_live else None,
@@ -84,6 +91,18 @@ class StatusPage:
             "reads": table.reads_by_member[member.id],
             "heard_ago_s": None if view is None else now - view.heard_at,
         }
+
+
+def _quorum(reports: Reports) -> dict[str, Any]:
+    quorum = judge_quorum(reports)
+    return {
+        "verdict": quorum.verdict,
+        "tolerated_failures": quorum.tolerated,
+        "voters": len(quorum.voters),
+        "answering": len(reports.nodes.keys() & quorum.voters),
+        "needed": quorum.needed,
+        "remedy": "" if quorum.has_leader else how_to_get_a_leader(reports, quorum),
+    }
 
 
 def _counted(durations: Histogram) -> dict[str, Any]:

@@ -11,8 +11,9 @@ from raftd.shared.transport.call import Call
 
 
 class Latencies(Histogram):
-    """A histogram of the time from a request's arrival to its reply. Only one in `CALLS_PER_SAMPLE` calls is
-    measured, starting with the first, because measuring all would cost too much."""
+    """A histogram of the time from a request's arrival to its reply, unless it fails. Only one in
+    `CALLS_PER_SAMPLE` calls is measured, starting with the first, because measuring all would cost too much.
+    """
 
     def __init__(self) -> None:
         super().__init__(CALL_BOUNDS_S)
@@ -30,7 +31,11 @@ class Latencies(Histogram):
     def on_arrived(self, call: Call) -> None:
         """Start timing a unary call that has just arrived, if it is sampled."""
         if self.is_due():
-            call.at_end(partial(self.on_ended, trio.current_time()))
+            call.at_end(partial(self._on_call_ended, call, trio.current_time()))
+
+    def _on_call_ended(self, call: Call, began: float) -> None:
+        if call.status is None:
+            self.on_ended(began)
 
     def on_ended(self, began: float) -> None:
         self.observe(trio.current_time() - began)
@@ -52,8 +57,10 @@ class StreamSample:
         if (alone or self._session is None) and self._durations.is_due():
             self._session, self._number, self._began = session, number, trio.current_time()
 
-    def on_answered(self, session: int, numbers: Iterable[int]) -> None:
-        """Stop timing if the sampled operation is among those just answered."""
+    def on_answered(self, session: int, numbers: Iterable[int], *, has_succeeded: bool = True) -> None:
+        """Stop timing if the sampled operation is among those just answered. It counts if all have
+        succeeded."""
         if session == self._session and self._number in numbers:
             self._session = None
-            self._durations.on_ended(self._began)
+            if has_succeeded:
+                self._durations.on_ended(self._began)

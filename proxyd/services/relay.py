@@ -59,7 +59,7 @@ class Relay:
         self.table = table
         self.pipeline = pipeline
         self.reads = reads
-        self.relayed = 0
+        self.relayed = self.executed = 0
         self._opened = 0
         self._streams: dict[RelayedStream, str] = {}
         """Each with its peer."""
@@ -188,7 +188,8 @@ class RelayedStream(SessionFrontend):
     @ends_its_call
     def _on_read_results(self, results: Sequence[ReadResult]) -> None:
         self._reads -= len(results)
-        self._read_sample.on_answered(0, [result.id for result in results])
+        has_succeeded = all(result.code == errors.OK for result in results)
+        self._read_sample.on_answered(0, [result.id for result in results], has_succeeded=has_succeeded)
         self._replies.add_read_results(results)
         self._send()
 
@@ -200,13 +201,17 @@ class RelayedStream(SessionFrontend):
             return
         # The client's serializable reads must see its writes. The last result has the highest revision.
         if isinstance(results, Written):
+            self._relay.executed += len(results.sequences)
             self._command_sample.on_answered(session, results.sequences)
             connection = self._reader.connection
             connection.revision = max(connection.revision, results.last_revision)
             self._replies.add_written(results)
             self._send()
             return
-        self._command_sample.on_answered(session, [result.sequence for result in results])
+        executed = sum([it.outcome == Outcome.DEFINITE and it.code == errors.OK for it in results])
+        self._relay.executed += executed
+        sequences = [result.sequence for result in results]
+        self._command_sample.on_answered(session, sequences, has_succeeded=executed == len(results))
         if session and results[-1].body:
             self._reader.connection.on_replies([results[-1].body])
         if any(result.outcome == Outcome.NOT_DONE for result in results):

@@ -81,14 +81,15 @@ class Browser:
         """Click the first button, link or summary that begins so."""
         found = (
             "[...document.querySelectorAll('button, a, summary')]"
-            f".find((it) => it.checkVisibility() && it.textContent.startsWith({json.dumps(text)}))"
+            ".filter((it) => it.checkVisibility() && !it.disabled)"
+            f".find((it) => it.textContent.startsWith({json.dumps(text)}))"
         )
         await self.until_true(f"{{ const found = {found}; found?.click(); !!found; }}")
 
     async def click_in_dialog(self, text):
         """Click the button of the dialog that says so."""
         buttons = "[...document.querySelectorAll('dialog button')]"
-        found = f"{buttons}.find((it) => it.textContent === {json.dumps(text)})"
+        found = f"{buttons}.find((it) => !it.disabled && it.textContent === {json.dumps(text)})"
         await self.until_true(f"{{ const found = {found}; found?.click(); !!found; }}")
 
     async def fill(self, selector, text):
@@ -102,14 +103,17 @@ class Browser:
 
 @asynccontextmanager
 async def a_browser(directory, *flags):
-    """Start Chromium with a profile in `directory`."""
+    """Start Chromium with `directory` as its profile and its home."""
     (theirs, send), (receive, ours) = os.pipe(), os.pipe()
     options = ["--headless", "--no-sandbox", "--disable-gpu", f"--user-data-dir={directory}"]
     options += ["--disable-background-networking", "--remote-debugging-pipe", *flags]
     # The browser reads from descriptor 3 and writes to 4.
     script = f'exec chromium "$@" 3<&{theirs} 4>&{ours}'
     process = await trio.lowlevel.open_process(
-        ["bash", "-c", script, "browser", *options], pass_fds=(theirs, ours), stderr=subprocess.DEVNULL
+        ["bash", "-c", script, "browser", *options],
+        pass_fds=(theirs, ours),
+        stderr=subprocess.DEVNULL,
+        env={**os.environ, "HOME": str(directory)},
     )
     os.close(theirs)
     os.close(ours)

@@ -11,6 +11,7 @@ import shutil
 
 PACKAGES = {
     "blkid": "util-linux",
+    "certutil": "libnss3-tools",
     "chromium": "chromium",
     "clientv3": "golang-etcd-server-dev",
     "curl": "curl",

@@ -17,5 +17,6 @@ class ClientPort:
         self._monitoring = monitoring
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        is_monitoring = scope["path"].removeprefix("/").partition("/")[0] in _MONITORING
+        is_front_page = (scope["method"], scope["path"]) == ("GET", "/")
+        is_monitoring = is_front_page or scope["path"].removeprefix("/").partition("/")[0] in _MONITORING
         await (self._monitoring if is_monitoring else self._gateway)(scope, receive, send)

@@ -57,6 +57,7 @@ class Page:
     content_type: str
     body: Callable[[], Awaitable[bytes]]
     headers: Sequence[tuple[bytes, bytes]] = ()
+    status: int = 200
 
 
 class Monitoring:
@@ -246,7 +247,7 @@ class Monitoring:
 
 async def _render(page: Page) -> tuple[int, str, bytes]:
     try:
-        return 200, page.content_type, await page.body()
+        return page.status, page.content_type, await page.body()
     except Status as unavailable:
         return 503, _TEXT, f"{unavailable.text}\n".encode()
 

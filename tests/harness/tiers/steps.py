@@ -8,11 +8,12 @@ ON_MACHINES = (NEWEST, "EXTRAS=dev,aws", "WORKERS=2")
 FIRST = {"lint": ("lint",), "quick": ("test",)}
 CI = {
     **FIRST,
+    "pages": ("lint-pages",),
     "newest": ("test", "PART=versions", NEWEST),
     "promises": ("test", "PART=promises", "WITH=installed", "INSTALL=--compiled"),
 }
 ALL = {
-    "lint": ("lint",),
+    "lint": ("lint", "lint-pages"),
     "quick": ("test", NEWEST),
     "slow": ("test", "PART=slow"),
     "seeds": ("test", "PART=seeds", "WORKERS=4", "ARGS=--minutes=15"),

@@ -89,7 +89,7 @@ async def test_a_client_with_a_certificate_is_served(tmp_path: Path, program: st
         )
         assert "[+]linearizable_read ok" in (await port.get("/readyz?verbose")).text
         assert (await port.get("/livez/progress")).status == 200
-        assert (await port.get("/")).status == 404
+        assert (await port.get("/")).status == (404 if program == "raftd" else 200)
         for path in ("/", "/health", "/metrics"):  # HAProxy's plain `option httpchk`
             assert (await get(port.address, path, method="OPTIONS", tls=port.shown(CLIENT))).status == 200
         page = await port.get("/status")
@@ -107,6 +107,7 @@ async def test_an_admins_method_is_refused_to_a_client(tmp_path: Path, program: 
         assert (refused.status, json.loads(refused.text)["code"]) == (403, errors.PERMISSION_DENIED)
         alarm = await port.post("/v3/maintenance/alarm", {"action": "DEACTIVATE"})
         assert refused.headers["raftd-reason"] == alarm.headers["raftd-reason"] == "admin-needed"
+        assert refused.headers["outcome"] == "not-done"
         for text in (refused.text, alarm.text):
             message = json.loads(text)["message"]
             assert message.startswith(

@@ -7,39 +7,26 @@ import pytest
 import trio
 
 from clientctl import Client
-from clientctl.config import TXN_OPERATIONS
-from clientctl.requests import put_request
 from clientctl.tools.members.survey import revision_times
 from raftd.shared.pb import auth_pb2 as auth
 from tests.support.browser import a_browser
 from tests.support.methods import AUTH
-from tests.support.nodes.via import a_server
 from tests.support.waiting import BOUND_S
+from tests.unit.proxyd.browsing import (
+    a_page,
+    as_a_phone,
+    change_password,
+    go_to,
+    looking_until,
+    put_all,
+    rows,
+    says,
+    sign_in,
+    with_users,
+)
 from tests.unit.proxyd.running_proxy import cluster_and_proxy
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium")]
-
-
-@asynccontextmanager
-async def a_page(directory, *flags):
-    """The browser, at the folder of all keys, and a client of the same proxy."""
-    async with a_server(directory / "raftd", "proxy", *flags) as (address, _):
-        async with Client([address], timeout=BOUND_S) as client, a_browser(directory / "profile") as browser:
-            await browser.open(f"http://{address}/keys")
-            yield browser, client
-            assert not browser.errors
-
-
-def rows(*expected):
-    """A script that is true when the folder has these rows."""
-    text = "(row) => `${row.querySelector('a').innerText}: ${row.lastChild.innerText}`"
-    shown = f"[...document.querySelectorAll('#shown tr')].map({text})"
-    wanted = json.dumps(expected, ensure_ascii=False, separators=(",", ":"))
-    return f"JSON.stringify({shown}) === {json.dumps(wanted)}"
-
-
-def says(text):
-    return f"document.body?.innerText.includes({json.dumps(text)})"
 
 
 async def test_the_metrics_port_says_where_the_keys_are(tmp_path):
@@ -59,29 +46,16 @@ async def test_folders_and_names(tmp_path):
         await browser.until_true(rows("b/: 2 keys", "c: revision 4", "\xff<i>x: revision 5"))
         await browser.fill("#prefix", "a/b/1")
         await browser.click("Show")
-        await browser.until_true(rows("(this key): revision 2"))
+        await browser.until_true(rows("1: revision 2"))
         await browser.fill("#prefix", "a")
         await browser.fill("#separator", "b/")
         await browser.click("Show")
-        await browser.until_true(rows("/b/: 2 keys", "/c: revision 4", "/\xff<i>x: revision 5"))
+        await browser.until_true(rows("a/b/: 2 keys", "a/c: revision 4", "a/\xff<i>x: revision 5"))
         await browser.fill("#separator", "")
         await browser.click("Show")
         await browser.until_true(
-            rows("/b/1: revision 2", "/b/2: revision 3", "/c: revision 4", "/\xff<i>x: revision 5")
+            rows("a/b/1: revision 2", "a/b/2: revision 3", "a/c: revision 4", "a/\xff<i>x: revision 5")
         )
-
-
-async def put_all(client, keys):
-    """Put keys by transactions that are as large as they may be, several at a time."""
-    parts = iter([keys[at : at + TXN_OPERATIONS] for at in range(0, len(keys), TXN_OPERATIONS)])
-
-    async def put():
-        for part in parts:
-            await client.txn(success=[put_request(key, "v") for key in part])
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(8):
-            nursery.start_soon(put)
 
 
 @pytest.mark.parametrize("count", [250, pytest.param(20_000, marks=pytest.mark.campaign)])
@@ -140,7 +114,7 @@ async def test_values(tmp_path):
             await client.put(f"k{number}", value)
             await browser.fill("#prefix", f"k{number}")
             await browser.click("Show")
-            await browser.click("(this key)")
+            await browser.click(f"k{number}")
             await browser.until_true(says(shown))
             assert await browser.evaluate("document.querySelector('dd').textContent") == kind
 
@@ -175,7 +149,7 @@ async def test_only_equal_values_are_reported_as_equal(tmp_path):
             revision = (await client.put(f"k{number}", fresh)).header.revision
             await browser.fill("#prefix", f"k{number}")
             await browser.click("Show")
-            await browser.click("(this key)")
+            await browser.click(f"k{number}")
             await browser.click(f"Revision {revision}:")
             for kind, text in (("del", gone), ("ins", come)):
                 shown = f"document.querySelector('details {kind}')?.textContent"
@@ -184,7 +158,7 @@ async def test_only_equal_values_are_reported_as_equal(tmp_path):
         revision = (await client.put("spaces", '{"a": 1}')).header.revision
         await browser.fill("#prefix", "spaces")
         await browser.click("Show")
-        await browser.click("(this key)")
+        await browser.click("spaces")
         await browser.click(f"Revision {revision}:")
         await browser.until_true(says("Only spaces differ"))
 
@@ -199,7 +173,7 @@ async def test_the_past_of_a_key_and_its_changes_now(tmp_path):
         await browser.until_true("document.querySelector('details del').textContent === '− two\\n'")
         assert await browser.evaluate("document.querySelector('details ins').textContent") == "+ three\n"
         await client.delete("k")
-        await browser.until_true(says("Somebody has just deleted this key."))
+        await browser.until_true(says("This key was deleted at revision 4"))
         await browser.click("Revision 3: 9 bytes")
         await browser.click("Revision 2: 7 bytes")
         await browser.click("Show this version")
@@ -220,7 +194,7 @@ async def test_a_deleted_folder_comes_back(tmp_path):
         await browser.until_true(says("70 keys, revision 72"))
         await browser.click("Restore")
         await browser.until_true(says("Restore 70 keys to revision 71?"))
-        await browser.click("a/00: restored")
+        await browser.click("a/00 will be created")
         await browser.until_true("document.querySelector('dialog ins')?.textContent === '+ 0\\n'")
         await browser.click_in_dialog("Restore")
         await browser.until_true(says("Restored."))
@@ -229,7 +203,7 @@ async def test_a_deleted_folder_comes_back(tmp_path):
         await browser.fill("#revision", "71")
         await browser.click("Show")
         await browser.click("Restore all of this")
-        await browser.until_true(says("a/new: deleted again"))
+        await browser.until_true(says("a/new will be deleted"))
         await browser.click_in_dialog("Restore")
         await browser.until_true(says("Restored."))
         assert (await client.get("a/", prefix=True)).count == 70
@@ -337,7 +311,7 @@ async def test_hidden_tabs_leave_connections_to_others(tmp_path):
             await browser.evaluate(f"{HIDE.format('true')}; {LOOK}")
         await client.put("k", "new")
         await browser.evaluate(f"{HIDE.format('false')}; {LOOK}")
-        await browser.until_true(says("Somebody has just changed this key"))
+        await browser.until_true(says("This key was changed at revision 3"))
 
 
 async def test_two_people_change_one_key(tmp_path):
@@ -345,7 +319,7 @@ async def test_two_people_change_one_key(tmp_path):
         await browser.until_true("document.querySelector('dialog del').textContent === '− old\\n'")
         await client.put("k", "theirs", lease=lease)
         await browser.click("Save")
-        await browser.until_true(says("Nothing was saved: somebody has written this key"))
+        await browser.until_true(says("Nothing was saved: this key has been written meanwhile"))
         assert (await client.get("k")).kvs[0].value == b"theirs"
         assert await browser.evaluate("document.querySelector('dialog del').textContent") == "− theirs\n"
         assert await browser.evaluate("document.querySelector('textarea').value") == "mine"
@@ -384,40 +358,6 @@ async def test_without_authentication_nothing_is_changed(tmp_path):
         assert buttons == ["Sign in", "Show"]
         assert await browser.evaluate("document.querySelector('#sign').hidden")
         assert await browser.evaluate(says("This page is read-only."))
-
-
-async def with_users(client):
-    """Enable authentication: ann may read "a/" and "b", and write "w/"; bob has no permissions."""
-    permissions = [
-        {"permType": "READ", "key": b"a/", "range_end": b"a0"},
-        {"permType": "READ", "key": b"b"},
-        {"permType": "READWRITE", "key": b"w/", "range_end": b"w0"},
-    ]
-    for method, request in (
-        *(("UserAdd", auth.AuthUserAddRequest(name=name, password="pw")) for name in ("root", "ann")),
-        ("RoleAdd", auth.AuthRoleAddRequest(name="r")),
-        *(
-            ("RoleGrantPermission", auth.AuthRoleGrantPermissionRequest(name="r", perm=permission))
-            for permission in permissions
-        ),
-        ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="ann", role="r")),
-        ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="root", role="root")),
-        ("AuthEnable", auth.AuthEnableRequest()),
-    ):
-        await client.call_once(AUTH[method], request)
-
-
-async def sign_in(browser, name, password):
-    await browser.fill("dialog input", name)
-    await browser.fill("dialog [type=password]", password)
-    await browser.click_in_dialog("Sign in")
-
-
-async def change_password(address, password):
-    """Ends the sessions of ann."""
-    async with Client([address], user="root", password="pw") as root:
-        request = auth.AuthUserChangePasswordRequest(name="ann", password=password)
-        await root.call_once(AUTH["UserChangePassword"], request)
 
 
 async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
@@ -468,7 +408,8 @@ async def test_a_session_that_ends_takes_no_text_away(tmp_path):
         await browser.click_in_dialog("Save")
         await browser.until_true("document.querySelector('dialog [type=password]') !== null")
         await sign_in(browser, "ann", "new")
-        await browser.until_true("document.querySelector('textarea')?.value === 'a long text'")
+        await browser.until_true(says("Sign out ann"))
+        assert await browser.evaluate("document.querySelector('textarea').value") == "a long text"
         await browser.click_in_dialog("Save")
         await browser.until_true(says("Saved."))
         async with Client([address], user="root", password="pw") as root:
@@ -495,26 +436,10 @@ async def test_what_changes_in_a_folder_is_marked(tmp_path):
         assert marks == ["changed", "", "deleted", "changed", ""]
 
 
-async def test_a_proxy_that_is_away_for_a_while(tmp_path):
-    async with a_page(tmp_path) as (browser, client):
-        await client.put("a", "v")
-        await browser.click("Show")
-        await browser.until_true(rows("a: revision 2"))
-        looks_again = "document.dispatchEvent(new Event('visibilitychange'))"
-        await browser.evaluate("window.real = fetch; fetch = async () => { throw new TypeError('lost'); }")
-        await browser.until_true(f"{looks_again}; {says('The proxy does not answer.')}")
-        await client.put("b", "v")
-        await browser.evaluate("fetch = real")
-        await browser.until_true(f"{looks_again}; {rows('a: revision 2', 'b: revision 3')}")
-        assert not await browser.evaluate(says("The proxy does not answer."))
-
-
 async def test_long_and_binary_keys(tmp_path):
     """Folders and keys of 1.5 kB, and of bytes that are no text, are reached by links, and fit a phone."""
     async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
-        await browser.call(
-            "Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=1, mobile=True
-        )
+        await as_a_phone(browser)
         long, binary = b"l" * 1500, b"\xff\x00<b>"
         await client.put(long + b"/" + long, "of the long key")
         await client.put(binary + b"/" + binary, "of the binary key")
@@ -528,8 +453,8 @@ async def test_long_and_binary_keys(tmp_path):
             await browser.until_true(says(value))
             assert await browser.evaluate("document.documentElement.scrollWidth <= innerWidth")
         await browser.click("Show")  # the field has the bytes as they are shown
-        await browser.until_true(rows("(this key): revision 3"))
-        await browser.click("(this key)")
+        await browser.until_true(rows("\\xff\\x00<b>: revision 3"))
+        await browser.evaluate("document.querySelector('#shown tr a').click()")
         await browser.click("Delete")
         await browser.click_in_dialog("Delete")
         await browser.until_true(says("Deleted."))
@@ -551,6 +476,9 @@ async def test_lines_keep_their_ends(tmp_path):
         await browser.click("mixed")
         await browser.until_true(says("Delete"))
         assert not await browser.evaluate(says("Edit"))
+        assert await browser.evaluate(says("would change this value's line ends"))
+        await client.put("mixed", b"\xff")
+        await browser.until_true(says("This value is binary, so it cannot be edited here."))
 
 
 async def test_names_and_addresses_that_are_odd(tmp_path):
@@ -607,7 +535,7 @@ async def test_escape_asks_before_it_takes_text_away(tmp_path):
         assert await browser.evaluate("document.querySelector('dialog').open")
         await browser.fill("textarea", "old")
         await escape()
-        await browser.until_true("!document.querySelector('dialog').open")
+        await browser.until_true("!document.querySelector('dialog')")
         assert await browser.evaluate("asked.length") == 1
 
 
@@ -658,3 +586,186 @@ async def test_the_metrics_port_names_no_clients(tmp_path):
     async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
         await browser.open(f"http://{proxy.monitoring_address}/status")
         await browser.until_true(says("This port names no clients."))
+
+
+async def test_a_restore_names_its_totals_first_and_keeps_its_buttons_in_view(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        kept = [f"a/{number:03}" for number in range(520)]
+        await put_all(client, kept)
+        revision = (await client.put("a/gone", "v")).header.revision
+        await client.delete("a/gone")
+        await put_all(client, [f"a/new{number}" for number in range(50)], "new")
+        await put_all(client, kept, "changed")
+        await as_a_phone(browser)
+        await go_to(browser, "in", "a/", f"&rev={revision}")
+        await browser.click("Restore all of this")
+        first = await browser.until_true("document.querySelector('dialog p')?.textContent")
+        assert first == "This will create 1 key, change 520 keys and delete 50 keys."
+        lines = await browser.evaluate(texts("dialog summary"))
+        assert (lines[0], lines[-1]) == ("a/new0 will be deleted", "a/gone will be created")
+        assert await browser.evaluate(says("Besides these, 20 keys will be changed."))
+        assert await browser.evaluate(is_in_view("dialog button.destructive"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        assert (await client.get("a/", prefix=True, count_only=True)).count == 521
+
+
+def texts(selector):
+    return f"[...document.querySelectorAll({json.dumps(selector)})].map((it) => it.textContent)"
+
+
+def is_in_view(selector):
+    return f"""{{
+        const it = document.querySelector({json.dumps(selector)}), box = it.getBoundingClientRect();
+        box.right <= innerWidth && document.elementFromPoint(box.x + box.width / 2, box.bottom - 2) === it;
+    }}"""
+
+
+async def test_deletions_across_folders_are_listed_and_fit_a_phone(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        for keys in (["/zz", "aa"], ["/a/1", "/b"], ["settings/of/the/shop/1", "settings/of/the/shop/2"]):
+            await put_all(client, keys)
+            await client.delete("", prefix=True)
+        await as_a_phone(browser)
+        await browser.click("What was deleted here")
+        await browser.until_true(f"{texts('.deletions a')}.length === 3")
+        listed = await browser.evaluate(texts(".deletions a"))
+        assert listed == ["settings/of/the/shop/", "/", "in this folder"]
+        assert await browser.evaluate("document.querySelector('.deletions a').getClientRects().length") == 1
+        assert await browser.evaluate(is_in_view(".deletions button"))
+
+
+NAMES = {
+    "می\u200cخواهم": r"می\u200cخواهم",
+    "ශ්\u200dරී": r"ශ්\u200dරී",
+    "👩\u200d💻": r"👩\u200d💻",
+    "ключ\tодин": r"ключ\tодин",
+    "हिन्दी 日本語": "हिन्दी 日本語",
+    "a b": "a b",
+    "a  b": "a␣␣b",
+    "a␣␣b": r"a\u2423\u2423b",
+    "a\xa0b": r"a\u00a0b",
+    "a\nb": r"a\nb",
+    "caf\xe9": "café",
+    "cafe\u0301": r"cafe\u0301",
+    "\U000e0001": r"\U000e0001",
+    b"\xff": r"\xff",
+    r"\xff": r"\\xff",
+    "é".encode() + b"\xc3(": r"é\xc3(",
+}
+
+
+async def test_names_differ_and_can_be_typed_as_they_are_shown(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for key, name in NAMES.items():
+            revision = (await client.put(key, "v")).header.revision
+            await browser.fill("#prefix", name)
+            await browser.click("Show")
+            await browser.until_true(rows(f"{name}: revision {revision}"))
+        await put_all(client, [f"long{'x' * half}{it}{'x' * half}" for it in "ab" for half in (100, 1000)])
+        await go_to(browser, "in", "long")
+        await browser.until_true(f"new Set({texts('#shown a.key')}).size === 4")
+        await put_all(client, ["users/u1230", "users/u1231"])
+        await go_to(browser, "in", "users/u123")
+        await browser.until_true(f"{texts('#shown a.key')}.join() === 'u1230,u1231'")
+
+
+async def test_a_key_with_an_odd_name_is_created_under_that_name(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await go_to(browser, "key", "one\ntwo\\n ")
+        await browser.click("Create")
+        await browser.click_in_dialog("Save")
+        await browser.until_true(says("Saved."))
+        assert [pair.key for pair in (await client.get("", prefix=True)).kvs] == [b"one\ntwo\\n "]
+
+
+async def test_a_refused_key_leaves_no_lease(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await client.put("k", "")
+        await browser.click("New key")
+        await browser.fill("dialog input", "k")
+        await browser.fill("#ttl", "1000")
+        await browser.click_in_dialog("Save")
+        await browser.until_true(says("Nothing was saved: this key is there already."))
+        assert not (await client.leases()).leases
+
+
+async def test_a_lease_counts_down(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("k", "v", lease=(await client.lease_grant(1000)).ID)
+        await go_to(browser, "key", "k")
+        left = r"Number(/(\d+) s left/.exec(document.body.innerText)?.[1])"
+        await browser.until_true(f"{left} < {await browser.until_true(left)}")
+
+
+async def test_a_long_list_has_each_key_once_and_marks_all_that_are_deleted(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        keys = [f"a/{number:04}" for number in range(1500)]
+        await put_all(client, keys)
+        await go_to(browser, "in", "a/")
+        await browser.until_true(says("There are more keys."))
+        await client.delete(keys[10], keys[15])
+        await looking_until(browser, f"{texts('tr.deleted')}.length === 5")
+        await browser.click("Show more")
+        await browser.until_true(says("0149"))
+        await client.delete(keys[149])
+        await looking_until(browser, f"{texts('tr.deleted a')}.at(-1) === '0149'")
+        names = await browser.evaluate(texts("#shown tr a"))
+        assert [f"a/{name}" for name in names] == keys[: len(names)]
+        assert not await browser.evaluate(texts("tr.changed"))
+
+
+async def test_a_folder_that_grows_is_not_shown_as_whole(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("z", "v")
+        await looking_until(browser, rows("z: revision 2"))
+        await put_all(client, [f"l{number:04}" for number in range(5000)])
+        await looking_until(browser, says("There are more keys."))
+        assert not await browser.evaluate(texts("tr.deleted"))
+
+
+async def test_a_user_is_told_what_they_may_read(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        address = await browser.evaluate("location.host")
+        await put_all(client, ["c/1", "d", "m"], "secret")
+        await with_users(client, [{"permType": "READ", "key": b"c", "range_end": b"m"}])
+        await browser.click("Show")
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "pw")
+        await browser.until_true(says("Sign out ann"))
+        await go_to(browser, "in", "x/")
+        await browser.until_true(rows("from c to just before m: read"))
+        await browser.click("from c")
+        await browser.until_true(rows("c/1: revision 2", "d: revision 2"))
+        await browser.until_true(says("secret"))
+        await change_password(address, "new")
+        await looking_until(browser, says("Sign in to see the keys."))
+        assert not await browser.evaluate("document.querySelector('#shown').textContent")
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "new")
+        await browser.click("d")
+        await browser.until_true(says("Revision 2: 6 bytes"))
+        async with Client([address], user="root", password="pw") as root:
+            await root.call_once(AUTH["UserRevokeRole"], auth.AuthUserRevokeRoleRequest(name="ann", role="r"))
+        await browser.until_true(says("The user ann may read no keys."))
+        assert not await browser.evaluate("/secret|rpc error|etcdserver/.test(document.body.innerText)")
+
+
+async def test_addresses_with_and_without_a_slash(tmp_path):
+    async with a_page(tmp_path) as (browser, _):
+        origin = await browser.evaluate("location.origin")
+        for path, text in (("/", "leads, alone"), ("/keys/", "All keys"), ("/status/", "leads, alone")):
+            await browser.call("Page.navigate", url=origin + path)
+            await browser.until_true(says(text))
+
+
+async def test_a_selection_outlasts_the_polls_of_the_status_page(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await browser.click("Cluster")
+        await browser.until_true(says("leads, alone"))
+        for selector in ("#members small", "#facts div:last-child dd"):
+            select = f"getSelection().selectAllChildren(document.querySelector('{selector}'))"
+            selected = await browser.evaluate(f"{select}; `${{getSelection()}}`")
+            revision = (await client.put("k", "v")).header.revision
+            await browser.until_true(says(f"Revision\n{revision}"))
+            assert await browser.evaluate("`${getSelection()}`") == selected != ""

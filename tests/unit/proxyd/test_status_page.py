@@ -5,6 +5,7 @@ import hashlib
 import json
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,12 +15,14 @@ import trio
 from trio.testing import MockClock
 
 from clientctl.client import Client
+from clientctl.errors import NotDone
 from proxyd import config, server
 from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
-from proxyd.pages.releases import ANSWER_S, ASK_AGAIN_S
+from proxyd.pages.member_reports import ANSWER_S, ASK_AGAIN_S
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
+from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
 from raftd.shared.pb.table_pb2 import ReportReply, TableUpdate
@@ -29,6 +32,7 @@ from raftd.shared.transport.client.channel import connect
 from tests.support.http import get
 from tests.support.methods import KV
 from tests.support.nodes.growing import growing
+from tests.support.nodes.via import a_server
 from tests.support.waiting import BOUND_S, until
 from tests.unit.proxyd.conftest import Setting
 from tests.unit.proxyd.fake_nodes import FakeCluster
@@ -124,6 +128,56 @@ async def test_without_a_leader(autojump_clock: MockClock, bare: Setting) -> Non
     shown = await status(bare)
     assert (shown["leader"], shown["alarms"]) == (None, None)
     assert trio.current_time() == began, "nobody is asked for alarms"
+
+
+async def test_the_quorum_is_judged_as_by_doctor(autojump_clock, setting):
+    async def quorum():
+        await trio.sleep(0.5)
+        found = (await status(setting))["quorum"]
+        return found["verdict"], found["answering"], found["remedy"].partition(";")[0]
+
+    assert await quorum() == ("can tolerate 1 more failure", 3, "")
+    setting.cluster.nodes[3].muted = True
+    assert await quorum() == ("can tolerate 0 more failures", 2, "")
+    setting.cluster.elect(0, term=2)
+    assert await quorum() == ("has no quorum", 2, "check that the nodes reach each other's peer ports")
+    setting.cluster.nodes[2].kill()
+    assert await quorum() == ("has no quorum", 1, "start n2, n3")
+
+
+async def test_a_new_leader_is_not_judged_by_its_report_as_a_follower(autojump_clock, setting):
+    as_follower = ReportReply(servers=[{"table": {"leader": 1}, "node": {"last_index": 9}}])
+    setting.cluster.nodes[2].unary_replies["Report"] = lambda request: as_follower.SerializeToString()
+    page = StatusPage(setting.proxy)
+    await page.status()
+    setting.cluster.elect(2, term=2)
+    await trio.sleep(ASK_AGAIN_S / 2)
+    assert (await page.status())["quorum"]["tolerated_failures"] == 1
+
+
+async def test_failed_calls_have_no_latency_and_no_rate(tmp_path):
+    async with a_server(tmp_path, "proxy") as (address, _), connect(address) as channel:
+
+        async def counted():
+            shown = json.loads((await get(address, "/status.json")).text)
+            writes = shown["counters"]["writes"] + shown["counters"]["commands_executed"]
+            return writes, *(durations["counts"][-1] for durations in shown["durations"].values())
+
+        async with Client([address], timeout=BOUND_S) as client:
+            await client.put("k", "v")
+            before = await counted()
+            for _ in range(config.CALLS_PER_SAMPLE + 1):
+                for call in (
+                    partial(client.put, "k", "v", lease=7),
+                    partial(client.get, "k", revision=99),
+                    partial(channel.unary, KV["Put"], PutRequest(key=b"k", lease=7)),
+                    partial(channel.unary, KV["Range"], RangeRequest(key=b"k", revision=99)),
+                ):
+                    with pytest.raises((NotDone, Status)):
+                        await call()
+            assert await counted() == before
+            await client.put("k", "v")
+            assert (await counted())[0] == before[0] + 1
 
 
 async def test_alarms_are_the_leaders(autojump_clock: MockClock, setting: Setting) -> None:

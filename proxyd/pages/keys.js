@@ -1,0 +1,72 @@
+// The keys page: shows the view that its address names.
+
+async function mayWrite(key) {
+  // Permissions are checked for both branches. The second one is never done: nothing is compared.
+  const put = { key: btoa(key || "\0"), ignore_value: true, ignore_lease: true };
+  try {
+    await read("kv/txn", { failure: [{ request_put: put }] });
+    return true;
+  } catch (error) {
+    if (error.name === "AbortError" || isOutage(error)) throw error;
+    return false;  // whatever else is wrong, the first read will tell
+  }
+}
+
+async function learnAccess(key) {
+  const response = await fetch("keys.json", { cache: "no-store", signal: inTime(leaving.signal) }).catch(withoutAnswer);
+  if (response.status >= 500) throw failure(`the proxy is not ready (HTTP ${response.status})`, { code: UNAVAILABLE });
+  const access = response.ok ? await response.json().catch(withoutAnswer) : {};
+  hasUsers = Boolean(access.has_users);
+  $("readonly").hidden = !response.ok || access.may_change;
+  showUser();
+  mayChange = Boolean(access.may_change) && (!hasUsers || await mayWrite(key));
+}
+
+function addressed(encoded) {
+  try {
+    return atob(encoded);
+  } catch {
+    throw new Error("This address names no key: a part of it is missing, or was changed.");
+  }
+}
+
+async function showAddressed() {
+  const asked = new URLSearchParams(location.hash.slice(1)), revision = asked.get("rev") || "";
+  const bytes = addressed(asked.get("key") || asked.get("in") || ""), end = addressed(asked.get("to") || "");
+  separator = asked.get("by") ?? "/";
+  $("separator").value = nameOf(separator);
+  $("prefix").value = nameOf(bytes);
+  $("revision").value = revision;
+  if (revision || separator !== "/") $("options").open = true;
+  await untilAnswered(() => learnAccess(bytes));
+  const key = () => showKey(bytes, revision), folder = () => showFolder(bytes, revision);
+  // Somebody who may not read a folder may still read the key of that name.
+  const views = end ? [() => showRange(bytes, end, revision)] : asked.has("key") ? [key] : bytes ? [folder, key] : [folder];
+  for (const view of [...views, () => showPermitted(bytes, revision)]) {
+    try {
+      return await view();
+    } catch (error) {
+      if (error.name !== "AbortError") leaveView();  // nothing would keep it current
+      if (error.code !== PERMISSION_DENIED) throw error;
+    }
+  }
+  say("You may not read this.");
+}
+
+function show() {
+  leaveView();
+  say("");
+  attempt(showAddressed);  // continues while the view is there
+}
+
+$("search").addEventListener("submit", (event) => {
+  event.preventDefault();
+  separator = bytesOfName($("separator").value);
+  const wanted = linkTo("in", bytesOfName($("prefix").value), $("revision").value);
+  if (location.hash === wanted) show();
+  else location.hash = wanted;
+});
+$("sign").onclick = async () => { if (await signInOrOut()) show(); };
+$("to-keys").ariaCurrent = "page";
+addEventListener("hashchange", show);
+show();

@@ -1,0 +1,182 @@
+// The view of a folder, or of a range of keys.
+
+const PAGE = 100;      // folders and keys that are shown at once, at least
+const SIZE_PAGES = 8;  // of a folder's size, at 16,384 keys each
+
+async function folderPage(prefix, revision, start) {
+  const page = await read("keys/folders", { prefix: btoa(prefix), separator: btoa(separator), start: btoa(start), revision: revision || "0" });
+  const entries = (page.entries || []).map(({ name, count, mod_revision: changed }) => ({ name: atob(name), count: Number(count || 0), changed }));
+  return { entries, next: atob(page.next || "") };
+}
+
+async function rangePage(first, end, revision, start) {
+  const { pairs, more } = await range(start || first || "\0", end, { keys_only: true, limit: PAGE, revision: revision || "0" });
+  return { entries: pairs.map(({ key, mod_revision: changed }) => ({ name: key, changed })), next: more ? `${pairs.at(-1).key}\0` : "" };
+}
+
+function about({ count, changed }) {
+  if (changed) return `revision ${number.format(changed)}`;
+  return count ? keys(count) : "folder";
+}
+
+async function folderSize(name) {
+  let [bytes, start] = [0, ""];
+  for (let pages = 0; pages < SIZE_PAGES; pages++) {
+    const page = await read("usage/sizes", { prefix: btoa(name), live_only: true, start });
+    for (const folder of page.folders || []) bytes += Number(folder.live_bytes || 0);
+    start = page.next;
+    if (!start) return byteSize(bytes);
+  }
+  return `over ${byteSize(bytes)}`;
+}
+
+function detailsLoader(revision) {
+  // Sizes and previews can be costly, so they are fetched one at a time, and only for rows that come into view.
+  const { signal } = leaving, entries = new Map(), failed = new Set();
+  let queue = Promise.resolve();
+  async function fill(row, { name, changed }) {
+    signal.throwIfAborted();
+    if (changed) {
+      const { pairs: [pair] } = await range(name, "", revision ? { revision } : {});
+      if (!pair) return;
+      row.querySelector(".size").textContent = byteSize(pair.value.length);
+      row.querySelector(".preview").textContent = previewOf(pair.value);
+    } else if (!revision) row.querySelector(".size").textContent = await folderSize(name);
+  }
+  const observer = new IntersectionObserver((seen) => {
+    for (const { target: row } of seen.filter((it) => it.isIntersecting)) {
+      observer.unobserve(row);
+      queue = queue.then(() => fill(row, entries.get(row))).catch((error) => isOutage(error) && failed.add(row));  // the list reports it
+    }
+  });
+  signal.addEventListener("abort", () => observer.disconnect());
+  return {
+    load(row, entry) {
+      entries.set(row, entry);
+      observer.observe(row);
+    },
+    retry() {
+      for (const row of failed) observer.observe(row);
+      failed.clear();
+    },
+  };
+}
+
+// The rows of all entries before `boundary`, or of all if that is empty. `readPage` returns the entries from a name on.
+function listOf(prefix, revision, readPage) {
+  const rows = make("tbody"), shown = new Map(), details = detailsLoader(revision);
+  const state = make("p", { className: "muted", textContent: "Looking …" });
+  const more = button("Show more", async () => {
+    more.disabled = true;
+    await untilAnswered(() => inTurn(add)).finally(() => { more.disabled = false; });
+  });
+  const rest = make("p", { className: "muted", hidden: true }, "There are more keys. ", more);
+  let [boundary, isBegun, turn] = ["", false, Promise.resolve()];
+  function inTurn(work) {  // both kinds of read move the boundary
+    turn = turn.catch(() => {}).then(work);
+    return turn;
+  }
+  function put(entry, before) {
+    const link = make("a", { href: linkTo(entry.changed ? "key" : "in", entry.name, revision), className: entry.changed ? "key" : "folder" }, nameIn(prefix, entry.name));
+    const first = make("td", {}, link, ...(entry.changed ? [make("div", { className: "preview", dir: "auto" })] : []));
+    const row = make("tr", {}, first, make("td", { className: "size" }), make("td", { textContent: about(entry) }));
+    details.load(row, entry);
+    shown.set(entry.name, rows.insertBefore(row, before));
+    return row;
+  }
+  function mark(row, kind, text) {  // true if the row has changed
+    if (row.lastChild.textContent === text) return false;
+    row.className = kind;
+    row.lastChild.textContent = text;
+    for (const detail of row.querySelectorAll(".size, .preview")) detail.textContent = "";
+    return true;
+  }
+  function endAt(next) {
+    [boundary, isBegun] = [next, true];
+    rest.hidden = !next;
+    state.hidden = shown.size > 0 || Boolean(next);
+    state.textContent = "There is no such key.";
+  }
+  async function add() {
+    for (const wanted = shown.size + PAGE; shown.size < wanted && (boundary || !isBegun);) {
+      const page = await readPage(boundary);
+      for (const entry of page.entries) put(entry, null);
+      endAt(page.next);
+    }
+  }
+  async function compare() {
+    const present = new Map(), isBefore = (name, end) => !end || name < end;
+    let end = "";
+    do {
+      const page = await readPage(end);
+      for (const entry of page.entries) present.set(entry.name, entry);
+      end = page.next;
+    } while (end && isBefore(end, boundary) && present.size < shown.size + PAGE);  // a bulk load may have come in between
+    if (!end || !isBefore(end, boundary)) end = boundary;
+    let below = null;
+    for (const name of [...new Set([...shown.keys(), ...present.keys()])].sort().reverse()) {
+      const row = shown.get(name), entry = present.get(name);
+      if (!isBefore(name, end)) {
+        row?.remove();
+        shown.delete(name);
+        continue;
+      }
+      if (!row) put(entry, below).className = "changed";
+      else if (!entry) mark(row, "deleted", "deleted");
+      else if (mark(row, "changed", about(entry))) details.load(row, entry);
+      below = shown.get(name);
+    }
+    endAt(end);
+    details.retry();
+  }
+  return { view: make("section", {}, state, make("table", {}, rows), rest), refresh: () => inTurn(isBegun && !revision ? compare : add) };
+}
+
+function keepListed(list, revision) {
+  return revision ? untilAnswered(list.refresh) : keepCurrent(list.refresh);
+}
+
+function showFolder(prefix, revision) {
+  const list = listOf(prefix, revision, (start) => folderPage(prefix, revision, start));
+  const deleted = make("div"), actions = make("div", { className: "actions" });
+  if (revision) {
+    actions.append(make("a", { href: linkTo("in", prefix), textContent: "Show it as it is now" }));
+    if (mayChange) actions.append(button("Restore all of this", () => restore(prefix, endOf(prefix), revision)));
+  } else {
+    const opener = button("What was deleted here", () => { opener.remove(); return showDeleted(prefix, deleted); });
+    actions.append(...(mayChange ? [button("New key", () => edit(prefix, null))] : []), opener);
+  }
+  $("shown").replaceChildren(pathOf(prefix, revision), list.view, actions, deleted);
+  return keepListed(list, revision);
+}
+
+function rangeName(first, end) {
+  return ["from ", nameView(first), ...(end === "\0" ? [" on"] : [" to just before ", nameView(end)])];
+}
+
+function showRange(first, end, revision) {
+  const list = listOf("", revision, (start) => rangePage(first, end, revision, start)), path = pathOf("", revision);
+  path.firstChild.after(" › ", ...rangeName(first, end));
+  $("shown").replaceChildren(path, list.view);
+  return keepListed(list, revision);
+}
+
+async function showPermitted(bytes, revision) {  // instead of keys that the person may not read
+  const note = make("p", {}, "You may not read all of this.");
+  $("shown").replaceChildren(pathOf(bytes, revision), note);
+  if (!token) {  // a certificate tells the proxy who it is, and not this page
+    note.append(" Type a folder or a key that you may read.");
+    return;
+  }
+  const permissions = await untilAnswered(async () => {
+    const { roles = [] } = await read("auth/user/get", { name: user });
+    return (await Promise.all(roles.map((role) => read("auth/role/get", { role })))).flatMap(({ perm = [] }) => perm);
+  });
+  const rows = permissions.filter(({ permType: kind }) => kind !== "WRITE").map(({ permType: kind, key = "", range_end: encoded = "" }) => {
+    const name = atob(key), end = atob(encoded), isRange = end && end !== endOf(name);
+    const link = make("a", { href: linkTo(end ? "in" : "key", name, revision, isRange ? end : "") }, ...(isRange ? rangeName(name, end) : [nameView(name)]));
+    return [name, make("tr", {}, make("td", {}, link), make("td", { textContent: kind === "READWRITE" ? "read and write" : "read" }))];
+  }).sort(([one], [other]) => (one < other ? -1 : 1)).map(([, row]) => row);
+  note.append(rows.length ? " These are the keys that you may read:" : ` The user ${user} may read no keys.`);
+  if (rows.length) $("shown").append(make("section", {}, make("table", {}, make("tbody", {}, ...rows))));
+}

@@ -1,0 +1,80 @@
+// Restoring keys to an earlier revision, which takes several transactions if they are many.
+
+const EFFECTS = ["deleted", "changed", "created"];  // the most harmful first
+
+async function planOf(asked, progress) {  // for each effect, the number of keys and the first of them
+  const plan = { count: 0, leased: 0, seen: "0", ...Object.fromEntries(EFFECTS.map((effect) => [effect, { count: 0, names: [] }])) };
+  for (let key = asked.key; key;) {
+    progress(plan.count);
+    const part = await untilAnswered(() => read("keys/changed", { ...asked, key, revision: plan.seen }));
+    for (const { key: name, was_there: was, is_there: is } of part.keys || []) {
+      const group = plan[!was ? "deleted" : is ? "changed" : "created"];
+      if (group.count++ < LISTED) group.names.push(atob(name));
+      plan.count++;
+    }
+    plan.leased += Number(part.leased || 0);
+    plan.seen = part.revision;
+    key = part.next;
+  }
+  return plan;
+}
+
+function planView(plan, revision) {
+  const entryOf = (name, effect) => {
+    const entry = make("details", {}, make("summary", {}, nameView(name), ` will be ${effect}`));
+    entry.addEventListener("toggle", async () => {
+      if (!entry.open) return;
+      const values = [plan.seen, revision].map(async (at) => (await range(name, "", { revision: at })).pairs[0]?.value ?? null);
+      entry.replaceChildren(entry.firstChild, await Promise.all(values).then((both) => difference(...both), (error) => sentence(reasonOf(error))));
+    });
+    return entry;
+  };
+  return EFFECTS.flatMap((effect) => {
+    const { count, names } = plan[effect], entries = names.map((name) => entryOf(name, effect));
+    if (count > names.length) entries.push(make("p", { className: "muted" }, `Besides these, ${keys(count - names.length)} will be ${effect}.`));
+    return count ? [make("div", {}, ...entries)] : [];
+  });
+}
+
+async function carryOut(asked, plan, tell) {  // returns the last message, unless nothing has happened
+  let [restored, result] = [0, null];
+  for (let key = asked.key; key; key = result.reply?.next) {
+    tell(`Restoring … ${number.format(restored)} of ${keys(plan.count)}`);
+    result = await change("keys/take-back", { ...asked, revision: plan.seen, key });
+    restored += Number(result.reply?.reverted || 0);
+  }
+  if (restored === plan.count) return "Restored.";
+  if (result.outcome === NOT_DONE && !restored) return tellRefusal(tell, "restored", result.error);
+  const start = `Restored ${number.format(restored)} of ${keys(plan.count)}.`;
+  if (result.outcome === NOT_DONE) return `${start} The others are as they were: ${reasonOf(result.error)}.`;
+  const doubt = result.outcome === UNKNOWN ? `It is not known whether more were: ${reasonOf(result.error)}.` : "The others had been written meanwhile.";
+  const { count } = await planOf(asked, () => tell(`${start} ${doubt} Comparing again …`));
+  return count ? `${start} ${doubt} Still to restore: ${keys(count)}.` : "Restored: no key differs now.";
+}
+
+async function restore(key, end, revision, onlyDeleted = false, withLeased = false) {
+  const asked = { key: btoa(key || "\0"), range_end: btoa(end), past_revision: revision, only_deleted: onlyDeleted, in_parts: true, with_leased: withLeased };
+  const plan = await planOf(asked, (count) => say(count ? `Comparing … ${keys(count)} so far` : "Comparing …"));
+  const include = button("Include them, without their leases", () => {
+    include.closest("dialog")?.close();
+    return restore(key, end, revision, onlyDeleted, true);
+  });
+  const leftOut = plan.leased ? [`Left out: ${keys(plan.leased)} with a lease. A lock that comes back is never released. `, include] : [];
+  if (!plan.count) {
+    $("say").replaceChildren(...(plan.leased ? leftOut : [onlyDeleted ? "All of it is there again." : "It is the same now."]));
+    return;
+  }
+  say("");
+  const deleted = make(plan.deleted.count ? "strong" : "span", {}, `delete ${keys(plan.deleted.count)}`);
+  const totals = make("p", { className: "totals" }, `This will create ${keys(plan.created.count)}, change ${keys(plan.changed.count)} and `, deleted, ".");
+  await changeDialog({
+    title: [`Restore ${keys(plan.count)} to revision ${number.format(revision)}?`],
+    parts: [totals, make("p", {}, ...leftOut), ...planView(plan, revision)],
+    verb: "Restore",
+    isDestructive: plan.deleted.count > 0,
+    act(tell, goTo) {
+      goTo(linkTo(end ? "in" : "key", key));
+      return carryOut(asked, plan, tell);
+    },
+  });
+}

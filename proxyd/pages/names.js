@@ -1,0 +1,79 @@
+// Names of keys. Bytes are strings with one character for each byte. Different bytes get different names, which can be typed.
+
+const NAME_CHARACTERS = 300;
+const UNSEEN = /[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2423\u2800]/u;  // with the sign for a space, and the blank of Braille
+const ESCAPE = /(\\(?:x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U00(?:0[0-9a-fA-F]|10)[0-9a-fA-F]{4}|[\\tnr]))/;
+const SHORT_ESCAPES = { "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r" };
+const graphemes = new Intl.Segmenter();
+
+function textOf(bytes) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(bytes, (it) => it.charCodeAt(0)));
+  } catch {
+    return null;
+  }
+}
+
+function hex(byte) {
+  return byte.charCodeAt(0).toString(16).padStart(2, "0");
+}
+
+function bytesOf(text) {
+  let bytes = "";
+  for (const byte of new TextEncoder().encode(text)) bytes += String.fromCharCode(byte);
+  return bytes;
+}
+
+function escaped(character) {
+  const code = character.codePointAt(0);
+  const [letter, digits] = code < 0x80 ? ["x", 2] : code < 0x10000 ? ["u", 4] : ["U", 8];
+  return SHORT_ESCAPES[character] || `\\${letter}${code.toString(16).padStart(digits, "0")}`;
+}
+
+function escapedText(text) {
+  let name = "";
+  for (const { segment } of graphemes.segment(text)) {
+    const hasTwin = segment !== segment.normalize();  // "e" with an accent looks like "é"
+    for (const [at, it] of [...segment].entries()) {
+      const isHidden = (it !== " " && UNSEEN.test(it)) || (hasTwin && (at > 0 || it !== it.normalize()));
+      name += isHidden || it === "\\" ? escaped(it) : it;
+    }
+  }
+  return name;
+}
+
+function nameOf(bytes) {
+  let [name, text] = ["", ""];
+  for (let at = 0; at < bytes.length;) {
+    const first = bytes.charCodeAt(at), size = first < 0xc0 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;
+    const character = first < 0x80 ? bytes[at] : textOf(bytes.slice(at, at + size));
+    if (character === null) [name, text] = [`${name}${escapedText(text)}\\x${hex(bytes[at])}`, ""];
+    else text += character;
+    at += character === null ? 1 : size;
+  }
+  return (name + escapedText(text)).replace(/^ +| +$| {2,}/g, (spaces) => "␣".repeat(spaces.length));
+}
+
+function bytesOfName(name) {  // a backslash that begins no escape stands for itself
+  return name.split(ESCAPE).map((part, at) => {
+    if (at % 2 === 0) return bytesOf(part.replaceAll("␣", " "));
+    if (part.length === 2) return Object.keys(SHORT_ESCAPES).find((it) => SHORT_ESCAPES[it] === part);
+    const character = String.fromCodePoint(Number.parseInt(part.slice(2), 16));
+    return part[1] === "x" ? character : bytesOf(character);
+  }).join("");
+}
+
+function checksumOf(bytes) {  // FNV-1a
+  let sum = 0x811c9dc5;
+  for (let at = 0; at < bytes.length; at++) sum = Math.imul(sum ^ bytes.charCodeAt(at), 0x01000193);
+  return (sum >>> 0).toString(16).padStart(8, "0");
+}
+
+function nameView(bytes) {  // a very long name lacks its middle; opened, it is whole in the field for the prefix
+  const name = nameOf(bytes), characters = [...name], kept = NAME_CHARACTERS / 6;
+  // In text that runs from right to left, an escape would be torn apart unless it is isolated.
+  const parts = (text) => text.split(ESCAPE).map((part, at) => (at % 2 ? make("bdi", { dir: "ltr", className: "escape" }, part) : part));
+  if (characters.length <= NAME_CHARACTERS) return make("bdi", {}, ...parts(name));
+  const gap = make("i", { dir: "ltr", className: "escape" }, ` … ${bytes.length} bytes, checksum ${checksumOf(bytes)} … `);
+  return make("bdi", {}, ...parts(characters.slice(0, kept).join("")), gap, ...parts(characters.slice(-kept).join("")));
+}

@@ -1,0 +1,211 @@
+// The status page: what it asks, and what it says.
+
+const PERIOD_MS = 1000;
+const TIMEOUT_MS = 3000;
+const USAGE_MS = 3000;
+const USAGE_ROWS = 3;       // for each measure
+
+const STATES = {
+  healthy: ["good", "Healthy"],
+  behind: ["warning", "Far behind"],
+  joining: ["warning", "Joining"],
+  leaving: ["warning", "Stopping"],
+  leaderless: ["bad", "No contact with a leader"],
+  silent: ["bad", "Silent"],
+  unresponsive: ["bad", "Calls do not get through"],
+  unreachable: ["bad", "Not reachable"],
+};
+const ALARMS = {
+  NOSPACE: "the cluster refuses new data until space is freed",
+  CORRUPT: "data differ from those of other members",
+};
+
+let status = null;
+let trouble = "";  // why the proxy's last answer is missing
+
+function patch(element, ...children) {  // as replaceChildren, but what is the same stays, and so does a selection in it
+  while (element.childNodes.length > children.length) element.lastChild.remove();
+  for (const [at, fresh] of children.entries()) {
+    const old = element.childNodes[at];
+    if (!old) element.append(fresh);
+    else if (old.cloneNode().isEqualNode(fresh.cloneNode())) patch(old, ...fresh.childNodes);
+    else old.replaceWith(fresh);
+  }
+}
+
+function withoutQuorum({ voters, answering, needed, remedy }) {
+  const advice = remedy ? sentence(remedy) : "Run clientctl doctor to see why the others do not count.";
+  if (!answering) return ["No node answers", `${status.reason ? sentence(status.reason) : "All are down, or out of this proxy's reach."} ${advice}`];
+  if (answering < needed) return [`No quorum: ${answering} of ${voters} voters ${answering === 1 ? "answers" : "answer"}, and ${needed} are needed`, advice];
+  return remedy ? ["No leader is known", `Requests wait for an election. If this lasts, ${remedy}.`] : [`No quorum: fewer than ${needed} of ${voters} voters keep up`, advice];
+}
+
+function judgement() {
+  if (trouble) return ["bad", "The proxy does not answer", trouble];
+  const { members, leader, alarms, reason, quorum } = status;
+  const ill = members.filter((member) => member.state !== "healthy" && member.state !== "joining");
+  const joining = members.filter((member) => member.state === "joining").map((member) => member.name);
+  const several = members.length > 1;
+  const illness = !ill.length ? "" : several ? `${ill.length} of ${members.length} members not healthy` : "it is not healthy";
+  if (!members.length) return ["bad", "No node has answered yet", reason || "The proxy keeps trying."];
+  if (quorum.tolerated_failures < 0) return ["bad", ...withoutQuorum(quorum)];
+  if (leader === null) return ["bad", "No leader is known", "Requests wait for an election."];
+  const raised = (alarms || []).map(({ alarm, member }) => `${alarm} on ${member}: ${ALARMS[alarm] || "see the documentation"}.`);
+  if (raised.length) return ["bad", `${leader} leads, with an alarm`, raised.join(" ")];
+  const unsure = alarms === null ? "The leader has not reported its alarms." : "";
+  if (illness) return ["warning", `${leader} leads, ${illness}`, `The cluster ${quorum.verdict}. ${unsure}`];
+  if (joining.length) return ["warning", `${leader} leads, ${joining.join(", ")} joining`, unsure];
+  return [unsure ? "warning" : "good", several ? `${leader} leads, all ${members.length} members healthy` : `${leader} leads, alone`, unsure];
+}
+
+function cell(kind, text, below = "") {
+  const made = document.createElement(kind);
+  made.textContent = text;
+  made.role = { th: "rowheader", td: "cell" }[kind] || null;  // as a grid, a table loses its roles
+  if (below) made.append(Object.assign(document.createElement("small"), { textContent: below }));
+  return made;
+}
+
+function rowOf(member) {
+  const [look, state] = STATES[member.state];
+  const row = document.createElement("tr");
+  row.role = "row";
+  const heard = member.heard_ago_s === null ? "never heard" : `last heard ${ago(member.heard_ago_s * 1000)} ago`;
+  const role = cell("td", { leader: "Leader", follower: "Follower" }[member.role] || "–", member.version ? `version ${member.version}` : "");
+  if (member.role === "leader") role.className = "leader";
+  const health = cell("td", state, look === "bad" && member.state !== "leaderless" ? heard : "");
+  health.className = look;
+  const behind = cell("td", member.entries_behind === null ? "–" : count.format(member.entries_behind));
+  if (member.entries_behind !== null) behind.className = "behind";
+  const trip = cell("td", member.round_trip_s === null ? "–" : duration(member.round_trip_s), member.is_nearest ? "gets reads" : "");
+  const reads = cell("td", count.format(member.reads));
+  reads.className = "served";
+  row.append(cell("th", member.name, member.client_urls.join(" ")), role, health, behind, trip, reads);
+  return row;
+}
+
+function backupAge(seconds) {
+  // An uploader whose backup cannot be restored reports it as complete up to 1970.
+  return seconds > 1e9 ? "lost" : `${count.format(Math.round(seconds))} s old`;
+}
+
+function showFacts() {
+  const { counters, term, revision, cluster_id, version, proxy, quorum } = status;
+  const known = (value) => `${count.format(value)}${quorum.answering ? "" : ", when last heard"}`;
+  const facts = {
+    "Quorum": quorum.verdict, "Term": known(term), "Revision": known(revision),
+    "Leaders seen": count.format(counters.leader_changes), "Watches": count.format(counters.watches),
+    "Alarms": status.alarms === null ? "unknown" : status.alarms.map((it) => it.alarm).join(" ") || "none",
+    "Backup": typeof status.backup_age_s === "number" ? backupAge(status.backup_age_s) : "none reported",
+    "Cluster": cluster_id, "Proxy": `${version}, ${proxy}`,
+  };
+  if (status.plaintext_networks?.length) facts["Plaintext allowed on"] = status.plaintext_networks.join(", ");
+  patch($("facts"), ...Object.entries(facts).map(([name, value]) => {
+    const pair = document.createElement("div");
+    pair.append(cell("dt", name), cell("dd", value));
+    return pair;
+  }));
+}
+
+function showState() {
+  if (!status && !trouble) return;
+  const [look, state, why] = judgement();
+  $("state").className = look;
+  setText($("state"), state);
+  setText($("why"), why);
+  $("why").hidden = !why;
+  document.title = `${state} – raftd`;
+  $("data").classList.toggle("old", Boolean(trouble));
+  if (status) setText($("age"), `Data from ${status.time}, ${ago(performance.now() - samples.at(-1).at)} old`);
+}
+
+function showUsage(id, heading, columns, rows, nameCell) {
+  const headings = [heading, ...columns.map(([unit]) => unit[0].toUpperCase() + unit.slice(1))];
+  patch($(id).tHead, make("tr", { role: "row" }, ...headings.map((text) => make("th", { role: "columnheader", textContent: text }))));
+  patch($(id).tBodies[0], ...rows.map((row) => make("tr", { role: "row" }, nameCell(row), ...columns.map(([unit, field, format]) => {
+    const figure = cell("td", format(row[field] || 0));
+    figure.dataset.unit = unit;
+    figure.classList.toggle("zero", !row[field]);
+    return figure;
+  }))));
+  $(id).parentElement.hidden = !rows.length;
+}
+
+function showTop({ clients = [], prefixes = [] }) {
+  const text = (name = "") => name.replace(/\p{C}/gu, "\ufffd");
+  const [calls, watches, refusals] = [["calls/s", "calls_per_second", rate], ["watches", "watches", count.format], ["refused/s", "refusals_per_second", rate]];
+  const traffic = [["in/s", "received_bytes_per_second", byteSize], ["out/s", "sent_bytes_per_second", byteSize]];
+  showUsage("clients", "Client", [calls, ...traffic, watches, ["connections", "connections", count.format], refusals], clients,
+    ({ name, address = "" }) => cell("th", text(name), name.endsWith(address) ? "" : text(address)));
+  showUsage("prefixes", "Key prefix", [calls, ["traffic/s", "bytes_per_second", byteSize], watches, refusals], prefixes,
+    ({ prefix, client }) => cell("th", nameOf(atob(prefix)), `mostly by ${text(client)}`));
+}
+
+let servesUsers = true;
+let isUsageRefused = false;  // asking again would only fill the server's logs
+
+async function pollUsage() {
+  try {
+    const response = await ask("usage/top", JSON.stringify({ rows: USAGE_ROWS }), AbortSignal.timeout(TIMEOUT_MS));
+    showTop(await response.json().catch(withoutAnswer));
+    setText($("no-usage"), "");
+  } catch (error) {
+    showTop({});
+    if (wantsUser(error)) setToken("");
+    const needsRoot = wantsUser(error) || error.code === PERMISSION_DENIED;
+    isUsageRefused = needsRoot || error.code === NOT_SERVED;
+    if (error.code === NOT_SERVED) {
+      servesUsers = false;
+      setText($("no-usage"), "This port names no clients. Open /status at the proxy's address for clients (--listen-addr).");
+    } else if (needsRoot && hasUsers && !isAboutCertificate(error)) setText($("no-usage"), "Sign in as a user with the role root to see them.");
+    else setText($("no-usage"), sentence(reasonOf(error)));
+  }
+}
+
+async function runUsage() {
+  for (;;) {
+    if (status && !isUsageRefused && !document.hidden) await pollUsage();
+    await new Promise((resolve) => { setTimeout(resolve, status ? USAGE_MS : PERIOD_MS / 10); });
+  }
+}
+
+async function poll() {
+  try {
+    const response = await fetch("status.json", { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (!response.ok) throw failure(`Its address answers with HTTP ${response.status}. This page keeps polling.`, { isAnswer: true });
+    status = await response.json();
+    status.time = new Date().toLocaleTimeString();
+    trouble = "";
+  } catch (error) {
+    trouble = error.isAnswer ? error.message : "It has stopped, or cannot be reached from here. This page keeps polling.";
+    return;
+  }
+  samples.push(sampleOf(status, performance.now()));
+  while (samples.at(-1).at - samples[0].at > CHART_MS) samples.shift();
+  $("data").hidden = !status.members.length;
+  patch($("members"), ...status.members.map(rowOf));
+  hasUsers = status.has_users && servesUsers;
+  showUser();
+  showFacts();
+  for (const chart of charts) chart.draw();
+}
+
+async function run() {
+  for (;;) {
+    const pause = new Promise((resolve) => { setTimeout(resolve, PERIOD_MS); });
+    await poll();
+    showState();
+    await pause;
+  }
+}
+
+const charts = CHARTS.map((options) => new Chart(options));
+setInterval(showState, PERIOD_MS);  // also while an answer takes its time
+$("to-status").ariaCurrent = "page";
+$("sign").onclick = async () => {
+  if (!await signInOrOut()) return;
+  isUsageRefused = false;
+  await pollUsage();
+};
+run();
+runUsage();

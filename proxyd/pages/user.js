@@ -1,0 +1,51 @@
+// The user. The token lasts as long as the tab, on both pages and over reloads; the password is never stored.
+
+let hasUsers = false;
+let { token = "", user = "" } = storedSession();
+
+function storedSession() {
+  try {
+    return JSON.parse(sessionStorage.getItem("raftd")) || {};
+  } catch {
+    return {};  // the browser blocks storage
+  }
+}
+
+function setToken(fresh) {
+  token = fresh;
+  try {
+    sessionStorage.setItem("raftd", JSON.stringify(token ? { token, user } : {}));
+  } catch { /* a reload then signs out */ }
+  showUser();
+}
+
+function showUser() {
+  $("sign").hidden = !hasUsers;
+  $("sign").textContent = token ? `Sign out ${user}` : "Sign in";
+}
+
+async function askUser() {  // false if it is cancelled
+  const name = make("input", { value: user, required: true, autocomplete: "username" });
+  const password = make("input", { type: "password", autocomplete: "current-password" });
+  let isSignedIn = false;
+  async function act(tell) {
+    tell("Signing in …");
+    try {
+      const answer = await call("auth/authenticate", { name: name.value, password: password.value });
+      user = name.value;
+      setToken(answer.token);
+      isSignedIn = true;
+    } catch (error) {
+      tell(`You are not signed in: ${reasonOf(error)}.`);
+    }
+    return isSignedIn;
+  }
+  await openDialog({ title: ["Sign in"], parts: [make("label", {}, "Name ", name), make("label", {}, "Password ", password)], verb: "Sign in", act });
+  return isSignedIn;
+}
+
+async function signInOrOut() {  // false if nothing has changed
+  if (!token) return askUser();
+  setToken("");
+  return true;
+}
