@@ -32,7 +32,7 @@ help:
 	@echo '  make proto                the code for proto/*.proto'
 	@echo '  make requirements         the hash-pinned lists for deploy/install.sh'
 
-include $(patsubst %,deploy/make/%.mk,environments tests aliases generated figures release)
+include $(patsubst %,deploy/make/%.mk,environments tests generated figures release)
 
 demo: $(RUNNABLE)
 	@$(BIN)/python -m bench demo

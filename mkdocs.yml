@@ -59,7 +59,6 @@ nav:
       - Security: guides/security.md
       - Backup: guides/backup.md
       - Upgrade notes: guides/upgrade-notes.md
-      - Early checkouts: guides/early-checkouts.md
   - Replace an etcd:
       - Migration: guides/migrate.md
       - Kubernetes' etcd: guides/kubernetes.md

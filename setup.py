@@ -76,7 +76,6 @@ COLD = (
     "raftd/peers/bootstrap.py",
     "raftd/peers/joining.py",
     "raftd/services/peer.py",
-    "raftd/services/forwarded_reads.py",
     "raftd/services/admin/alarm.py",
     "raftd/services/auth/service.py",
     "raftd/services/admin/cluster.py",

@@ -109,7 +109,7 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     "--peer-load",
     "peer_load_command",
     metavar="COMMAND",
-    help="A compiled load generator: etcd's benchmark, or one with etcdload's flags and JSON.",
+    help="A compiled load generator with etcdload's flags and JSON.",
 )
 @click.option(
     "--peer-load-only", is_flag=True, help="Leave out the Python generator wherever --peer-load can run."

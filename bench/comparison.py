@@ -190,7 +190,7 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
         _stock_task(name, clients)
         for name in STOCK_OPERATIONS
         for clients in (sorted({*usual, _FEW_CONTENDERS}) if name == "handover" else usual)
-        if peer_load is not None and peer_load.knows_operations
+        if peer_load is not None
     ]
     return [*PUTS, EQUAL_RATE, *gets, Task("mixed", "linearizable", 64), *others]
 
@@ -266,7 +266,6 @@ class Comparison:
             return usage(cluster.pids)
 
         outcomes: list[tuple[Generated, Cost]] = []
-        expected_ops_per_s = 0.0
         peer_load = (
             self.peer_load if access_path.stock and self.peer_load and self.peer_load.can(workload) else None
         )
@@ -280,15 +279,12 @@ class Comparison:
             outcomes.append(
                 (figures, _used(result.before, result.after, result.recording.completed_in_window))
             )
-            expected_ops_per_s = figures["ops_per_s"]
         if peer_load is not None:
-            if peer_load.knows_operations and task.needs_keys:
+            if task.needs_keys:
                 await fill(workload, key_of=etcdload_key)
             await trio.sleep(config.COMPARE_PAUSE_S)
             before = sample()
-            compiled = await peer_load.run(
-                workload, expected_ops_per_s, peer=cluster is self.peer, operation=task.stock_operation
-            )
+            compiled = await peer_load.run(workload, operation=task.stock_operation)
             figures = {
                 "generator": "compiled",
                 "limited": False,

@@ -196,7 +196,6 @@ remaining time."""
 PEER_LOAD_GRACE_S: Final = 60.0
 """How long an external load generator may overrun its requested duration."""
 PEER_LOAD_HELP_S: Final = 5.0
-PEER_LOAD_TOTAL_MIN: Final = 100
 
 # What `bench kubernetes` simulates.
 KUBERNETES_RENEWAL_S: Final = 10.0

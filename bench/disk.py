@@ -6,7 +6,6 @@ from pathlib import Path
 
 import click
 
-from bench.clusters.disk_latency import DiskFigures as DiskFigures
 from bench.clusters.disk_latency import DiskRefused, measure
 
 

@@ -5,19 +5,15 @@ programs.
 """
 
 import _thread
-import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from clientctl._old_paths import new_name
-from raftd.shared._old_paths import OldPaths
+import raftd.shared  # noqa: F401  # it finds `proto.rpc_pb2` beside another package named `proto`
 
 if TYPE_CHECKING:
     from clientctl.client import Client as Client
 
 __all__ = ["Client"]
-
-sys.meta_path.insert(0, OldPaths(new_name))
 
 # True if gevent or eventlet has monkey-patched threading.
 if not isinstance(_thread.start_new_thread, type(len)):

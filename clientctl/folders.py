@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from clientctl.arguments.durations import Duration
-from clientctl.arguments.key_ranges import Data, key_range, prefix_end, to_bytes
+from clientctl.arguments.key_ranges import Data, key_range, to_bytes
 from clientctl.config import (
     FOLDER_DISTANCES,
     FOLDER_ENTRIES,
@@ -25,6 +25,7 @@ from clientctl.config import (
 from clientctl.connection.pagination import key_beyond
 from clientctl.keys import Keys
 from clientctl.requests import range_request, txn_request
+from raftd.shared.etcd.key_ranges import prefix_end
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse
 

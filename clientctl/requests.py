@@ -9,9 +9,9 @@ from typing import Literal, Protocol, SupportsIndex, TypeVar
 
 from clientctl.arguments.key_ranges import Data as Data
 from clientctl.arguments.key_ranges import key_range as key_range
-from clientctl.arguments.key_ranges import prefix_end as prefix_end
 from clientctl.arguments.key_ranges import to_bytes as to_bytes
 from clientctl.config import TXN_NESTING_MAX
+from raftd.shared.etcd.key_ranges import prefix_end as prefix_end
 from raftd.shared.etcd.transactions import is_read_only as is_read_only  # part of this module's API
 from raftd.shared.pb.rpc_pb2 import (
     Compare,

@@ -40,7 +40,7 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Network
     """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this machine
     and the plaintext `networks`."""
     from clientctl.arguments import flags_and_toml
-    from raftd.shared.tls.options import is_loopback
+    from raftd.shared.settings.loopback import is_loopback
 
     for endpoint in endpoints:
         scheme = scheme_of(endpoint)
@@ -75,7 +75,8 @@ def certificate_flaws(tls: Tls) -> list[str]:
     """Return why raftd refuses the client's certificate although etcd accepts it."""
     if not tls.cert:
         return []
-    from raftd.shared.tls.loader import CertificateRefused, flaws_of_caller
+    from raftd.shared.tls.files import CertificateRefused
+    from raftd.shared.tls.loader import flaws_of_caller
 
     try:
         return flaws_of_caller(Path(tls.cacert) if tls.cacert else None, Path(tls.cert))
@@ -116,7 +117,8 @@ class Credentials:
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)
 
     def _read(self) -> "TlsCredentials":
-        from raftd.shared.tls.loader import CertificateRefused, load_caller
+        from raftd.shared.tls.files import CertificateRefused
+        from raftd.shared.tls.loader import load_caller
 
         tls = self._tls
         if bool(tls.cert) != bool(tls.key):

@@ -188,11 +188,6 @@ make_release() {
     [[ ! -d $here/../docs ]] || cp --recursive --no-preserve=mode "$here/../docs" "$share"
     # The machine gets the manual, without the programs that write it.
     rm -rf "$share"/docs/{generators,__init__.py,__pycache__}
-    # renew-certificates.sh needs this module, also after a rollback with --wheel.
-    if ! grep -qF raftd_python/certificate_files.py "$1"; then
-        [[ -d $here/../clientctl ]] || fail "$1 is of an earlier release; install it with that release's install.sh"
-        cp --recursive --no-preserve=mode "$here/../clientctl" "$share"
-    fi
     touch "$base/releases/$release/complete"
 }
 

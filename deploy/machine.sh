@@ -78,7 +78,7 @@ check_folder() {
 configure() {
     allow_renewal || return
     [[ $1 || -e $configuration/backup.env ]] || return 0
-    "$base/venv/bin/python" -I -m clientctl.machines.receiver "$root" "$1"
+    "$base/venv/bin/python" -I -m clientctl.tools.machines.raftd_python.receiver "$root" "$1"
 }
 
 # Stops and disables the services, and removes all releases. Data and configuration stay.

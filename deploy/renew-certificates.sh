@@ -18,13 +18,11 @@ readonly interpreter
 send() {
     local extended
     extended=$("$clientctl" certs extend --dir "$@")
-    "$interpreter" -I -m clientctl.machines.renewal "$1" <<<"$extended"
+    "$interpreter" -I -m clientctl.tools.machines.renewal "$1" <<<"$extended"
 }
 
 receive() {
-    # For a wheel that is too old to have this module, install.sh has put its source beside this script.
-    cd "$(dirname "$0")"
-    "$interpreter" -E -s -m clientctl.tools.machines.raftd_python.certificate_files "$1/tls" "$1/operator"
+    "$interpreter" -I -m clientctl.tools.machines.raftd_python.certificate_files "$1/tls" "$1/operator"
 }
 
 case ${1:-} in

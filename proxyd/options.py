@@ -15,10 +15,10 @@ from raftd.shared.settings.configuration import (
     host_port,
     listing,
     option,
-    port_if_any,
     problem_of,
-    retired,
 )
+from raftd.shared.settings.hosts import split_address
+from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.settings.networks import Networks, parse_networks
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
@@ -30,7 +30,6 @@ from raftd.shared.tls.options import (
     client_port_files,
     dialed_url_problems,
     file_option,
-    is_loopback,
     metrics_url_problems,
     url_problems,
 )
@@ -84,9 +83,6 @@ class ProxyConfiguration(TlsConfiguration):
         "Address to serve clients on; port 0 picks a free one.",
         "HOST:PORT",
         default="127.0.0.1:2379",
-    )
-    stream_port: int | None = retired(
-        "stream-port", port_if_any, "streams use the port of --listen-addr.", "PORT"
     )
     listen_http_addr: str = option(
         "listen-http-addr",
@@ -175,6 +171,7 @@ class ProxyConfiguration(TlsConfiguration):
         return self.restricted(files)
 
     def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
+        yield from super().problems(invalid)
         if "listen-addr" not in invalid:
             yield from self._address_problems()
         yield from problem_of(lambda: check_audit_log(self.audit_log))
@@ -201,7 +198,7 @@ class ProxyConfiguration(TlsConfiguration):
                 "listen-addr", urls, SERVER_TLS, self.plaintext_networks, has_certificates=False
             )
         yield from metrics_url_problems(self.listen_metrics_urls, has_certificates=serves_tls)
-        is_exposed = self.listen_http_addr and not is_loopback(self.listen_http_addr.rpartition(":")[0])
+        is_exposed = self.listen_http_addr and not is_loopback(split_address(self.listen_http_addr)[0])
         if is_exposed and not self.plaintext_networks:
             yield (
                 f"--listen-http-addr {self.listen_http_addr}: the gateway has no TLS, so it serves on "

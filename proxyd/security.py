@@ -11,8 +11,9 @@ from raftd.shared.lineage import CLUSTER_METADATA
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
+from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role
-from raftd.shared.tls.loader import CertificateRefused, Usage
+from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS

@@ -27,6 +27,7 @@ from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.process import daemon
 from raftd.shared.process.http_server import serve_http
+from raftd.shared.settings.hosts import join_address, split_address
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.server.balancer import Balancer
@@ -51,8 +52,8 @@ async def run(
     security.clients.warn_if_unrestricted()
     process.on_reload.append(security.reload)
     port, successor = await _serve(configuration, process, security, None, task_status.started)
-    host, _, _ = configuration.listen_addr.rpartition(":")
-    configuration = replace(configuration, listen_addr=f"{host}:{port}")
+    host, _ = split_address(configuration.listen_addr)
+    configuration = replace(configuration, listen_addr=join_address(host, port))
     while not process.shutdown_requested.is_set():
         structlog.get_logger().warning("the cluster was replaced by another one: restarting with the new one")
         _, successor = await _serve(configuration, process, security, successor, lambda port: None)
@@ -121,8 +122,8 @@ async def _serve(
                 balancer=proxy.balancer,
             )
             (port,) = await serving.start(bind, [configuration.listen_addr], services)
-            host, _, _ = configuration.listen_addr.rpartition(":")
-            address = proxy.siblings.own_address = f"{host}:{port}"
+            host, _ = split_address(configuration.listen_addr)
+            address = proxy.siblings.own_address = join_address(host, port)
             log.info("serving", clients=address, endpoints=",".join(configuration.endpoints))
             if configuration.siblings_dir is not None:
                 await _join_siblings(serving, proxy)
@@ -164,8 +165,8 @@ async def _serve_json(
     """Start to serve the JSON API on a port of its own."""
     bind = partial(serve_http, admission=proxy.admission, admits=security.plaintext_clients.admits_address)
     port = await serving.start(bind, gateway, address, process.shutdown_requested.wait, SHUTDOWN_STREAMS_S)
-    host, _, _ = address.rpartition(":")
-    structlog.get_logger().info("serving JSON", clients=f"http://{host}:{port}")
+    host, _ = split_address(address)
+    structlog.get_logger().info("serving JSON", clients=f"http://{join_address(host, port)}")
 
 
 async def _end_streams(users: UserProxies, successor: Successor | None) -> None:

@@ -120,7 +120,6 @@ class UserProxy:
             endpoints=self._links,
             nodes=self.nodes,
             warnings=lambda: security.warnings() if security else [],
-            backup_age=backup_age,
         )
         return [
             self.kv.service(),

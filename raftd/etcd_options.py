@@ -9,9 +9,6 @@ from typing import Final
 
 from raftd.shared.settings.sources import Foreign
 
-ETCD_TOKEN_TTL_S: Final = 300
-"""The default of --auth-token-ttl in etcd."""
-
 _OWN_TRANSPORT = "the transport has its own limits"
 _OWN_LOGS = "the log goes to standard error"
 _OWN_STORE = "the tables are flushed and compacted differently"
@@ -64,7 +61,7 @@ ETCD: Final = Foreign(
     lacks=frozenset(
         {
             *("restore", "bump-revision", "mark-compacted", "verify-data", "rejoin-if-removed"),
-            *("client-stream-port", "peer-stream-port", "plaintext-networks", "root-password"),
+            *("plaintext-networks", "root-password"),
         }
     ),
     subcommands={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},

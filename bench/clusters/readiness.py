@@ -14,6 +14,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dial
 from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status, needs_sign_in
 from raftd.shared.pb import health_pb2, rpc_pb2
+from raftd.shared.settings.hosts import split_address
 
 CALL_TIMEOUT_S = 1.0
 RETRY_DELAY_S = 0.05
@@ -60,10 +61,9 @@ async def until_reads_served(address: str, dial: Dial = dial) -> float:
 
     The port is first polled with plain TCP connections, which retry faster than a channel's backoff.
     """
-    host, _, port = address.rpartition(":")
     while True:
         try:
-            stream = await trio.open_tcp_stream(host.strip("[]"), int(port))
+            stream = await trio.open_tcp_stream(*split_address(address))
         except OSError:
             await trio.sleep(LISTEN_RETRY_S)
             continue

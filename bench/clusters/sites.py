@@ -11,6 +11,7 @@ from typing import Final
 from bench.clusters import programs
 from bench.clusters.records import ClusterRecord, ProxyRecord
 from raftd.shared.process.ports import PortGuard
+from raftd.shared.settings.hosts import split_address
 
 DEFAULT_TIMERS_UP_TO_MS: Final = 75
 """For longer round trips the nodes get the timers that the manual advises."""
@@ -31,7 +32,7 @@ def relay_ports(nodes: int, guard: PortGuard) -> tuple[int, ...]:
 def spread(cluster: ClusterRecord, round_trip_ms: float, ports: Sequence[int]) -> ClusterRecord:
     """Return the cluster with this round trip between any two sites. `ports` are from `relay_ports`."""
     urls = [node.peer_url for node in cluster.nodes] + [node.client_url for node in cluster.nodes[1:]]
-    relays = {url.rpartition(":")[2]: str(port) for url, port in zip(urls, ports, strict=True)}
+    relays = {str(split_address(url)[1]): str(port) for url, port in zip(urls, ports, strict=True)}
 
     def relayed(addresses: str) -> str:
         return re.sub(r"(?<=:)\d+", lambda port: relays.get(port[0], port[0]), addresses)

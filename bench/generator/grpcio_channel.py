@@ -25,6 +25,8 @@ _OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),  # or channels to one server would share a connection
     ("grpc.enable_http_proxy", 0),
 )
+_NOT_CONNECTED: Final = ("failed to connect to all addresses", "errors resolving ")
+"""How grpcio's own failures to connect begin."""
 
 
 class GrpcioChannel:
@@ -52,9 +54,12 @@ class GrpcioChannel:
             text = error.details() or ""
             trailers = {trailer.key: str(trailer.value) for trailer in error.trailing_metadata() or ()}
             outcome = OUTCOMES_BY_TEXT.get(trailers.get(OUTCOME_TRAILER, ""))
-            # grpcio words its own failures to connect as earlier releases do.
             status = received_status(error.code().value[0], text, trailers.get(REASON_TRAILER, ""))
-            is_not_done = status.reason in NOT_SENT_REASONS or outcome is Outcome.NOT_DONE
+            is_not_done = (
+                status.reason in NOT_SENT_REASONS
+                or text.startswith(_NOT_CONNECTED)
+                or outcome is Outcome.NOT_DONE
+            )
             raise status.with_outcome(Outcome.NOT_DONE if is_not_done else None) from None
 
 

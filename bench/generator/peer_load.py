@@ -1,8 +1,7 @@
 """Runs an external load generator that speaks etcd's protocol, and parses its results.
 
-Two kinds are supported, distinguished by the command's name: etcd's own `benchmark`, which prints text, and
-any other program that takes etcdload's flags (-endpoints -op -clients -seconds -size -keys -timeout) and
-prints a line of JSON. Open loops use `benchmark` (puts only), or another program if its -help lists -rate.
+It takes etcdload's flags (-endpoints -op -clients -seconds -size -keys -timeout), and prints a line of JSON.
+Open loops use it only if its -help lists -rate.
 """
 
 import json
@@ -12,15 +11,13 @@ import shutil
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import trio
 
-from bench.config import PEER_LOAD_GRACE_S, PEER_LOAD_HELP_S, PEER_LOAD_TOTAL_MIN
-from bench.generator.keys import key_at
+from bench.config import PEER_LOAD_GRACE_S, PEER_LOAD_HELP_S
 from bench.generator.processes import LoadFailed
-from bench.generator.workload import Consistency, Operation, Workload
+from bench.generator.workload import Workload
 from bench.model.common import COMMON_PERCENTILES, Latencies
 
 
@@ -44,9 +41,7 @@ class PeerLoad:
         self._argv = shlex.split(command)
         if not self._argv or shutil.which(self._argv[0]) is None:
             raise LoadFailed(f"--peer-load: no program {self._argv[0] if self._argv else repr(command)}")
-        self._is_benchmark = Path(self._argv[0]).name.startswith("benchmark")
-        self._flags = ["-rate"] if self._is_benchmark else self._flags_in_help()
-        self._reached: dict[tuple[Operation, Consistency, int, bool], float] = {}
+        self._flags = self._flags_in_help()
 
     def _flags_in_help(self) -> list[str]:
         try:
@@ -67,36 +62,16 @@ class PeerLoad:
         self._argv += flags
 
     def can(self, workload: Workload) -> bool:
-        """True if the generator supports this workload; not all support an open loop, or a mix."""
-        if self._is_benchmark and workload.operation == "mixed":
-            return False
-        if workload.rate is None:
-            return True
-        return "-rate" in self._flags and (workload.operation == "put" or not self._is_benchmark)
+        """True if the generator supports this workload; not all support an open loop."""
+        return workload.rate is None or "-rate" in self._flags
 
-    @property
-    def knows_operations(self) -> bool:
-        """True if it supports operations other than puts and gets."""
-        return not self._is_benchmark
-
-    async def run(
-        self, workload: Workload, expected_ops_per_s: float, *, peer: bool, operation: str = ""
-    ) -> PeerFigures:
-        """Run `workload`, with `operation` instead of its own if given. For generators that take an operation
-        count instead of a duration, the count is based on their last rate against the same cluster (`peer` or
-        ours), or else on `expected_ops_per_s`. Raises LoadFailed."""
+    async def run(self, workload: Workload, *, operation: str = "") -> PeerFigures:
+        """Run `workload`, with `operation` instead of its own if given. Raises LoadFailed."""
         assert workload.seconds is not None
-        if not self._is_benchmark:
-            arguments = _etcdload_arguments(workload, operation)
-            if workload.rate is not None and "-poisson" in self._flags:
-                arguments.append("-poisson")
-            return parse_etcdload(await self._output(arguments, workload.seconds))
-        kind = (workload.operation, workload.consistency, workload.clients, peer)
-        expected = workload.rate or self._reached.get(kind, expected_ops_per_s)
-        total = max(PEER_LOAD_TOTAL_MIN, int(expected * workload.seconds))
-        figures = parse_benchmark(await self._output(_benchmark_arguments(workload, total), workload.seconds))
-        self._reached[kind] = figures.ops_per_s
-        return figures
+        arguments = _etcdload_arguments(workload, operation)
+        if workload.rate is not None and "-poisson" in self._flags:
+            arguments.append("-poisson")
+        return parse_etcdload(await self._output(arguments, workload.seconds))
 
     async def _output(self, arguments: Sequence[str], seconds: float) -> str:
         argv = [*self._argv, *arguments]
@@ -133,27 +108,6 @@ def _etcdload_arguments(workload: Workload, operation: str) -> list[str]:
     ]
 
 
-def _benchmark_arguments(workload: Workload, total: int) -> list[str]:
-    connections = min(workload.clients, 100)
-    common = [
-        f"--endpoints={','.join(workload.endpoints)}",
-        f"--conns={max(connections, 1)}",
-        f"--clients={workload.clients}",
-    ]
-    if workload.operation == "put":
-        return [
-            *common,
-            "put",
-            f"--total={total}",
-            f"--key-size={len(key_at(0))}",
-            f"--val-size={workload.value_size}",
-            f"--key-space-size={workload.key_space}",
-            *((f"--rate={workload.rate:.0f}",) if workload.rate is not None else ()),
-        ]
-    consistency = "s" if workload.consistency == "serializable" else "l"
-    return [*common, "range", key_at(0).decode(), f"--total={total}", f"--consistency={consistency}"]
-
-
 def parse_etcdload(output: str) -> PeerFigures:
     """Parse one line of JSON. Raises LoadFailed."""
     try:
@@ -169,25 +123,3 @@ def parse_etcdload(output: str) -> PeerFigures:
         )
     except (ValueError, KeyError, IndexError, TypeError, AttributeError) as error:
         raise LoadFailed(f"--peer-load printed no line of JSON as etcdload does: {error!r}") from None
-
-
-def parse_benchmark(output: str) -> PeerFigures:
-    """Parse the summary of etcd's benchmark tool. Raises LoadFailed."""
-    rate = re.search(r"Requests/sec:\s*([\d.]+)", output)
-    took = re.search(r"Total:\s*([\d.]+) secs", output)
-    if rate is None or took is None:
-        raise LoadFailed("--peer-load printed no summary as etcd's benchmark does")
-    latency: Latencies = dict.fromkeys(COMMON_PERCENTILES)
-    for percent, seconds in re.findall(r"([\d.]+)% in ([\d.]+) secs", output):
-        for name in latency:
-            if name == "p" + percent.replace(".", ""):
-                latency[name] = float(seconds) * 1000
-    if slowest := re.search(r"Slowest:\s*([\d.]+) secs", output):
-        latency["max"] = float(slowest[1]) * 1000
-    errors = {
-        text.strip(): int(count)
-        for count, text in re.findall(
-            r"^\s*\[(\d+)\]\s+(.+)$", output.partition("Error distribution:")[2], re.M
-        )
-    }
-    return PeerFigures(round(float(rate[1]) * float(took[1])), float(rate[1]), latency, errors)

@@ -25,10 +25,11 @@ from clientctl.tools.machines.observe.preflight import server_unit
 from clientctl.tools.machines.ssh.logins import Logins, logins
 from clientctl.tools.machines.system_python import faults
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.members.reconciliation import Blocked, until_healthy
+from clientctl.tools.members.reconciliation import until_healthy
+from clientctl.tools.members.steps import Blocked
 from raftd.shared.tls.identity import Role
 
-_BENCH = "/opt/raftd/venv/bin/bench"
+_BENCH = "/opt/raftd/venv/bin/raftd-bench"
 
 
 class Order(NamedTuple):
@@ -100,7 +101,7 @@ class _Run:
         if not output.startswith("{"):
             if self._is_interrupted:
                 raise Refused("interrupted before anything was measured")
-            raise Refused(f"raftd-bench has failed on {client.name}; upgrade it if it is an older release")
+            raise Refused(f"raftd-bench has failed on {client.name}")
         if order.faults and not self._is_interrupted:
             try:
                 self._until_spare_member()

@@ -93,7 +93,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
         request = encode_request([batch_of_puts(first, puts, random)])
         (batch,) = timed("decode", partial(batches_of, request))
         timed("check", partial(check_and_submit, batch))
-        timed("encode", partial(proposals.propose, cast(Raft, raft), 1, logs_write_sets=True))
+        timed("encode", partial(proposals.propose, cast(Raft, raft), 1))
         if number == 0:  # a session's first entry is not evaluated ahead
             written = Written(SESSION, batch.sequences, 2)
             proposals.on_applied(

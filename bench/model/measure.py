@@ -3,8 +3,7 @@
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
-from bench.model.cluster import Cluster as Cluster
-from bench.model.cluster import Server as Server
+from bench.model.cluster import Cluster
 from bench.model.common import Document
 from bench.model.failover import FaultFigures
 from bench.model.load import LoadFigures

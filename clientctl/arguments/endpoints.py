@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from raftd.shared.settings.hosts import checked_host
+from raftd.shared.settings.hosts import checked_address, split_address
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.systems import refuse_on_windows
 
@@ -32,26 +32,29 @@ def parse_endpoint(text: str) -> str:
         address = f"127.0.0.1{address}"
     if problem := _problem_of(address):
         raise ValueError(f"endpoint {text!r}: {problem}")
-    host, _, port = address.rpartition(":")
     try:
-        return f"{checked_host(host)}:{port}"
+        return checked_address(address)
     except ValueError:
+        host, _ = split_address(address)
         raise ValueError(f"endpoint {text!r}: {host!r} is neither a host name nor an IP address") from None
 
 
 def _problem_of(address: str) -> str:
     """Return why an address is not a valid HOST:PORT, or "" if it is valid."""
-    host, _, port = address.rpartition(":")
     if len(address.split()) > 1:
         return "expected HOST:PORT; separate several by commas"
     if "/" in address:
         return "expected HOST:PORT, without a path"
-    if not host or address.endswith("]"):
+    if ":" not in address[1:] or address.endswith("]"):
         missing = "port" if address.strip(":") == address else "host"
         return f"expected HOST:PORT; the {missing} is missing" if address else "expected HOST:PORT"
-    if not port.isascii() or not port.isdecimal() or not 0 < int(port) < 65536:
-        return f"{port!r} is not a port"
-    if ":" in host and not (host.startswith("[") and host.endswith("]")):
+    try:
+        host, port = split_address(address)
+    except ValueError as error:
+        return str(error)
+    if not port:
+        return "'0' is not a port"
+    if ":" in host and not address.startswith(f"[{host}]"):
         return "an IPv6 address is written [ADDRESS]:PORT"
     return ""
 
@@ -65,7 +68,7 @@ def scheme_of(text: str) -> str:
 def host_of(text: str) -> str:
     """Return the host of an endpoint, without the brackets of an IPv6 address. Raises ValueError."""
     address = parse_endpoint(text)
-    return "localhost" if socket_path(address) else address.rpartition(":")[0].strip("[]")
+    return "localhost" if socket_path(address) else split_address(address)[0]
 
 
 def listed(endpoints: Sequence[str]) -> tuple[str, ...]:

@@ -1,6 +1,6 @@
 """Converts keys and key ranges to the form used in etcd's requests."""
 
-from raftd.shared.etcd.key_ranges import prefix_end as prefix_end
+from raftd.shared.etcd.key_ranges import prefix_end
 
 Data = bytes | str
 

@@ -43,7 +43,7 @@ def read_line() -> str:
 
 def checked(password: str) -> str:
     """Raise click's UsageError if a password seems to have been saved in the wrong encoding."""
-    # UTF-16 without a byte-order mark can be valid UTF-8, but then contains control characters.
+    # Text in a wider encoding can be valid UTF-8, but then contains control characters.
     if not is_text(password) or min(password.expandtabs()) < " ":
         raise click.UsageError("the password is not UTF-8 text, or has control characters; save it as UTF-8")
     return password

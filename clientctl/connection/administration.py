@@ -38,7 +38,6 @@ from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
 from raftd.shared.discovery.server_check import WrongCluster, WrongServer
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.lineage import Lineage
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.rpc_pb2 import (
@@ -274,22 +273,12 @@ class Administration:
         """Tell the server at `endpoint` how far the backup is behind, for `clientctl doctor` and a proxy's
         status page, with the time of its oldest restore point, the space that its volume lacks, and its size.
         Needs an administrator's rights."""
-        from raftd.shared.pb import auth_pb2
-
         report = usage_pb2.BackupAgeReport(
             age_ms=age_ms, oldest_ms=oldest_ms, missing_bytes=missing_bytes, space=space
         )
         try:
             async with dial_endpoint(self._dial, endpoint) as link:
-                try:
-                    await link.unary(_USAGE["ReportBackupAge"], report, timeout=self._timeout)
-                except Status as status:
-                    # An earlier release lacks the method, and with TLS it denies unknown methods.
-                    if status.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):
-                        raise
-                    method = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
-                    request, metadata = auth_pb2.AuthStatusRequest(), {BACKUP_AGE_METADATA: str(age_ms)}
-                    await link.unary(method, request, timeout=self._timeout, metadata=metadata)
+                await link.unary(_USAGE["ReportBackupAge"], report, timeout=self._timeout)
         except Status as status:
             raise not_done_error(status) from None
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from clientctl.arguments.key_ranges import prefix_end as increment_last_byte
 from clientctl.arguments.key_ranges import to_bytes as to_bytes
+from raftd.shared.etcd.key_ranges import prefix_end as increment_last_byte
 
 __all__ = ["increment_last_byte", "lease_to_id", "to_bytes"]
 

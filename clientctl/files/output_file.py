@@ -127,7 +127,7 @@ class OutputFile:
             os.fsync(self._descriptor)
             if not self._claim(self._temporary):
                 raise OSError(errno.EBUSY, "another program is writing it as well", str(self._path))
-            _move_into_place(self._temporary, self._target)
+            move_into_place(self._temporary, self._target)
         finally:
             self.discard()
 
@@ -163,7 +163,8 @@ def _is_regular(path: Path) -> bool:
         return True
 
 
-def _move_into_place(temporary: Path, target: Path) -> None:
+def move_into_place(temporary: Path, target: Path) -> None:
+    """Replace `target` by a complete file that has been synced, atomically and durably. Raises OSError."""
     try:
         temporary.replace(target)
     except OSError as error:
@@ -171,12 +172,12 @@ def _move_into_place(temporary: Path, target: Path) -> None:
             raise
         # The file is bind-mounted into a container, so only its content can be replaced.
         shutil.copyfile(temporary, target)
-        _sync(target)
+        sync(target)
     else:
-        _sync(target.parent)
+        sync(target.parent)
 
 
-def _sync(path: Path) -> None:
+def sync(path: Path) -> None:
     """Make a file's content or a directory's entries durable, where the system offers a way."""
     if IS_WINDOWS:
         return

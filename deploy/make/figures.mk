@@ -18,7 +18,7 @@ GENERATORS = command_times large_store long_steps nginx_hop queues
 ARGUMENT_command_times = $(COMPILED_BIN)/clientctl
 ARGUMENT_large_store = $(COMPILED_BIN)
 ARGUMENT_nginx_hop = $(COMPILED_BIN)/raftd-bench
-COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
+COMPARE = raftd-bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
 # A flush comes after ten seconds at the latest, so each run of the main set includes one.
 PRODUCTION = --production --sync-delay 2 --seconds 10
 IN_README = --task 'put, 64 clients' --task 'put, 200 per second'

@@ -21,7 +21,7 @@ import trio
 
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
-from proxyd.cluster.node_view import NodeView as NodeView
+from proxyd.cluster.node_view import NodeView
 from proxyd.cluster.succession import ServedCluster, Sighting, Sightings, judge_foreign, sightings_after
 from raftd.shared.backlog import Backlog
 from raftd.shared.limits import LEADERLESS_TIMEOUTS, TABLE_HEARTBEAT_S

@@ -6,9 +6,10 @@ from typing import Final
 
 import trio
 
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.nearest import EQUALLY_NEAR_S
 from proxyd.cluster.node_link import NodeLink
+from proxyd.cluster.node_view import NodeView
 
 SPILL_OVER_S: Final = 0.002
 """Reads spill over to the next node while they queue for this much longer than the detour would take."""

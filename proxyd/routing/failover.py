@@ -8,7 +8,8 @@ from typing import Final, TypeVar
 import trio
 
 from proxyd import config
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.node_view import NodeView
 from proxyd.routing.deadlines import timeout_error
 from raftd.shared import errors
 from raftd.shared.errors import Status

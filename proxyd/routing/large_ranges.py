@@ -14,9 +14,10 @@ from typing import Final
 
 import trio
 
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
 from proxyd.cluster.node_selection import NodeSelector
+from proxyd.cluster.node_view import NodeView
 from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.failover import with_failover

@@ -20,9 +20,10 @@ from typing import Final
 import trio
 
 from proxyd import config
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.node_selection import NodeSelector
+from proxyd.cluster.node_view import NodeView
 from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.failover import next_node, pause
@@ -393,7 +394,7 @@ class Reads:
 
 
 def _is_too_large(result: ReadResult) -> bool:
-    """True if a read needs a call of its own. Earlier releases do not tell the two reasons apart."""
+    """True if a read needs a call of its own."""
     return result.reason in (Reason.FETCH_SEPARATELY, Reason.REPLY_TOO_LARGE)
 
 

@@ -9,9 +9,10 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from clientctl.errors import never_sent
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, HasLinks, NodeLink
 from proxyd.cluster.node_selection import NodeSelector
+from proxyd.cluster.node_view import NodeView
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.failover import pause, with_failover
 from raftd.shared import errors

@@ -16,8 +16,7 @@ from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA, CALLER_METADATA
-from raftd.shared.frontend.backup_age import BackupAge
+from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
 from raftd.shared.pb.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
@@ -45,13 +44,11 @@ class Forwarded:
         endpoints: HasLinks,
         nodes: Nodes,
         warnings: Callable[[], list[str]],
-        backup_age: BackupAge,
     ) -> None:
         self._table = table
         self._endpoints = endpoints
         self._nodes = nodes
         self._warnings = warnings
-        self._backup_age = backup_age
 
     def services(self) -> list[Service]:
         return [
@@ -67,9 +64,7 @@ class Forwarded:
     def _route(self, method: MethodDescriptor) -> _Forward:
         """Return the function that forwards a method. No two services have methods of the same name."""
         match method.name:
-            case "AuthStatus":
-                return self._auth_status
-            case "UserGet" | "UserList" | "RoleGet" | "RoleList":
+            case "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList":
                 return self._nodes.ask_any
             case "Alarm" | "Hash" | "HashKV" | "Defragment" | "Downgrade":
                 return self._nodes.ask_leader
@@ -101,13 +96,6 @@ class Forwarded:
 
     async def _authenticate(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_as(method, request, {CALLER_METADATA: call.peer}, call.deadline)
-
-    async def _auth_status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        report = {key: value for key, value in call.metadata.items() if key == BACKUP_AGE_METADATA}
-        metadata = {**(self._nodes.on_behalf_of(call) or {}), **report}
-        reply = await self._nodes.ask_as(method, request, metadata or None, call.deadline)
-        self._backup_age.record_legacy(call.metadata)  # the node has checked the caller
-        return reply
 
     async def _status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         reply = await self._nodes.ask_leader(method, request, call)

@@ -17,7 +17,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import table_pb2, usage_pb2
 from raftd.shared.reasons import Reason
-from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve

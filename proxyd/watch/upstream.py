@@ -15,9 +15,10 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.dial import WATCH
-from proxyd.cluster.leader_table import LeaderTable, NodeHealth, NodeView
+from proxyd.cluster.leader_table import LeaderTable, NodeHealth
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from proxyd.cluster.node_selection import NodeSelector, Rank
+from proxyd.cluster.node_view import NodeView
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import timeout_error
 from proxyd.watch.events import Fragments, is_whole

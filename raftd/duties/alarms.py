@@ -3,8 +3,7 @@ all writes while it is unknown which members' data is correct (`raftd.duties.cor
 
 Each member monitors its own disk and reports to the leader periodically, and at once on a change. The reply
 lists all members with alarms, so that every node can show them and is prepared to become leader. Alarms are
-not in the log: they are local conditions, and applying an entry must not depend on them. Releases that lack
-this call have no alarms. For members that send no vitals, it also carries the ailments.
+not in the log: they are local conditions, and applying an entry must not depend on them.
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
 that received the request.
@@ -46,10 +45,6 @@ CLUSTER_WIDE: Final = 0
 FIRST_REPORTS_S: Final = ATTEMPT_S / 2
 """How long a leader that has just started waits for the other voters to report their alarms."""
 
-NO_SUCH_CALL = (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED)
-"""The status codes from releases without alarms; the second occurs with TLS. Those releases log every such
-call as refused."""
-
 
 class Alarms:
     """`own` is this member's NOSPACE alarm, and `own_data` its CORRUPT alarm. `compacts` means that history
@@ -79,8 +74,6 @@ class Alarms:
         self._others_corrupt: dict[int, float] = {}
         self._undecided: dict[int, float] = {}
         """The members whose verdict is UNDECIDED, with expiry times. Known only to the leader."""
-        self._older_leader = (0, 0)
-        """The id and term of the last leader whose release lacks the alarm call."""
         self._reporters: set[int] = set()
         """The members that have reported to this node, while it does not know the alarms yet."""
         self._reports_due_at = math.inf
@@ -173,26 +166,14 @@ class Alarms:
         async with self._exchanging:
             state = self._node.soft_state
             if state.leader is not None and not self._node.is_leader:
-                await self._report(state.leader, state.term)
+                await self._report(state.leader)
         self._publish()
 
-    async def _report(self, leader: int, term: int) -> None:
-        if (leader, term) == self._older_leader:
-            return
+    async def _report(self, leader: int) -> None:
         own_id = self._node.node_id
-        report = self._own_alarms()
         try:
-            reply = await self._links.alarm(leader, report, trio.current_time() + ATTEMPT_S)
-            if report.keeps_common and not reply.not_leader and CLUSTER_WIDE not in reply.raised:
-                # The leader runs an earlier release, which has only per-member alarms.
-                self._holds_cluster_wide = False
-                self.own.set_manually(raised=True)
-                report = self._own_alarms()
-                reply = await self._links.alarm(leader, report, trio.current_time() + ATTEMPT_S)
+            reply = await self._links.alarm(leader, self._own_alarms(), trio.current_time() + ATTEMPT_S)
         except Status as failed:
-            if failed.code in NO_SUCH_CALL:
-                self._older_leader = leader, term
-                self._node.gates.alarms_known.set()
             log.debug("could not report alarms to the leader", reason=failed.text)
             return
         if not reply.not_leader:
@@ -202,9 +183,6 @@ class Alarms:
             self._others_on_reserve = {member: until for member in reply.on_reserve if member != own_id}
             self._others_cluster_wide = {}
             self._node.gates.alarms_known.set()
-            if not self._links.knows_vitals(leader):
-                self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments), {})
-                self._node.health.note_majority_slow(reply.is_quorum_slow)
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(
@@ -215,7 +193,6 @@ class Alarms:
             is_on_reserve=self.own.is_on_reserve,
             verdict=self.own_data.verdict,
             keeps_common=self._holds_cluster_wide,
-            ailment=self._node.health.ailment,
         )
 
     async def take(self, request: peer_pb2.AlarmRequest) -> peer_pb2.AlarmReply:
@@ -234,8 +211,6 @@ class Alarms:
         elif not self._node.is_leader:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
-            if not self._links.knows_vitals(request.sender):
-                self._node.health.note_report(request.sender, request.ailment)
             until = awake_time() + config.ALARM_TTL_S
             for alarms, is_raised in (
                 (self._others, request.is_raised),
@@ -254,14 +229,8 @@ class Alarms:
                 with trio.move_on_after(FIRST_REPORTS_S):  # the sender takes the reply for complete
                     await self._node.gates.alarms_known.wait()
         self._publish()
-        health = self._node.health
         return peer_pb2.AlarmReply(
-            raised=self.raised(),
-            corrupt=self.corrupt(),
-            on_reserve=self._on_reserve(),
-            healthy=health.healthy_voters(),
-            ailments=health.ailments(),
-            is_quorum_slow=health.is_majority_slow,
+            raised=self.raised(), corrupt=self.corrupt(), on_reserve=self._on_reserve()
         )
 
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:

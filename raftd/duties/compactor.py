@@ -66,14 +66,10 @@ class Compactor:
                 nursery.start_soon(self._compact_by_retention, self._retention)
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
-        # An election and a change of the format level each append an entry, so an idle cluster gets here too.
+        # An election appends an entry, so an idle cluster gets here too.
         self._awaits_pruning = applied.awaits_pruning
-        if applied.compaction_pending or self._is_pruning_due:
+        if applied.compaction_pending or self._awaits_pruning:
             self._wakeup.set()
-
-    @property
-    def _is_pruning_due(self) -> bool:
-        return self._awaits_pruning and self._node.formats.knows_pruning
 
     async def _watch_leadership(self) -> None:
         """Make a new leader resume a compaction that its predecessor started."""
@@ -90,7 +86,7 @@ class Compactor:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
             async with trio.open_nursery() as steps:
-                while node.is_leader and (node.tables.compaction_pending or self._is_pruning_due):
+                while node.is_leader and (node.tables.compaction_pending or self._awaits_pruning):
                     await slots.acquire()
                     await node.reserve.wait_for_space()
                     steps.start_soon(self._propose_step, slots, has_ended := trio.Event())
@@ -110,7 +106,7 @@ class Compactor:
         await trio.sleep(COMPACTION_PAUSE_S)
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
-        kind = Kind.ENABLE_PRUNING if self._is_pruning_due else Kind.COMPACT_STEP
+        kind = Kind.ENABLE_PRUNING if self._awaits_pruning else Kind.COMPACT_STEP
         answer = await execute(self._node, single(kind, b""))
         if not isinstance(answer, Refusal) and answer.code != errors.OK:
             await trio.sleep(HOUSEKEEPING_S)  # back off

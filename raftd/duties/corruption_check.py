@@ -23,7 +23,7 @@ import trio
 
 from raftd.backup.snapshot_writer import write_snapshot
 from raftd.core.quorum import majority
-from raftd.duties.alarms import NO_SUCH_CALL, Alarms
+from raftd.duties.alarms import Alarms
 from raftd.kv.mvcc.hashes import HistoryHash, KeyValueHash
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
@@ -103,8 +103,7 @@ class CorruptionCheck:
                 arrivals = arrived  # only now, since every member has answered
 
     async def compare(self) -> bool:
-        """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered. Does
-        nothing if one runs a release without this call."""
+        """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered."""
         for _ in range(COMPARISON_ATTEMPTS):
             voters, revision = self._node.voters, self._node.revision
             if len(voters) == 1:
@@ -113,7 +112,7 @@ class CorruptionCheck:
                 return True
             answers = await self._collect_hashes(voters, revision)
             failures = {member: answer for member, answer in answers.items() if isinstance(answer, Status)}
-            if any(failed.code in NO_SUCH_CALL for failed in failures.values()) or not self._node.is_leader:
+            if not self._node.is_leader:
                 return False
             hashes = {member: answer for member, answer in answers.items() if not isinstance(answer, Status)}
             is_compacted = any(errors.COMPACTED.matches(failure) for failure in failures.values())

@@ -30,7 +30,7 @@ from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
-from raftd.shared.errors import OK, TIMEOUT, Status
+from raftd.shared.errors import OK, Status
 from raftd.shared.frontend.backend import PENDING_TTL
 from raftd.shared.limits import COMMANDS_AT_ONCE, RETRY_S
 from raftd.shared.log import get_logger
@@ -73,8 +73,6 @@ class Leases:
         """The log's cluster time at the no-op of `_term`, and at the last applied entry."""
         self._has_checkpoint = False
         """True if a checkpoint is known to be applied."""
-        self._may_have_checkpoint = False
-        """True if one is applied, or has been proposed by this node."""
         self._unrecorded: dict[int, None] = {}
         """The leases whose renewals wait for a checkpoint."""
         self._recording: set[int] = set()
@@ -94,12 +92,10 @@ class Leases:
 
     # For this node's services, and for calls forwarded by other nodes.
 
-    async def times(
-        self, ids: Sequence[int], *, renew: bool, deadline: float, takes_pending: bool = False
-    ) -> list[int] | None:
+    async def times(self, ids: Sequence[int], *, renew: bool, deadline: float) -> list[int] | None:
         """Return seconds for each id: with `renew`, the restarted TTL, or 0 for an unknown lease; otherwise
         the remaining time, or -1. Return None if this node is not the leader throughout. Raises Status at the
-        deadline. With `takes_pending`, a renewal whose checkpoint is slow to commit gets `PENDING_TTL`."""
+        deadline. A renewal whose checkpoint is slow to commit gets `PENDING_TTL`."""
         term = self._node.term
         clock = await self._clock_when_loaded(term, deadline)
         if clock is None:
@@ -112,22 +108,20 @@ class Leases:
         if not renew:
             return [clock.remaining_s(lease_id, now_ms) for lease_id in ids]
         ttls = [clock.renew(lease_id, now_ms) for lease_id in ids]
-        if not (clock.has_long_leases and self._uses_checkpoints):
+        if not clock.has_long_leases:
             return ttls
         if pending := clock.unrecorded(ids, renewed_ms):
             self._unrecorded.update(
                 dict.fromkeys(lease_id for lease_id in pending if lease_id not in self._recording)
             )
             self._notify()
-            with trio.move_on_at(trio.current_time() + CHECKPOINT_WAIT_S if takes_pending else deadline):
+            with trio.move_on_at(trio.current_time() + CHECKPOINT_WAIT_S):
                 while pending and clock is self._clock_of(term):
                     await self._changed.wait()
                     pending = clock.unrecorded(pending, renewed_ms)
         # The countdown of a later term may have been loaded before the checkpoint was applied.
         if clock is not self._clock_of(term):
             return None
-        if pending and not takes_pending:
-            raise TIMEOUT.status()
         waiting = set(pending)
         return [PENDING_TTL if lease_id in waiting else ttl for lease_id, ttl in zip(ids, ttls, strict=True)]
 
@@ -231,7 +225,7 @@ class Leases:
             return None
         clock, has_checkpoint = loaded[0]
         if has_checkpoint:
-            self._has_checkpoint = self._may_have_checkpoint = True
+            self._has_checkpoint = True
         # No lease could be renewed while loading, so add that time. Cluster time may go back in a new term.
         clock.postpone(max(0, self._countdown_time_ms() - now_ms - held_ms))
         return clock
@@ -243,12 +237,6 @@ class Leases:
             await changed.wait()
 
     # Checkpoints.
-
-    @property
-    def _uses_checkpoints(self) -> bool:
-        """After the first checkpoint every leader relies on the recorded renewals, so there is no way back,
-        even if a member of an earlier release turns up."""
-        return self._may_have_checkpoint or self._node.formats.knows_checkpoints
 
     async def _checkpoint_when_leading(self, tasks: trio.Nursery) -> None:
         reserve = self._node.reserve
@@ -288,7 +276,7 @@ class Leases:
 
     async def _checkpoint(self, clock: LeaseCountdown, renewed: list[int], recording: set[int]) -> None:
         """Record the cluster time and these renewals, however long the commit takes."""
-        now_ms, self._may_have_checkpoint = self._node.cluster_time_ms(), True
+        now_ms = self._node.cluster_time_ms()
         try:
             result = await execute(
                 self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed)))
@@ -306,7 +294,7 @@ class Leases:
 
     def _next_checkpoint_in_ms(self) -> int:
         """Return the time until an empty checkpoint may be due."""
-        if not self._uses_checkpoints or self._node.reserve.is_in_use:
+        if self._node.reserve.is_in_use:
             return CHECKPOINT_INTERVAL_MIN_MS
         if not self._has_checkpoint:
             return 0

@@ -25,7 +25,6 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, POLL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
-from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
 from raftd.shared.tasks.future import Future
@@ -91,7 +90,7 @@ class MemberChanges:
                 await self._node.soft_state_changed.wait()
             if not self._node.is_leader:
                 continue
-            if self._with_format() == self._membership.cluster or self._links.too_old_for_changes():
+            if self._with_format() == self._membership.cluster:
                 continue
             deadline = trio.current_time() + REQUEST_TIMEOUT_S
             with suppress(Status):  # the next check tries again
@@ -153,7 +152,6 @@ class MemberChanges:
                     self._asked_at[member_id] = trio.current_time()
                 if after == before:
                     return self._reply(member_id)
-                self._check_releases()
                 if change.action == change.REMOVE and member_id == self._node.node_id:
                     await self._transfer_leadership(deadline)
                     break
@@ -281,12 +279,6 @@ class MemberChanges:
             and follower.ticks_since_contact < self._election_timeout_ticks
             and status.commit_index - follower.match_index < CAUGHT_UP_ENTRIES
         ]
-
-    def _check_releases(self) -> None:
-        """Refuse changes while any member runs a release that does not support them."""
-        if old := self._links.too_old_for_changes():
-            text = f"raftd: upgrade {', '.join(old)} first: their release cannot change members"
-            raise Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE)
 
     async def _propose(
         self, payload: bytes, deadline: float

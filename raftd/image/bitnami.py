@@ -8,7 +8,7 @@ from typing import Final
 from raftd.etcd_options import ETCD
 from raftd.options import NodeConfiguration
 from raftd.shared.presence import is_present
-from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.sources import SWITCHED_OFF
 from raftd.shared.settings.variables import value_in_file
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftd.options import NodeConfiguration
 from raftd.shared.presence import is_present
-from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.store.files.directory import DATA_FILE, FORMER_MEMBER_FILE, JOURNAL_FILE, LOG_FILE
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY
 

@@ -84,7 +84,7 @@ class ClientPorts:
         if is_aside:
             services = [service.wrapped(lambda method, start: self._refuse) for service in services]
         streams_max, traffic = configuration.max_concurrent_streams, self._services.metrics.traffic
-        json_routes = routes(services) if configuration.serves_json else {}
+        json_routes = routes(services) if configuration.enable_grpc_gateway else {}
         gateway = Gateway(json_routes, monitoring.health, configuration.allowed_hosts, streams_max, traffic)
         application = ClientPort(gateway, monitoring)
         served, plaintext = configuration.served_client_urls, configuration.plaintext_client_urls

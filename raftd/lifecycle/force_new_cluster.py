@@ -32,6 +32,7 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, Introductions, address_of, clusters_at
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
+from raftd.shared.settings.hosts import split_address
 from raftd.store import (
     ClusterIdentity,
     Member,
@@ -238,9 +239,8 @@ def _reachable_majority(cluster: ClusterIdentity, me: Member, empty: Collection[
 
 def _is_listening(url: str) -> bool:
     """True if the URL accepts TCP connections."""
-    host, _, port = address_of(url).rpartition(":")
     try:
-        with socket.create_connection((host.strip("[]"), int(port)), timeout=config.IDENTIFY_TIMEOUT_S):
+        with socket.create_connection(split_address(address_of(url)), timeout=config.IDENTIFY_TIMEOUT_S):
             return True
     except OSError:
         return False

@@ -7,7 +7,8 @@ from contextlib import suppress
 from raftd.options import NodeConfiguration
 from raftd.security import Security, certificate_problems
 from raftd.shared.settings.configuration import Refused
-from raftd.shared.tls.loader import CertificateRefused, NotValidYet
+from raftd.shared.tls.files import CertificateRefused
+from raftd.shared.tls.loader import NotValidYet
 from raftd.store import StoreRefused
 from raftd.store.files.directory import refuse_etcd_data
 

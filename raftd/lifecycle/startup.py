@@ -6,9 +6,8 @@ transferred and clients moved to the successor → no new calls → running call
 directory closed.
 """
 
-import sys
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
@@ -62,7 +61,6 @@ from raftd.shared.transport.server.listener import check_free
 from raftd.store import (
     Damaged,
     DirectoryReplaced,
-    DiskFull,
     Member,
     Recovered,
     Removed,
@@ -70,7 +68,7 @@ from raftd.store import (
     StoreRefused,
     verify,
 )
-from raftd.store.bulk_load import merge_slice, rewrite
+from raftd.store.bulk_load import rewrite
 from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.limits import LOG_DISK_DIVISOR
 from raftd.store.snapshot import is_ready
@@ -83,9 +81,6 @@ MAX_NAMED_PROBLEMS: Final = 3
 """How many problems of a damaged directory are listed in its one-line error."""
 LEAVE_STORE_S: Final = 30.0
 """How long a node that restarts within its process waits for its reads and its last sync."""
-LAST_MERGE_S: Final = 8.0
-"""How long a stopping node merges its change buffer. With the grace period, that is less than systemd
-waits."""
 
 
 class _Ending(Enum):
@@ -181,30 +176,10 @@ async def _run_once(
     restarts = (has_snapshot or damage.needs_restart) and not daemon.shutdown_requested.is_set()
     if node is not None and not await _has_left_store(node, LEAVE_STORE_S if restarts else 0):
         return _without_closing(node, restarts=restarts)
-    if daemon.shutdown_requested.is_set() and not (has_snapshot or damage.needs_restart):
-        await _merge_change_buffer(store, daemon)
     await trio.to_thread.run_sync(store.close)
     if node is not None and node.is_removed and not damage.is_removed:
         raise Removed(REMOVED_TEXT)
     return _Ending.RESTART if restarts else _Ending.STOPPED
-
-
-async def _merge_change_buffer(store: Store, daemon: Daemon) -> None:
-    """Leave the tables in a form that earlier releases can open too, for the sake of a rollback."""
-    if store.change_buffer.is_empty or store.storage_errors.is_fenced:
-        return
-    daemon.prolong_shutdown(LAST_MERGE_S)
-    deadline = trio.current_time() + LAST_MERGE_S
-    with suppress(DiskFull), store.storage_errors:
-        # The node's last flush may have failed, unseen, and left the store's state ahead of the tables.
-        await trio.to_thread.run_sync(store.undo_flush, abandon_on_cancel=True)
-        while not (store.change_buffer.is_empty or daemon.shutdown_forced) and trio.current_time() < deadline:
-            await trio.to_thread.run_sync(merge_slice, store, abandon_on_cancel=True)
-    if not store.change_buffer.is_empty:
-        log.warning(
-            "the change buffer still has rows, so earlier releases cannot open this directory",
-            remedy=f"before a rollback, run `{sys.executable} -m raftd.lifecycle.rollback {store.directory}`",
-        )
 
 
 async def _check_client_addresses(configuration: NodeConfiguration, store: Store) -> None:

@@ -20,7 +20,6 @@ from raftd import config
 from raftd.core.quorum import majority
 from raftd.core.raft import Raft
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
-from raftd.shared.older_texts import name_of_ailment
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.tasks.awake_clock import awake_time
 
@@ -112,9 +111,9 @@ class Health:
         """True if this member has an ailment that is a fact, and not a judgement of its waits."""
         return not self._own.issubset(_CAUSES)
 
-    def note_report(self, member: int, text: str, name: str = "") -> None:
-        """Record another member's ailment, or that it has none. Earlier releases send no `name`."""
-        self._others[member] = _Report(name or name_of_ailment(text), text, awake_time() + config.ALARM_TTL_S)
+    def note_report(self, member: int, text: str, name: str) -> None:
+        """Record another member's ailment, or that it has none."""
+        self._others[member] = _Report(name, text, awake_time() + config.ALARM_TTL_S)
 
     def note_leaders_view(
         self, healthy: Iterable[int], ailments: Mapping[int, str], names: Mapping[int, str]

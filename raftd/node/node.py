@@ -28,12 +28,10 @@ from raftd.kv.auth.policy import Policy
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import WRITE_SETS_FORMAT
 from raftd.node.applier import Applier
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.contradictions import Contradictions
-from raftd.node.formats import Formats
 from raftd.node.health import Health
 from raftd.node.log_replay import LogReplay
 from raftd.node.proposals import Proposals, Submission
@@ -65,10 +63,6 @@ class Links(Protocol):
     """Sends messages to peers. A message that cannot be sent now is dropped; Raft retransmits."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None: ...
-
-    @property
-    def payload_format(self) -> int:
-        """The newest format of log entries that all members can read."""
 
     def data_bytes_from(self, member: int) -> int: ...
 
@@ -146,7 +140,6 @@ class Node:
         self.gates = WriteGates()
         self.reserve = Reserve(self._cluster_clock)
         self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
-        self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
         self._transfers = Transfers(self.raft, links.data_bytes_from, links.data_bytes_to)
         self.replay = LogReplay(recovered.entries)
@@ -539,8 +532,7 @@ class Node:
         self.applier.report_results()
         self._step_raft()
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
-            logs_write_sets = self._links.payload_format >= WRITE_SETS_FORMAT
-            self.proposals.propose(self.raft, self.cluster_time_ms(), logs_write_sets=logs_write_sets)
+            self.proposals.propose(self.raft, self.cluster_time_ms())
             while self._evaluator.bugs:
                 bug = self._evaluator.bugs.pop()
                 self._log.error("a command could not be evaluated on the leader", exception=bug)

@@ -167,9 +167,9 @@ class Proposals:
         self._forget(submission)
         return True
 
-    def propose(self, raft: Raft, cluster_time_ms: int, *, logs_write_sets: bool) -> None:
+    def propose(self, raft: Raft, cluster_time_ms: int) -> None:
         """Propose the waiting commands, in as few entries as the limits allow. They keep waiting while Raft
-        has too much in flight. `logs_write_sets` means that all members can read write sets.
+        has too much in flight.
 
         Evaluating a command changes the evaluator's state as if the command were in the log already. So Raft
         is asked first whether it would take an entry of this size, and the submissions leave `waiting` only
@@ -191,7 +191,7 @@ class Proposals:
             proposed = self._build_entry(batch, cluster_time_ms)
             deferred = [part.group for part in proposed.deferred]
             users = [part.submission.user for part in proposed.deferred]
-            if logs_write_sets and proposed.write_sets:
+            if proposed.write_sets:
                 payload = encode_payload(cluster_time_ms, deferred, revision or 0, proposed.write_sets, users)
             else:
                 users = proposed.users + users
@@ -398,12 +398,6 @@ async def execute(
         return results
     (fields,) = one_by_one(results)
     return Result(*fields)
-
-
-def refusal_status(refusal: Refusal) -> errors.Status:
-    """Return the client's error for a refusal. The command is certainly not done."""
-    error = errors.TOO_MANY_REQUESTS if refusal is Refusal.OVERLOADED else errors.LEADER_CHANGED
-    return error.not_done()
 
 
 def _answer(submission: Submission, answer: GroupResults | Refusal) -> None:

@@ -16,7 +16,8 @@ class NodeConfiguration(NodeOptions):
         return rules.completed(self)
 
     def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
-        return rules.problems(self, invalid)
+        yield from super().problems(invalid)
+        yield from rules.problems(self, invalid)
 
     def not_obeyed(self) -> dict[str, str]:
         return super().not_obeyed() | rules.unwise(self)

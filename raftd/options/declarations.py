@@ -8,13 +8,12 @@ from pathlib import Path
 from typing import ClassVar, Final, Self
 
 from raftd.duties.retention import Retention, retention
-from raftd.etcd_options import ETCD, ETCD_TOKEN_TTL_S
+from raftd.etcd_options import ETCD
 from raftd.kv.auth.policy import PASSWORD_BYTES_MAX
 from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
 from raftd.options.guide import GUIDE
 from raftd.shared.settings.configuration import (
-    anything,
     boolean,
     choice,
     client_url,
@@ -23,13 +22,10 @@ from raftd.shared.settings.configuration import (
     member_urls,
     option,
     path,
-    port_if_any,
-    retired,
     revision_bump,
     seconds_of,
     text,
 )
-from raftd.shared.settings.sources import SWITCHED_OFF
 from raftd.shared.settings.units import format_duration, parse_duration, parse_size
 from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
@@ -97,6 +93,22 @@ def milliseconds(low: int, high: int) -> Callable[[str], int]:
     return parse
 
 
+def _token_ttl(value: str) -> str:
+    parse_duration(value or "0", "s")
+    return value
+
+
+def _token_kind(value: str) -> str:
+    if value.partition(",")[0] not in ("", "simple", "jwt"):
+        raise ValueError("simple or jwt, followed by their options")
+    _token_ttl(_ttl_option(value))
+    return value
+
+
+def _ttl_option(kind: str) -> str:
+    return kind.partition(",ttl=")[2].partition(",")[0]
+
+
 @dataclass(frozen=True, kw_only=True)
 class NodeOptions(TlsConfiguration):
     """The options of one node, and the values that follow from them. URLs are http://HOST:PORT."""
@@ -136,12 +148,6 @@ class NodeOptions(TlsConfiguration):
         urls,
         "Addresses to serve the other members on.",
         default=("http://127.0.0.1:2380",),
-    )
-    client_stream_port: int | None = retired(
-        "client-stream-port", port_if_any, "streams use the ports of --listen-client-urls.", "PORT"
-    )
-    peer_stream_port: int | None = retired(
-        "peer-stream-port", port_if_any, "streams use the ports of --listen-peer-urls.", "PORT"
     )
     initial_advertise_peer_urls: tuple[str, ...] = option(
         "initial-advertise-peer-urls",
@@ -367,12 +373,8 @@ class NodeOptions(TlsConfiguration):
         default=False,
     )
 
-    enable_grpc_gateway: str = option(
-        "enable-grpc-gateway",
-        anything,
-        "Serve the API as JSON too, under /v3/.",
-        "true|false",
-        default="true",
+    enable_grpc_gateway: bool = option(
+        "enable-grpc-gateway", boolean, "Serve the API as JSON too, under /v3/.", default=True
     )
     root_password: str = option(
         "root-password",
@@ -384,14 +386,14 @@ class NodeOptions(TlsConfiguration):
     )
     auth_token_ttl: str = option(
         "auth-token-ttl",
-        anything,
+        _token_ttl,
         "How long an unused token stays valid; a day at most. A bare number is seconds.",
         "DURATION",
         default="",
     )
     auth_token: str = option(
         "auth-token",
-        anything,
+        _token_kind,
         "etcd's kind of tokens. Only its option ttl=DURATION counts, in place of --auth-token-ttl.",
         "KIND,…",
         default="",
@@ -402,28 +404,13 @@ class NodeOptions(TlsConfiguration):
     @property
     def token_ttl_s(self) -> int:
         """How long an unused token stays valid."""
-        return self._given_token_ttl_s() or ETCD_TOKEN_TTL_S
-
-    def _given_token_ttl_s(self) -> int | None:
-        _, _, of_kind = self.auth_token.partition(",ttl=")
-        try:
-            ttl_s = parse_duration(of_kind.partition(",")[0] or self.auth_token_ttl or "0", "s")
-        except ValueError:
-            return None
+        ttl_s = parse_duration(_ttl_option(self.auth_token) or self.auth_token_ttl or "0", "s")
         return min(math.ceil(ttl_s), TOKEN_S) if ttl_s > 0 else TOKEN_S
-
-    @property
-    def serves_json(self) -> bool:
-        return self.enable_grpc_gateway.lower() in ("", "true", "t", "1", "on", "yes")
 
     def not_obeyed(self) -> dict[str, str]:
         reasons = super().not_obeyed() | dict(self.corrections)
-        if not self.serves_json and self.enable_grpc_gateway.lower() not in ("f", *SWITCHED_OFF):
-            reasons["enable-grpc-gateway"] = "it is neither true nor false, so JSON is not served"
         if self.auth_token.startswith("jwt"):
             reasons["auth-token"] = "tokens are raftd's own, and their time counts from their last use"
-        if self._given_token_ttl_s() is None:
-            reasons["auth-token-ttl"] = f"it is not a duration, so tokens last {ETCD_TOKEN_TTL_S} s"
         return reasons
 
     @property

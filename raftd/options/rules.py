@@ -14,6 +14,7 @@ from raftd import config
 from raftd.options.declarations import ELECTION_TIMEOUT_MAX_MS, PEER_TLS, NodeOptions
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import problem_of
+from raftd.shared.settings.hosts import join_address, split_address
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
@@ -110,9 +111,11 @@ def _with_reachable_client_urls(node: _C) -> _C:
     peer_host = _host_of(node.peer_urls[0])
     if peer_host in (None, *_ANY_HOST) or all(_host_of(url) not in _ANY_HOST for url in node.client_urls):
         return node
-    host = urlsplit(node.peer_urls[0]).netloc.rpartition(":")[0]
+    host, _ = split_address(urlsplit(node.peer_urls[0]).netloc)
     urls = dict.fromkeys(
-        f"{urlsplit(url).scheme}://{host}:{urlsplit(url).port}" if _host_of(url) in _ANY_HOST else url
+        f"{urlsplit(url).scheme}://{join_address(host, urlsplit(url).port or 0)}"
+        if _host_of(url) in _ANY_HOST
+        else url
         for url in node.client_urls
     )
     reason = f"other machines cannot reach its host, so the peer URL's is advertised: {','.join(urls)}"

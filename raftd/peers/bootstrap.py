@@ -15,6 +15,7 @@ import trio
 
 from raftd import config
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
+from raftd.peers.links import OLDEST_LEVEL, too_old_text
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S, RETRY_S, SLOW_INTERVAL_S
@@ -293,6 +294,9 @@ class Introductions:
                 raise FormationRefused(
                     f"nodes {' and '.join(same)} have the same data directory identity: one is a copy"
                 )
+        for name, reply in replies.items():
+            if reply.payload_format < OLDEST_LEVEL:
+                raise FormationRefused(too_old_text(name))
         payload_format = min([PAYLOAD_FORMAT, *(reply.payload_format for reply in replies.values())])
         cluster = form_cluster(self._token, founders, payload_format)
         for name, reply in replies.items():

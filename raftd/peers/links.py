@@ -22,7 +22,7 @@ import trio
 
 from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
-from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, WRITE_SETS_FORMAT
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, PRUNING_FORMAT
 from raftd.peers.codec import MalformedMessage, decode, decode_vitals, encode
 from raftd.shared import errors
 from raftd.shared.errors import NotConnected, Status
@@ -53,33 +53,24 @@ CONTROL_LEASES_MAX: Final = 100
 
 _PROCESS_KEY = "raftd-process"
 _MEMBERS_KEY = "raftd-members"
-"""The index of the sender's latest membership entry. Not sent by releases without membership changes."""
+"""The index of the sender's latest membership entry."""
 
 _ADDRESS_KEY = "raftd-address"
 """The sender's address. A member that was down while its leader was added learns of that only from a
-snapshot, and needs the address to fetch it. Not sent by earlier releases."""
+snapshot, and needs the address to fetch it."""
 
 _PAYLOAD_KEY = "raftd-payload"
 """The newest entry format that the sender can read. If absent, it is `COMMANDS_FORMAT`."""
 
-_COMMANDS_KEY = "raftd-commands"
-"""Present if the sender serves `Peer.Commands`, and "all" if it takes changes of users and tokens there."""
+_CAPABILITIES: Final = {"raftd-commands": "all", "raftd-forks": "true", "raftd-vitals": "true"}
+"""Members of 0.1.0 and 0.2.0 treat a peer without these as an earlier one, and call methods that it lacks."""
 
-_VITALS_KEY = "raftd-vitals"
-"""Present if the sender understands `Vitals`, and serves `Peer.Echo`. Format level 9 does not imply it."""
-
-_READS_KEY = "raftd-reads"
-"""Present if the sender serves `Peer.Read`."""
-
-_PATHS_KEY = "raftd-paths"
-"""Sent instead of `_VITALS_KEY` by early versions of format level 9, which serve `Peer.Echo` too."""
-
-_FORKS_KEY = "raftd-forks"
-"""Present if the sender understands MEMBER_LEFT_OUT. Not sent by earlier releases."""
+OLDEST_LEVEL: Final = PRUNING_FORMAT
+"""The format level of 0.1.0. A peer that reads only older entries is refused."""
 
 FORKS_LEVEL: Final = 8
-"""The cluster's format level is this or higher only if all members send `_FORKS_KEY`. Among earlier releases,
---force-new-cluster keeps the cluster id, so that a member which it has left out seems to be removed."""
+"""A cluster whose stored format level is lower may have been forced by a release that kept the cluster id, so
+that a member which it has left out seems to be removed."""
 
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
@@ -160,24 +151,18 @@ class _Peer:
     """The peer's last reason for refusing this node, so that retries do not log it again."""
     scopes: set[trio.CancelScope] = field(default_factory=set)
     """Cancelled when the peer is removed or changes its address."""
-    knows_changes: bool = True
-    """False if the peer's release does not support membership changes."""
     round_trip_s: float | None = None
     """None until it has been measured."""
     traffic: PeerTraffic = field(default_factory=PeerTraffic)
     priority: int = 0
     arrivals: int = 0
     """The number of times that it has connected."""
-    takes_commands: bool = True
-    """False if the peer's release does not serve `Peer.Commands`."""
-    takes_member_kinds: bool = True
-    serves_echo: bool = True
-    knows_vitals: bool = False
-    """True once the peer has sent `_VITALS_KEY`, or its vitals."""
-    knows_forks: bool = True
-    """False if the peer's release does not send `_FORKS_KEY`."""
     payload_format: int | None = None
     """The newest entry format that the peer can read; None until it has connected."""
+
+    @property
+    def is_too_old(self) -> bool:
+        return self.payload_format is not None and self.payload_format < OLDEST_LEVEL
 
     def note_alive(self, process: str) -> None:
         """Record a sign of life of one of the processes that claim to be this peer."""
@@ -272,8 +257,8 @@ class PeerLinks:
 
     def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
         peer = self._peers.get(to)
-        if peer is None:
-            return  # a new or removed member
+        if peer is None or peer.is_too_old:
+            return  # a new or removed member, or a refused one
         plane = Plane.DATA if is_bulk else Plane.CONTROL
         is_accepted = is_reply and plane not in peer.reversed_planes
         first, second = (peer.accepted, peer.dialled) if is_accepted else (peer.dialled, peer.accepted)
@@ -308,9 +293,6 @@ class PeerLinks:
     def can_forward_to(self, member: int) -> bool:
         """True if the connection for forwarded writes is open."""
         return member in self._peers and self._peers[member].channel is not None
-
-    def knows_vitals(self, member: int) -> bool:
-        return member in self._peers and self._peers[member].knows_vitals
 
     def data_bytes_from(self, member: int) -> int:
         """Return the bytes that have arrived on the connection on which a peer sends its entries or its
@@ -388,38 +370,13 @@ class PeerLinks:
                 self._start(self._peers[node_id])
             self._peers[node_id].name = names[node_id]
 
-    def too_old_for_changes(self) -> list[str]:
-        """Return the names of connected peers whose release does not support membership changes."""
-        return [peer.name for peer in self._peers.values() if not peer.knows_changes]
-
     @property
-    def payload_format(self) -> int:
+    def format_level(self) -> int:
         """The newest entry format that all members are known to read. One that has not connected since this
         node started is at the cluster's format level."""
         return min(
             [PAYLOAD_FORMAT, *[peer.payload_format or self._format_level for peer in self._peers.values()]]
         )
-
-    @property
-    def format_level(self) -> int:
-        """The format level that the cluster should record."""
-        all_know_forks = all(peer.knows_forks for peer in self._peers.values())
-        return self.payload_format if all_know_forks else min(self.payload_format, FORKS_LEVEL - 1)
-
-    @property
-    def all_take_commands(self) -> bool:
-        """True unless a member is known to run a release that does not serve `Peer.Commands`."""
-        return all(peer.takes_commands for peer in self._peers.values())
-
-    @property
-    def all_take_member_kinds(self) -> bool:
-        """True unless a member is known to take changes of users and tokens only by `Peer.Forward`."""
-        return all(peer.takes_member_kinds for peer in self._peers.values())
-
-    def too_old_for_large_requests(self) -> bool:
-        """True if a member may run a release that refuses to apply requests above etcd's default limits.
-        Those releases are recognized by their older entry format."""
-        return self.payload_format < WRITE_SETS_FORMAT
 
     async def run(self) -> None:
         """Maintain both streams to every peer, until cancelled."""
@@ -517,10 +474,7 @@ class PeerLinks:
             "raftd-format": str(config.PEER_FORMAT),
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
-            _COMMANDS_KEY: "all",
-            _FORKS_KEY: "true",
-            _VITALS_KEY: "true",
-            _READS_KEY: "true",
+            **_CAPABILITIES,
             _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
@@ -582,7 +536,7 @@ class PeerLinks:
                 f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions do not fit"
             )
         if fields["sender"] in self._removed:  # after --force-new-cluster, it has the former cluster id
-            if fields["cluster"] != self._identity.cluster_id and _FORKS_KEY in metadata:
+            if fields["cluster"] != self._identity.cluster_id:
                 raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
             raise self._refuse(removed_text(fields["sender"]), Reason.MEMBER_REMOVED)
         if fields["cluster"] != self._identity.cluster_id:
@@ -593,14 +547,12 @@ class PeerLinks:
             )
         members_index = metadata.get(_MEMBERS_KEY, "")
         peer = self._peer_for(fields["sender"], members_index)
-        peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
-        peer.takes_member_kinds = metadata.get(_COMMANDS_KEY) == "all"
-        peer.knows_vitals = _VITALS_KEY in metadata
-        peer.serves_echo = peer.knows_vitals or _PATHS_KEY in metadata
-        payload_format = metadata.get(_PAYLOAD_KEY, "")
-        peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
             raise self._refuse(f"{call.identity} cannot speak for node {peer.name}")
+        payload_format = metadata.get(_PAYLOAD_KEY, "")
+        peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
+        if peer.is_too_old:
+            raise self._refuse(too_old_text(peer.name or f"{peer.node_id:x}"))
         peer.note_alive(metadata.get(_PROCESS_KEY, ""))
         if members_index.isdecimal() and int(members_index) > max(self._members_index, BOOTSTRAP_INDEX):
             self._ahead(int(members_index))
@@ -615,7 +567,6 @@ class PeerLinks:
                 raise self._refuse(f"node {sender:x} is not a member of this cluster")
             peer = self._peers[sender] = _Peer(sender, "")
             self._admit(sender)
-        peer.knows_changes = members_index.isdecimal()
         return peer
 
     def _refuse(self, text: str, reason: Reason | None = None) -> Status:
@@ -640,11 +591,11 @@ class PeerLinks:
         self._deliver(peer, batches, is_dialled=False)
 
     def _deliver(self, peer: _Peer, batches: Sequence[bytes], *, is_dialled: bool) -> None:
-        for batch in batches:
+        # An older release would still answer on the streams that this node dials.
+        for batch in () if peer.is_too_old else batches:
             peer.traffic.received_bytes += len(batch)
             try:
                 if (vitals := decode_vitals(batch)) is not None:
-                    peer.knows_vitals = True
                     self.on_vitals(peer.node_id, vitals)
                     continue
                 messages = decode(batch)
@@ -667,13 +618,6 @@ class PeerLinks:
         if peer is None or peer.channel is None:
             raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
         return peer.channel.stream(COMMANDS, metadata=self._metadata(peer) | metadata)
-
-    async def forward(
-        self, leader: int, request: peer_pb2.ForwardRequest, deadline: float
-    ) -> peer_pb2.ForwardReply:
-        """Send a client's command to the leader, without retries. Raises Status with an outcome."""
-        reply: peer_pb2.ForwardReply = await self._call(leader, "Forward", request, deadline)
-        return reply
 
     async def leases(
         self, leader: int, request: peer_pb2.LeasesRequest, deadline: float
@@ -716,12 +660,10 @@ class PeerLinks:
         await self._call(member, "Echo", peer_pb2.Padding(padding=bytes(size_bytes)), math.inf)
 
     async def probe(self, member: int, timeout_s: float) -> table_pb2.PathFault.ValueType:
-        """Return what is wrong with the path to a peer's port. One of an earlier release is not probed."""
+        """Return what is wrong with the path to a peer's port."""
         peer = self._peers.get(member)
         if peer is None or not peer.address:
             return table_pb2.NO_CONNECTION
-        if not peer.serves_echo:
-            return table_pb2.NO_FAULT
         dialled = self._dial(peer.reached_address or peer.address, options=PEER_OPTIONS, isolated=True)
         return await probe_path(dialled, timeout_s, partial(_echo, self._metadata(peer)))
 
@@ -752,9 +694,9 @@ class PeerLinks:
         dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
         return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
 
-    def check_member(self, call: Call) -> int:
-        """Return the id of the member that makes a call. Raises Status if it is none."""
-        return self._check_sender(call).node_id
+    def check_member(self, call: Call) -> None:
+        """Raise Status unless a member makes the call."""
+        self._check_sender(call)
 
 
 async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -> object:
@@ -764,6 +706,13 @@ async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -
 def removed_text(node_id: int) -> str:
     """Return the error text that notifies a node of its removal."""
     return f"node {node_id:x} was removed from this cluster"
+
+
+def too_old_text(name: str) -> str:
+    """Return the refusal of a node whose format level is below `OLDEST_LEVEL`."""
+    return (
+        f"node {name} runs a checkout from before 0.1.0: stop all members, upgrade them, and start them again"
+    )
 
 
 def _left_out_text(node_id: int) -> str:

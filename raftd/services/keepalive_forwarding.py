@@ -126,7 +126,7 @@ class KeepAliveForwarder:
         deadline = trio.current_time() + ATTEMPT_S
         try:
             if node.is_leader:
-                return await self._leases.times(ids, renew=self._renew, deadline=deadline, takes_pending=True)
+                return await self._leases.times(ids, renew=self._renew, deadline=deadline)
             leader = node.soft_state.leader
             if leader is None or leader == node.node_id:
                 return None

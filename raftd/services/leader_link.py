@@ -16,19 +16,13 @@ from raftd.peers.links import COMMANDS, PeerLinks
 from raftd.shared import errors
 from raftd.shared.limits import RAISED_REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Reply
-from raftd.shared.reasons import Reason
 from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.limits import SERVER_LIMITS
-from raftd.shared.session.messages import failure_fields
 from raftd.shared.session.pipeline import DriveResult, Pipeline, ReplyGate
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.method import Method
 
-LEADER_TOO_OLD: Final = errors.OwnError(
-    errors.UNAVAILABLE, "raftd: the leader's release takes no sessions", Reason.LEADER_TOO_OLD
-)
-"""Ends the writes in the pipeline when the leader turns out to lack `Peer.Commands`. No client sees it."""
 OWN_SESSIONS: Final = "raftd-own-sessions"
 """Metadata key on the stream of a member's own sessions, as opposed to one that it relays for a client."""
 
@@ -104,8 +98,6 @@ class LeaderLink:
         return Attempt(stream, self._attempt)
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
-        if result.error is not None and result.error.code == errors.UNIMPLEMENTED:
-            self.pipeline.end_all(*failure_fields(LEADER_TOO_OLD.status()))
         if self._node.soft_state == self._tried:
             with trio.move_on_after(config.READ_RETRY_S):
                 await self._node.wait_change()

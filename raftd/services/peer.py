@@ -15,12 +15,9 @@ from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
-from raftd.services.forwarded_reads import answer_read
-from raftd.services.older_members import Forwarding
 from raftd.services.session_stream import SessionStreams
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.parsing import parse
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
@@ -34,7 +31,6 @@ class MemberParts(NamedTuple):
     """The components of a member that serve its peers."""
 
     links: PeerLinks
-    forwarding: Forwarding
     leases: Leases
     copies: CopySender
     cluster: Cluster
@@ -58,9 +54,7 @@ class PeerService:
                 "Control": self.control,
                 "Data": self.data,
                 "Commands": self.commands,
-                "Forward": self.forward,
                 "Leases": self.leases,
-                "Read": self.read,
                 "Snapshot": self.snapshot,
                 "ChangeMembers": self.change_members,
                 "Alarm": self.alarm,
@@ -69,7 +63,7 @@ class PeerService:
                 "Echo": self.echo,
                 "Identify": self._introductions.identify,
             },
-            raw={"Control", "Data", "Read"},
+            raw={"Control", "Data"},
         )
 
     async def control(self, call: Call) -> None:
@@ -87,24 +81,13 @@ class PeerService:
         self._for_member(call)
         return request
 
-    async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
-        return await self._for_member(call).forwarding.serve(request)
-
     async def leases(self, request: peer_pb2.LeasesRequest, call: Call) -> peer_pb2.LeasesReply:
         """As the leader, renew leases or report their remaining TTL; otherwise reply `not_leader`. Raises
         Status."""
         parts = self._for_member(call)
         deadline = trio.current_time() + request.remaining_ms / 1000
-        ttls = await parts.leases.times(
-            request.ids, renew=request.renew, deadline=deadline, takes_pending=request.takes_pending
-        )
+        ttls = await parts.leases.times(request.ids, renew=request.renew, deadline=deadline)
         return peer_pb2.LeasesReply(not_leader=ttls is None, ttls=ttls or ())
-
-    async def read(self, request: bytes, call: Call) -> bytes:
-        """Execute a read for a member that is behind. Raises Status."""
-        parts = self._joined()
-        member = parts.links.check_member(call)
-        return await answer_read(parts.sessions.node, parse(peer_pb2.ReadRequest, request), member)
 
     async def snapshot(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:
         """Send a copy of this node's tables. Raises Status."""

@@ -111,7 +111,7 @@ class SessionStreams:
     async def stream(self, call: Call) -> None:
         check_lineage(call.metadata, self.headers.cluster_id)
         links = self._links
-        if call.metadata.get(RELAY_COMMANDS) == "true" and links is not None and links.all_take_commands:
+        if call.metadata.get(RELAY_COMMANDS) == "true" and links is not None:
             await RelayedStream(self, call, LeaderLink(self.node, links, self.member_stream, {})).serve()
         else:
             await SessionStream(self, call).serve()

@@ -6,7 +6,6 @@ import trio
 
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.node.node import Node
-from raftd.peers.links import PeerLinks
 from raftd.shared import limits
 
 POLICY_REPLICATION_S: Final = 0.5
@@ -14,19 +13,11 @@ POLICY_REPLICATION_S: Final = 0.5
 
 
 class Writes:
-    def __init__(
-        self, node: Node, links: PeerLinks, election_timeout_ms: int, admitted: Limits = ADMITTED
-    ) -> None:
-        self._admitted = admitted
+    def __init__(self, node: Node, election_timeout_ms: int, admitted: Limits = ADMITTED) -> None:
+        self.limits = admitted
+        """The limits on requests that this node admits to the log."""
         self._node = node
-        self._links = links
         self._timeout_s = limits.REQUEST_TIMEOUT_S + 2 * election_timeout_ms / 1000
-
-    @property
-    def limits(self) -> Limits:
-        """The limits on requests that this node admits to the log. Raised limits take effect only when no
-        member is left that would refuse to apply such an entry."""
-        return ADMITTED if self._links.too_old_for_large_requests() else self._admitted
 
     def deadline(self, deadline: float) -> float:
         """Return the effective deadline, given the caller's (on Trio's clock; infinite for none)."""

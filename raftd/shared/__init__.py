@@ -1,31 +1,27 @@
 """Code shared by all programs of this project.
 
-The generated modules in `pb` are also importable as `proto.rpc_pb2` and `raftd.shared.rpc_pb2`, through the
-aliases in the top-level folder `proto`. Another package may own the name `proto`, as proto-plus does, so an
-import hook searches that folder after all other finders have failed.
+The generated modules in `pb` are also importable as `proto.rpc_pb2`, through the aliases in the top-level
+folder `proto`. Another package may own the name `proto`, as proto-plus does, so an import hook searches that
+folder after all other finders have failed.
 """
 
 import sys
 from typing import TYPE_CHECKING
 
-from raftd.shared._old_paths import OldPaths
-
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
 _FOLDER = f"{__path__[0]}/../../proto"
-_MOVED = {f"{__name__}.{it}": f"{__name__}.bolt.{it}" for it in ("restore_space", "scratch_map")}
 
 
 class _AliasFinder:
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
-        package = name.rpartition(".")[0]
-        if package != "proto" and not (package == __name__ and name.endswith("_pb2")):
+        if name.rpartition(".")[0] != "proto":
             return None
         from importlib.machinery import PathFinder
 
         return PathFinder.find_spec(name, [_FOLDER])
 
 
-sys.meta_path += [_AliasFinder, OldPaths(lambda name: _MOVED.get(name, name))]
+sys.meta_path.append(_AliasFinder)

@@ -56,9 +56,7 @@ CODE_NAMES: Final = (
     "UNAUTHENTICATED",
 )
 
-NOT_DONE_OUTCOME: Final = "not-done"
-UNKNOWN_OUTCOME: Final = "unknown"
-OUTCOME_TEXTS: Final = {Outcome.NOT_DONE: NOT_DONE_OUTCOME, Outcome.UNKNOWN: UNKNOWN_OUTCOME}
+OUTCOME_TEXTS: Final = {Outcome.NOT_DONE: "not-done", Outcome.UNKNOWN: "unknown"}
 """The outcomes that a failed call can have, as its trailer spells them."""
 OUTCOMES_BY_TEXT: Final = {text: outcome for outcome, text in OUTCOME_TEXTS.items()}
 
@@ -123,18 +121,9 @@ class Status(Exception):
         """Return this failure with the address of its server in front."""
         return Status(self.code, address).because(self)
 
-    @property
-    def outcome(self) -> str | None:
-        """The outcome as the trailer spells it, which is how users of `proto.errors` give and compare it."""
-        return None if self.known_outcome is None else OUTCOME_TEXTS[self.known_outcome]
-
-    @outcome.setter
-    def outcome(self, text: str | None) -> None:
-        self.known_outcome = None if text is None else OUTCOMES_BY_TEXT[text]
-
     def __str__(self) -> str:
         name = CODE_NAMES[self.code] if 0 <= self.code < len(CODE_NAMES) else f"code {self.code}"
-        outcome = "" if self.outcome is None else f" (outcome: {self.outcome})"
+        outcome = "" if self.known_outcome is None else f" (outcome: {OUTCOME_TEXTS[self.known_outcome]})"
         return f"{name}: {self.text}{outcome}"
 
 

@@ -6,7 +6,6 @@ This form is the value of a trailer, and the body of a session's failed result.
 from typing import Final
 from urllib.parse import parse_qsl, urlencode
 
-from raftd.shared import older_texts
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
@@ -29,11 +28,8 @@ def encode_reason(status: Status) -> str:
 
 
 def received_status(code: int, text: str, encoded_reason: str, outcome: Outcome | None = None) -> Status:
-    """Return a failure that another process has reported. The text counts only if there is no encoded reason;
-    a reason that only a later release knows becomes None."""
-    if encoded_reason:
-        name, _, query = encoded_reason.partition("?")
-        reason, details = _REASONS.get(name), dict(parse_qsl(query[:DETAILS_BYTES_MAX]))
-    else:
-        reason, details = older_texts.reason_in(code, text)
-    return Status(code, text, outcome, reason=reason, details=details)
+    """Return a failure that another process has reported. A reason that only a later release knows becomes
+    None."""
+    name, _, query = encoded_reason.partition("?")
+    details = dict(parse_qsl(query[:DETAILS_BYTES_MAX]))
+    return Status(code, text, outcome, reason=_REASONS.get(name), details=details)

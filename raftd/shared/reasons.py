@@ -49,7 +49,6 @@ class Reason(Enum):
     REVISION_UNREACHABLE = "revision-unreachable"
     REPLY_LOST = "reply-lost"
     """The write has happened, but its reply was too large to store for a retry."""
-    LEADER_TOO_OLD = "leader-too-old"
     NOT_FOR_CLIENTS = "not-for-clients"
 
     # Between members.

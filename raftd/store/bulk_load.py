@@ -62,11 +62,6 @@ def update(store: Store, change: Callable[[WriteTransaction], object], applied_i
         transaction.close()
 
 
-def merge_slice(store: Store) -> None:
-    """Merge a large slice of the change buffer."""
-    update(store, lambda _: None)
-
-
 def _flush(store: Store, transaction: WriteTransaction) -> None:
     changes = transaction.freeze()
     store.write(changes)

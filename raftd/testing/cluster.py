@@ -22,6 +22,7 @@ from raftd.shared.errors import without_groups
 from raftd.shared.log import embedded_context
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.transport.server.descriptors import raise_soft_limit
 from raftd.testing.steady_clock import SteadyClock
 
@@ -217,12 +218,12 @@ class Cluster:
     @property
     def host(self) -> str:
         """The host of `endpoint`."""
-        return self.endpoint.rpartition(":")[0]
+        return split_address(self.endpoint)[0]
 
     @property
     def port(self) -> int:
         """The port of `endpoint`."""
-        return int(self.endpoint.rpartition(":")[2])
+        return split_address(self.endpoint)[1]
 
     @property
     def url(self) -> str:

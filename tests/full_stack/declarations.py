@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 import trio
 
-from clientctl.tools.members.reconciliation import Blocked, Step, Superseded, reconcile
+from clientctl.tools.members.reconciliation import Superseded, reconcile
+from clientctl.tools.members.steps import Blocked, Step
 from tests.full_stack.actor import RETRY_S
 from tests.full_stack.addresses import STAGING, host_of, peer_url_of
 from tests.full_stack.administrator import Administrator

@@ -14,13 +14,13 @@ from clientctl.errors import KeyValueError
 from clientctl.tools.backup import config
 from clientctl.tools.backup.choice import Ambiguous, choose_timeline
 from clientctl.tools.backup.errors import BackupError, OtherCluster
-from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.moments import Moment, find_moment
 from clientctl.tools.backup.objects import FAILED
 from clientctl.tools.backup.replay import replayed, restore
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import is_tombstone
 from clientctl.tools.backup.uploader import Uploader
+from clientctl.tools.backup.uploader.status import Status as UploaderStatus
 from clientctl.tools.backup.verification import trusted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from tests.full_stack.accounts import Account
@@ -124,7 +124,7 @@ class BackupService(Actor):
             async with Library([endpoint], Account(self.cluster, "")) as client:
                 own = (await client.put(STAGING, "1")).header.cluster_id
                 storage = Mount(self._volume, lambda entry: entry.timeline.cluster_id == own)
-                health = Health(lambda line: self._hear(f"of {STAGING}: {line}"))
+                health = UploaderStatus(lambda line: self._hear(f"of {STAGING}: {line}"))
                 with trio.move_on_after(seconds), suppress(BackupError):
                     await Uploader(client, storage, STAGING_POLICY, health, clock=self._now_ms).run()
         self._has_copy = False
@@ -169,10 +169,10 @@ class BackupService(Actor):
 
     def _uploader(self, policy, new_timeline):
         def stored(revision, complete_ms):
-            Health.stored(health, revision, complete_ms)
+            UploaderStatus.stored(health, revision, complete_ms)
             self._check_report(uploader._attachment.timeline, revision)
 
-        health = Health(self._hear)
+        health = UploaderStatus(self._hear)
         health.stored = stored
         storage = Mount(self._volume, lambda entry: policy is not POLICY)
         uploader = Uploader(

@@ -7,20 +7,8 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
-RELEASES = (
-    "899ffae",
-    "bb10b04",
-    "490e3d1",
-    "7c876be1",
-    "c13b7514",
-    "bd962956",
-    "129ee3a3",
-    "bc946fcd",
-    "815443fa",
-    "d6846621",
-    "4172837c",
-)
-"""The commits whose programs the tests run, the oldest first."""
+RELEASES = FIRST, LAST = "4172837c", "c6501ba4"
+"""The commits of the releases that this one works beside."""
 PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")
 INSTALLABLE = (
     *PROGRAMS,

@@ -3,7 +3,7 @@
 import shlex
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,7 @@ from clientctl.cli.settings import Settings
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Mismatch
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
+from raftd.shared.settings.hosts import checked_address
 from raftd.shared.settings.units import format_duration, format_size, parse_duration
 from raftd.shared.systems import refuse_on_windows
 
@@ -45,10 +46,10 @@ def _parsed(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Param
 
 
 def _parse_metrics_url(url: str) -> str:
-    host, _, port = url.removeprefix("http://").rpartition(":")
-    if not (url.startswith("http://") and host and port.isdecimal() and int(port) < 1 << 16):
-        raise ValueError(f"{url!r} is not a URL such as http://127.0.0.1:6381")
-    return f"{host}:{port}"
+    if url.startswith("http://"):
+        with suppress(ValueError):
+            return checked_address(url.removeprefix("http://"))
+    raise ValueError(f"{url!r} is not a URL such as http://127.0.0.1:6381")
 
 
 S3_ENDPOINT = click.option("--s3-endpoint", metavar="URL", help="An S3 server other than Amazon's.")

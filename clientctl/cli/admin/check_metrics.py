@@ -5,11 +5,12 @@ import ssl
 
 import trio
 
-from clientctl.arguments.endpoints import host_of, parse_endpoint
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.config import METRICS_BYTES_MAX, METRICS_TIMEOUT_S
 from clientctl.errors import NotDone
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.contexts import client_context
@@ -36,7 +37,7 @@ def _read(endpoint: str, context: ssl.SSLContext | None, networks: Networks) -> 
         raise NotDone(
             errors.INVALID_ARGUMENT, f"metrics are not read from Unix sockets; give HOST:PORT for {endpoint}"
         )
-    host, port = host_of(endpoint), int(address.rpartition(":")[2])
+    host, port = split_address(address)
     connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)
     try:
         connection.connect()

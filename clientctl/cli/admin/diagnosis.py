@@ -10,12 +10,10 @@ from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup.times import format_time, now_ms
 from clientctl.tools.members.steps import MemberState
-from clientctl.tools.members.survey import Problem as Problem
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.survey import Problem, Survey
 from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
 from raftd.shared.errors import root_cause
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
-from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 from raftd.shared.quorum import LAGGING_ENTRIES, START_ALL, Quorum, how_to_get_a_leader, judge_quorum
@@ -415,8 +413,7 @@ def _event_loop(name: str, report: ServerReport) -> Iterator[Problem]:
 
 
 def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
-    kinds = report.warning_kinds or [kind_of_warning(warning).value for warning in report.warnings]
-    for warning, kind in zip(report.warnings, kinds, strict=False):
+    for warning, kind in zip(report.warnings, report.warning_kinds, strict=False):
         yield Problem(name, warning, _CERTIFICATE_REMEDIES.get(kind, _RENEW))
 
 

@@ -14,7 +14,7 @@ from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.client import Client
-    from clientctl.tools.members.reconciliation import Step
+    from clientctl.tools.members.steps import Step
 
 
 def add_commands(member: click.Group) -> None:
@@ -57,7 +57,8 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
     removed, however long it is down. Exits with 3 if the cluster cannot get further; run it again to resume.
     The cluster records the list. Exits with 1 once a later command has declared another one.
     """
-    from clientctl.tools.members.reconciliation import Blocked, Superseded, reconcile
+    from clientctl.tools.members.reconciliation import Superseded, reconcile
+    from clientctl.tools.members.steps import Blocked
 
     refuse_formats(settings, "json", "fields", "protobuf", "table")
 

@@ -20,6 +20,7 @@ from clientctl.cli.output.paths import OutputPath
 from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.units import format_size
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows, refuse_without_lmdb
 
@@ -152,8 +153,8 @@ def _default_directory(settings: Settings) -> Path | None:
     if has_cluster or settings.as_etcdctl or IS_WINDOWS or not os.path.exists(directory / "founded"):
         return None
     for endpoint in settings.endpoints:
-        host, _, port = parse_endpoint(endpoint).rpartition(":")
-        with suppress(OSError), socket.create_connection((host, int(port)), settings.dial_timeout):
+        address = split_address(parse_endpoint(endpoint))
+        with suppress(OSError), socket.create_connection(address, settings.dial_timeout):
             say(f"saving from {endpoint}; for the delivered cluster, give --dir {directory}")
             return None
     return directory

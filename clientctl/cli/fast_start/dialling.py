@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from clientctl.arguments.default_timeouts import HEAD_START_MIN_S, HEAD_START_S, HEAD_START_SHARE
 from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.settings.networks import allows, may_dial, parse_networks
 
@@ -81,7 +82,7 @@ def _attempts(
         ):
             raise ValueError("the fast start is for TCP, with TLS or where plaintext is allowed")
         with suppress(socket.gaierror):
-            port = int(address.rpartition(":")[2])
+            _, port = split_address(address)
             # As text, the name would load the IDNA codec.
             name = host.encode() if host.isascii() else host
             for family, _, _, _, target in socket.getaddrinfo(name, port, type=socket.SOCK_STREAM):

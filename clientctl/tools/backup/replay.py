@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
+from clientctl.files.output_file import move_into_place, sync
 from clientctl.tools.backup import snapshot_file
 from clientctl.tools.backup.catalog import Timeline, by_position, is_by
 from clientctl.tools.backup.config import ENDED_TTL_MIN_S, HEARTBEAT_S, LEASE_SEARCH_SEGMENTS, UNKNOWN_TTL_S
@@ -23,7 +24,6 @@ from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Row, Segmen
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of, shortened
-from clientctl.tools.backup.storage.directory import sync
 from raftd.shared.bolt.reader import NotBolt
 from raftd.shared.bolt.scratch_map import scratch_map
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
@@ -270,5 +270,5 @@ def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Pa
         )
         partial.chmod(0o600)
         sync(partial)
-        partial.rename(path)
+        move_into_place(partial, path)
     return Restored(moment.revision, *facts, bypassed)

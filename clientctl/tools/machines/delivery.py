@@ -44,15 +44,8 @@ from clientctl.tools.machines.system_python import claim, installer
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 from clientctl.tools.machines.verify import verification
-from clientctl.tools.members.reconciliation import (
-    Action,
-    Blocked,
-    Step,
-    expel,
-    observe,
-    reconcile,
-    until_healthy,
-)
+from clientctl.tools.members.reconciliation import expel, observe, reconcile, until_healthy
+from clientctl.tools.members.steps import Action, Blocked, Step
 from clientctl.tools.members.survey import survey
 from raftd.shared.tls.identity import Role
 

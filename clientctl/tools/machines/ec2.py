@@ -42,7 +42,7 @@ from clientctl.tools.machines.raftd_python.receiver import Receiver
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import Refused, read_text, write_text
-from clientctl.tools.members.reconciliation import Blocked
+from clientctl.tools.members.steps import Blocked
 from raftd.shared.tls.identity import Role
 
 USER_DATA: Final = "/var/lib/cloud/instance/scripts/part-001"

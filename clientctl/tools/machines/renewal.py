@@ -2,7 +2,7 @@
 
 `renew-certificates.sh send` runs this module, with the folders that it has extended on standard input:
 
-    python -m clientctl.machines.renewal DIRECTORY
+    python -m clientctl.tools.machines.renewal DIRECTORY
 """
 
 import io

@@ -22,12 +22,16 @@ from clientctl.connection.administration import Administration
 from clientctl.connection.advertised import advertised
 from clientctl.connection.link import CLUSTER
 from clientctl.errors import KeyValueError
-from clientctl.tools.members.steps import Action as Action
-from clientctl.tools.members.steps import Blocked as Blocked
-from clientctl.tools.members.steps import ClusterState as ClusterState
-from clientctl.tools.members.steps import MemberState as MemberState
-from clientctl.tools.members.steps import Step as Step
-from clientctl.tools.members.steps import check_names, next_removal, next_step
+from clientctl.tools.members.steps import (
+    Action,
+    Blocked,
+    ClusterState,
+    MemberState,
+    Step,
+    check_names,
+    next_removal,
+    next_step,
+)
 from clientctl.tools.members.survey import survey
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2

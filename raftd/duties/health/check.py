@@ -11,7 +11,6 @@ import trio
 
 from raftd import config
 from raftd.core.progress import ProgressState
-from raftd.duties.health.older_members import OlderFollowers
 from raftd.duties.health.reach import keep_probing
 from raftd.duties.health.rule import PATIENCE_S, Conduct, Observations, decide, judge
 from raftd.duties.health.waits import SAMPLE_S, Waits
@@ -40,7 +39,6 @@ class HealthCheck:
         self._priority = priority
         self._patience_s = round(PATIENCE_S + election_timeout_ms / 1000, 3)
         self._waits = Waits(node, links, self._patience_s)
-        self._older = OlderFollowers(links.knows_vitals)
         self._term = self._arrivals = 0
         self._heard: dict[int, tuple[Vitals, float]] = {}
         self._sent: dict[int, tuple[Vitals, float]] = {}
@@ -89,8 +87,6 @@ class HealthCheck:
         oldest = waits.now - config.ALARM_TTL_S
         self._heard = {member: (vitals, at) for member, (vitals, at) in self._heard.items() if at > oldest}
         waits.sample(self._leaders_view(), tasks)
-        if node.is_leader:
-            self._older.sample(node.raft_status(), waits.now)
         node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
         node.health.note(Ailment.FAILING_DUTY, has_broken_task())
         if waits.stalled and self._probing is None:
@@ -118,7 +114,6 @@ class HealthCheck:
 
     def _observe(self, view: LeadersView | None) -> Observations:
         node, health, waits = self._node, self._node.health, self._waits
-        leader = None if node.is_leader else node.soft_state.leader
         return Observations(
             view=view,
             is_late=waits.recent_ms >= self._patience_s * 1000,
@@ -127,8 +122,6 @@ class HealthCheck:
             has_flag=health.has_flag,
             is_dispensable=health.is_dispensable(node.node_id),
             do_others_serve=health.is_dispensable(node.node_id, counts_slow=True),
-            is_majority_slow=health.is_majority_slow,
-            does_leader_judge=leader is None or self._links.knows_vitals(leader),
         )
 
     def _leaders_view(self) -> LeadersView | None:
@@ -158,7 +151,6 @@ class HealthCheck:
             return False  # until their next samples, some waits are those for the former leader
         for member, heard in vitals.items():
             health.note_report(member, heard.ailment, heard.ailment_name)
-        vitals |= {member: guess for member, guess in self._older.vitals().items() if member in followers}
         found = judge(
             vitals | {node.node_id: self._own_vitals()}, node.voters, node.node_id, self._patience_s
         )
@@ -193,7 +185,7 @@ class HealthCheck:
 
     def _send(self) -> None:
         now, before, self._sent = self._waits.now, self._sent, {}
-        for member in filter(self._links.knows_vitals, self._links.peers):
+        for member in self._links.peers:
             vitals = self._own_vitals(self._views.get(member))
             last, sent_at = before.get(member, (None, now))
             # A member that has just started has heard nothing yet.

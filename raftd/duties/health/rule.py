@@ -62,9 +62,6 @@ class Observations(NamedTuple):
     is_dispensable: bool = True
     do_others_serve: bool = True
     """Like `is_dispensable`, but slow members count too."""
-    is_majority_slow: bool = False
-    does_leader_judge: bool = True
-    """False under a leader of an earlier release, which lacks vitals."""
 
 
 class Conduct(NamedTuple):
@@ -86,10 +83,6 @@ def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     overdue_until = before.overdue_until
     if seen.view is not None:
         overdue_until = now + RECENT_S if seen.view.is_overdue or is_unheard else -math.inf
-    elif not seen.does_leader_judge:
-        # Its alarms say whether the others' disks are slow too, but not whether they lag too.
-        is_alone = seen.is_late and seen.cause is not Ailment.LAGGING and not seen.is_majority_slow
-        overdue_until = now + RECENT_S if is_alone else -math.inf
     is_overdue = now < overdue_until
     yields = is_overdue and seen.is_dispensable
 

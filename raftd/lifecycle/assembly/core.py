@@ -101,7 +101,7 @@ def build_core(
         name_of=membership.name_of,
     )
     node.follow(membership.on_applied)
-    writes = Writes(node, links, configuration.election_timeout_ms, configuration.limits)
+    writes = Writes(node, configuration.election_timeout_ms, configuration.limits)
     headers = Headers(node, membership.cluster_id, node_id)
     core = Core(
         configuration=configuration,

@@ -26,7 +26,6 @@ from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
 from raftd.services.locks.wait_queue import KeyQueues
-from raftd.services.older_members import Forwarding, WritesWithFallback
 from raftd.services.peer import MemberParts
 from raftd.services.session_stream import SessionStreams
 from raftd.services.session_writes import SessionWrites
@@ -81,14 +80,13 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
     watch = _watch(core, duties, pacing)
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
-    backup_age = BackupAge()
-    auth = Auth(node, authenticator, calls.unary, token_renewals, headers, backup_age)
+    auth = Auth(node, authenticator, calls.unary, token_renewals, headers)
     gate, deflection = LeaderGate(node), Deflection(node, watch)
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
         members.service(),
-        *_operator_services(core, duties, calls.unary, security, backup_age),
+        *_operator_services(core, duties, calls.unary, security),
         auth.service(),
     ]
     guarded = [
@@ -100,7 +98,6 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(
             links=core.links,
-            forwarding=Forwarding(node, core.links, core.writes),
             leases=duties.leases,
             copies=duties.copies,
             cluster=members,
@@ -137,7 +134,7 @@ def _calls(core: Core, duties: Duties) -> _Calls:
         compactor=duties.compactor,
         links=core.links,
     )
-    session_writes = WritesWithFallback(
+    session_writes = SessionWrites(
         node=node, links=core.links, writes=writes, streams=streams, headers=headers
     )
     gets = UnaryGets(
@@ -182,10 +179,8 @@ def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
     ]
 
 
-def _operator_services(
-    core: Core, duties: Duties, unary: Unary, security: Security, backup_age: BackupAge
-) -> list[Service]:
-    node = core.node
+def _operator_services(core: Core, duties: Duties, unary: Unary, security: Security) -> list[Service]:
+    node, backup_age = core.node, BackupAge()
     alarms = AlarmCalls(
         alarms=duties.alarms,
         links=core.links,

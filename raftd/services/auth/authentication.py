@@ -18,7 +18,7 @@ import trio
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
-from raftd.kv.auth.policy import Policy
+from raftd.kv.auth.policy import POLICY_VERSION, Policy
 from raftd.kv.auth.token_renewals import renewed_until_s
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
@@ -343,7 +343,7 @@ class Authenticator:
         name, expires_s = found
         if self._lifetime.is_short:  # a member with a longer lifetime may have issued it
             expires_s = min(expires_s, self._expiry_s)
-        user = policy.signed_in(name, with_token_key=self._node.formats.knows_token_keys)
+        user = policy.signed_in(name, with_token_key=policy.version >= POLICY_VERSION)
         return self._cache(token, _Token(policy.token_key, user, expires_s))
 
     def _cache(self, token: str, known: _Token) -> _Token:

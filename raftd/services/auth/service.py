@@ -22,8 +22,6 @@ from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2
 from raftd.shared.tls.identity import Role
 from raftd.shared.transport.call import Call
@@ -47,7 +45,6 @@ class Auth:
         unary: Unary,
         renewals: TokenRenewals,
         headers: Headers,
-        backup_age: BackupAge,
     ) -> None:
         self._node = node
         self._authenticator = authenticator
@@ -55,7 +52,6 @@ class Auth:
         self._renewals = renewals
         self._headers = headers
         self._passwords = Passwords()
-        self._backup_age = backup_age
 
     def service(self) -> Service:
         return Service(
@@ -81,7 +77,6 @@ class Auth:
 
     async def change(self, method: str, request: Message, deadline: float, user: str = "") -> bytes:
         """Execute one of `CHANGING_METHODS`, and return its serialized reply. Raises Status."""
-        self._check_members()
         if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
             await self._hash_password(request)
         command = encode_change(method, request.SerializeToString())
@@ -90,13 +85,6 @@ class Auth:
             with suppress(Status):  # the change is done, and the leader catches up on the rest
                 await self._renewals.prepare(await self._authenticator.latest_policy(deadline), deadline)
         return reply
-
-    def _check_members(self) -> None:
-        if not self._node.formats.knows_users:
-            text = (
-                "raftd: a member of an older release does not know users and roles: upgrade all members first"
-            )
-            raise Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
 
     async def _hash_password(
         self, request: auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest
@@ -133,7 +121,6 @@ class Auth:
 
     async def status(self, request: auth_pb2.AuthStatusRequest, call: Call) -> auth_pb2.AuthStatusResponse:
         policy = await self._policy(call)
-        self._backup_age.record_legacy(call.metadata)
         header = self._headers.header(self._node.revision)
         return auth_pb2.AuthStatusResponse(
             header=header, enabled=policy.enabled, authRevision=policy.revision

@@ -57,8 +57,7 @@ class TokenRenewals:
         return self.lifetime.expiry_s(self._node.tables.cluster_time_ms)
 
     def add(self, token: str) -> None:
-        """Renew a valid token in the background, as soon as there is a leader and all members support
-        renewals."""
+        """Renew a valid token in the background, as soon as there is a leader."""
         if len(self._due) < DUE_RENEWALS_MAX:
             self._due[token] = None
             self._added.set()
@@ -66,7 +65,7 @@ class TokenRenewals:
     async def prepare(self, policy: Policy, deadline: float) -> None:
         """Upgrade the policy's format if it has users, and create a signing key if authentication is enabled.
         Raises Status."""
-        if policy.users and policy.version < POLICY_VERSION and self._node.formats.knows_renewals:
+        if policy.users and policy.version < POLICY_VERSION:
             await self._write(Kind.RENEW_TOKENS, b"", deadline)
         if policy.enabled and not policy.token_key:
             await self._write(
@@ -84,7 +83,7 @@ class TokenRenewals:
             self._added = trio.Event()
             while self._due:
                 await self._node.reserve.wait_for_space()
-                if not (self._node.formats.knows_renewals and await self._renew_next()):
+                if not await self._renew_next():
                     await trio.sleep(INTERVAL_S)
 
     async def _renew_next(self) -> bool:
@@ -110,7 +109,7 @@ class TokenRenewals:
                 with suppress(Status):  # retried below
                     await self.prepare(node.policy, math.inf)
                     is_stale = self.lifetime.expiry_s(node.cluster_time_ms()) > self.expiry_s()
-                    if is_stale and node.policy.enabled and node.formats.knows_renewals:
+                    if is_stale and node.policy.enabled:
                         await self._write(Kind.RENEW_TOKENS, b"", math.inf)
             is_settling = node.is_leader and not node.is_settled
             pause_s = INTERVAL_S if is_settling else min(HOUSEKEEPING_S, self.lifetime.period_s)

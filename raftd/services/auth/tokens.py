@@ -10,8 +10,7 @@ import hmac
 from typing import Final
 
 from raftd.kv.auth.policy import Policy
-from raftd.kv.auth.token_renewals import PERIOD_S
-from raftd.kv.auth.token_renewals import TOKEN_S as TOKEN_S
+from raftd.kv.auth.token_renewals import PERIOD_S, TOKEN_S
 from raftd.shared.etcd.token_format import encoded_name, named_in
 
 KEY_BYTES: Final = 32

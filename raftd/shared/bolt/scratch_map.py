@@ -1,14 +1,12 @@
 """A sorted map in a temporary file, for work on more keys than fit into memory."""
 
 import errno
+import sqlite3
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    import sqlite3
+from typing import Final
 
 CACHE_KIB: Final = 16 * 1024
 """The memory of one map. A smaller map never reaches the disk."""
@@ -17,7 +15,7 @@ CACHE_KIB: Final = 16 * 1024
 class ScratchMap:
     """Maps bytes to bytes. Create it with `scratch_map`. Methods block."""
 
-    def __init__(self, database: "sqlite3.Connection") -> None:
+    def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database
         self._execute = database.execute
 
@@ -40,35 +38,10 @@ class ScratchMap:
         self._database.close()
 
 
-class _MapInMemory(ScratchMap):
-    def __init__(self) -> None:
-        self._rows: dict[bytes, bytes] = {}
-
-    def get(self, key: bytes) -> bytes | None:
-        return self._rows.get(key)
-
-    def put(self, key: bytes, value: bytes = b"") -> None:
-        self._rows[key] = value
-
-    def delete(self, key: bytes) -> None:
-        self._rows.pop(key, None)
-
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
-        return iter(sorted(self._rows.items()))
-
-    def close(self) -> None:
-        self._rows.clear()
-
-
 @contextmanager
 def scratch_map(directory: Path | None = None) -> Iterator[ScratchMap]:
     """Provide an empty map, in a file that has no name and so cannot outlast the process. By default it is in
     TMPDIR or /var/tmp; Windows allows no other `directory`. The block raises OSError if the file fails."""
-    try:
-        import sqlite3
-    except ImportError:  # a Python that is built from source has it only if SQLite's headers were there
-        yield _MapInMemory()
-        return
     try:
         with tempfile.NamedTemporaryFile(dir=directory) if directory else nullcontext() as file:
             database = sqlite3.connect(file.name if file else "", check_same_thread=False)

@@ -18,9 +18,6 @@ CALLER_METADATA: Final = "raftd-caller"
 """The metadata key with which a proxy tells its clients apart, so that nodes queue their sign-ins and large
 ranges fairly."""
 
-BACKUP_AGE_METADATA: Final = "raftd-backup-age-ms"
-"""Releases without Usage.ReportBackupAge send and expect the age under this key, in an AuthStatus call."""
-
 
 def token_in(metadata: Mapping[str, str]) -> str:
     """Return the token in a call's metadata, or ""."""

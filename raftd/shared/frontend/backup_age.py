@@ -1,14 +1,11 @@
 """The age of the backup, as `clientctl backup run` reports it to this server."""
 
-from collections.abc import Mapping
-
 import trio
 
-from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S
 from raftd.shared.pb.table_pb2 import BackupSpace
 
-_DIGITS_MAX = 15
+_AGE_MS_MAX = 10**15
 
 
 class BackupAge:
@@ -26,16 +23,10 @@ class BackupAge:
         self.oldest_ms, self.missing_bytes = oldest_ms, missing_bytes
         self.space = space or BackupSpace()
         now = trio.current_time()
-        complete_at = now - min(age_ms, 10**_DIGITS_MAX) / 1000
+        complete_at = now - min(age_ms, _AGE_MS_MAX) / 1000
         is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S
         if self._complete_at is None or complete_at > self._complete_at or is_outdated:
             self._complete_at, self._reported_at = complete_at, now
-
-    def record_legacy(self, metadata: Mapping[str, str]) -> None:
-        """Record the report in an administrator's AuthStatus call, if it has one."""
-        age_ms = metadata.get(BACKUP_AGE_METADATA, "")
-        if age_ms.isdecimal() and len(age_ms) <= _DIGITS_MAX:
-            self.record(int(age_ms))
 
     def seconds(self) -> float | None:
         """Return None if no uploader has reported."""

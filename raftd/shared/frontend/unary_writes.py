@@ -79,13 +79,9 @@ class UnaryWrites(ABC):
                 self.executed += 1
                 call.finish(self._complete_reply(result.body, call.peer))
             else:
-                self._on_failed(kind, request, call, result)
+                call.finish(self._status_of(result))
         except Exception as error:  # it must not fail the other writes of the reply
             call.fail(error)
-
-    def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
-        """Finish a call whose command was refused, was not done, or has an unknown outcome."""
-        call.finish(self._status_of(result))
 
     def _status_of(self, result: Result) -> Status:
         """Return what a stock client is told about a result other than success. Such a client may ignore the

@@ -13,8 +13,9 @@ from raftd.shared.errors import (
     UNKNOWN,
 )
 from raftd.shared.http2 import frames
-from raftd.shared.http2.connection import Connection, Failure, Stream
+from raftd.shared.http2.connection import Connection, Failure
 from raftd.shared.http2.events import Received
+from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import KNOWN_RESPONSES, Metadata, Response
 from raftd.shared.http2.header_blocks import Block

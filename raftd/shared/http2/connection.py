@@ -14,8 +14,7 @@ from raftd.shared.errors import INTERNAL, RESOURCE_EXHAUSTED, Status
 from raftd.shared.http2 import frames
 from raftd.shared.http2.chunks import Serialized, pieces_of
 from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
-from raftd.shared.http2.flow_control import Outgoing
-from raftd.shared.http2.flow_control import Stream as Stream
+from raftd.shared.http2.flow_control import Outgoing, Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import NOTHING_READ, BadMessage, MessageReader, message_prefix
 from raftd.shared.http2.header_blocks import Block, BlockReader, KnownBlocks, Malformed

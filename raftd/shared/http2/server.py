@@ -8,8 +8,9 @@ from typing import Any, Final
 
 from raftd.shared.http2 import frames
 from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure, Stream
+from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure
 from raftd.shared.http2.events import Received
+from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import ENDED, KNOWN_REQUESTS, STARTED, PlainReader, Request, http_refusal
 from raftd.shared.http2.header_blocks import Block, Headers, encoded

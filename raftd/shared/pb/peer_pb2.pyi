@@ -58,7 +58,7 @@ class Batch(_message.Message):
     """The same, for message kinds that earlier releases do not know and must ignore."""
     @_builtins.property
     def vitals(self) -> Global___Vitals:
-        """Alone in its batch, on the control stream, and only to members that send the metadata raftd-vitals."""
+        """Alone in its batch, on the control stream."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class Vitals(_message.Message):
     """The age that its oldest unfinished work has reached in the last two seconds, and in the last five."""
     longest_wait_ms: _builtins.int
     ailment: _builtins.str
-    """Why it is sick, in words and as a name such as "slow_disk"; empty if it is not. Earlier releases send no name."""
+    """Why it is sick, in words and as a name such as "slow_disk"; empty if it is not."""
     ailment_name: _builtins.str
     is_stalled: _builtins.bool
     """Nothing that it waits for crosses its path to the leader."""
@@ -295,86 +295,6 @@ class SnapshotPart(_message.Message):
 Global___SnapshotPart: _TypeAlias = SnapshotPart  # noqa: Y015
 
 @_typing.final
-class ForwardRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    KIND_FIELD_NUMBER: _builtins.int
-    REMAINING_MS_FIELD_NUMBER: _builtins.int
-    SENDER_FIELD_NUMBER: _builtins.int
-    REQUEST_FIELD_NUMBER: _builtins.int
-    USER_FIELD_NUMBER: _builtins.int
-    kind: _builtins.int
-    """A command without a session, as it will be stored in the log: its kind (`raftd/shared/session/kinds.py`)
-    and its etcd request.
-    """
-    remaining_ms: _builtins.int
-    sender: _builtins.int
-    request: _builtins.bytes
-    user: _builtins.str
-    """The authenticated user who sent it; empty if there is none."""
-    def __init__(
-        self,
-        *,
-        kind: _builtins.int = ...,
-        remaining_ms: _builtins.int = ...,
-        sender: _builtins.int = ...,
-        request: _builtins.bytes = ...,
-        user: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "remaining_ms", b"remaining_ms", "request", b"request", "sender", b"sender", "user", b"user"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ForwardRequest: _TypeAlias = ForwardRequest  # noqa: Y015
-
-@_typing.final
-class ForwardReply(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    class _Outcome:
-        ValueType = _typing.NewType("ValueType", _builtins.int)
-        V: _TypeAlias = ValueType  # noqa: Y015
-
-    class _OutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ForwardReply._Outcome.ValueType], _builtins.type):
-        DESCRIPTOR: _descriptor.EnumDescriptor
-        DECIDED: ForwardReply._Outcome.ValueType  # 0
-        NOT_DONE: ForwardReply._Outcome.ValueType  # 1
-        UNKNOWN: ForwardReply._Outcome.ValueType  # 2
-        NOT_LEADER: ForwardReply._Outcome.ValueType  # 3
-
-    class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
-    DECIDED: ForwardReply.Outcome.ValueType  # 0
-    NOT_DONE: ForwardReply.Outcome.ValueType  # 1
-    UNKNOWN: ForwardReply.Outcome.ValueType  # 2
-    NOT_LEADER: ForwardReply.Outcome.ValueType  # 3
-
-    OUTCOME_FIELD_NUMBER: _builtins.int
-    CODE_FIELD_NUMBER: _builtins.int
-    TEXT_FIELD_NUMBER: _builtins.int
-    BODY_FIELD_NUMBER: _builtins.int
-    outcome: Global___ForwardReply.Outcome.ValueType
-    code: _builtins.int
-    text: _builtins.str
-    body: _builtins.bytes
-    def __init__(
-        self,
-        *,
-        outcome: Global___ForwardReply.Outcome.ValueType = ...,
-        code: _builtins.int = ...,
-        text: _builtins.str = ...,
-        body: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "outcome", b"outcome", "text", b"text"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ForwardReply: _TypeAlias = ForwardReply  # noqa: Y015
-
-@_typing.final
 class LeasesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -386,7 +306,7 @@ class LeasesRequest(_message.Message):
     """True for a keepalive, which resets each lease to its full TTL."""
     remaining_ms: _builtins.int
     takes_pending: _builtins.bool
-    """The sender understands the TTL -2. For earlier releases, the whole reply waits instead."""
+    """Always set: without it, a leader of 0.1.0 or 0.2.0 lets the whole reply wait instead of sending the TTL -2."""
     @_builtins.property
     def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
@@ -432,178 +352,6 @@ class LeasesReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LeasesReply: _TypeAlias = LeasesReply  # noqa: Y015
-
-@_typing.final
-class ReadRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    class _Kind:
-        ValueType = _typing.NewType("ValueType", _builtins.int)
-        V: _TypeAlias = ValueType  # noqa: Y015
-
-    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ReadRequest._Kind.ValueType], _builtins.type):
-        DESCRIPTOR: _descriptor.EnumDescriptor
-        CONFIRM: ReadRequest._Kind.ValueType  # 0
-        """Confirms that the sender's users, roles and members are current. An argument is a token, and its result the
-        second until which it is renewed, in decimal.
-        """
-        GETS: ReadRequest._Kind.ValueType  # 1
-        """The arguments are keys. Each has a RangeResponse as its result, or nothing if the user may not read it."""
-        RANGE: ReadRequest._Kind.ValueType  # 2
-        """The argument is etcd's request, if it has fields, and the result etcd's response."""
-        TXN: ReadRequest._Kind.ValueType  # 3
-        TIME_TO_LIVE: ReadRequest._Kind.ValueType  # 4
-        LEASES: ReadRequest._Kind.ValueType  # 5
-        RENEWABLE: ReadRequest._Kind.ValueType  # 6
-        """The arguments are lease ids, and the result is how many leading ones the user may renew; all in decimal."""
-        EVENTS: ReadRequest._Kind.ValueType  # 7
-        """The arguments are the starts and ends of key ranges, in turn; an empty end is unbounded. Answered only if the
-        sender's users and roles are current, since it checks its watchers' permissions itself.
-        """
-
-    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
-    CONFIRM: ReadRequest.Kind.ValueType  # 0
-    """Confirms that the sender's users, roles and members are current. An argument is a token, and its result the
-    second until which it is renewed, in decimal.
-    """
-    GETS: ReadRequest.Kind.ValueType  # 1
-    """The arguments are keys. Each has a RangeResponse as its result, or nothing if the user may not read it."""
-    RANGE: ReadRequest.Kind.ValueType  # 2
-    """The argument is etcd's request, if it has fields, and the result etcd's response."""
-    TXN: ReadRequest.Kind.ValueType  # 3
-    TIME_TO_LIVE: ReadRequest.Kind.ValueType  # 4
-    LEASES: ReadRequest.Kind.ValueType  # 5
-    RENEWABLE: ReadRequest.Kind.ValueType  # 6
-    """The arguments are lease ids, and the result is how many leading ones the user may renew; all in decimal."""
-    EVENTS: ReadRequest.Kind.ValueType  # 7
-    """The arguments are the starts and ends of key ranges, in turn; an empty end is unbounded. Answered only if the
-    sender's users and roles are current, since it checks its watchers' permissions itself.
-    """
-
-    KIND_FIELD_NUMBER: _builtins.int
-    ARGUMENTS_FIELD_NUMBER: _builtins.int
-    USER_FIELD_NUMBER: _builtins.int
-    MIN_APPLIED_INDEX_FIELD_NUMBER: _builtins.int
-    MIN_REVISION_FIELD_NUMBER: _builtins.int
-    NEEDS_READ_INDEX_FIELD_NUMBER: _builtins.int
-    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
-    POLICY_REVISION_FIELD_NUMBER: _builtins.int
-    HAS_USERS_FIELD_NUMBER: _builtins.int
-    FIRST_REVISION_FIELD_NUMBER: _builtins.int
-    WANTS_PREV_FIELD_NUMBER: _builtins.int
-    kind: Global___ReadRequest.Kind.ValueType
-    user: _builtins.str
-    """As in ForwardRequest."""
-    min_applied_index: _builtins.int
-    """The state that the read must see. For a linearizable one, that includes its read index, unless the sender has none
-    yet and leaves that to the receiver.
-    """
-    min_revision: _builtins.int
-    needs_read_index: _builtins.bool
-    applied_index: _builtins.int
-    """The sender's own state."""
-    policy_revision: _builtins.int
-    has_users: _builtins.bool
-    first_revision: _builtins.int
-    """With EVENTS."""
-    wants_prev: _builtins.bool
-    @_builtins.property
-    def arguments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
-    def __init__(
-        self,
-        *,
-        kind: Global___ReadRequest.Kind.ValueType = ...,
-        arguments: _abc.Iterable[_builtins.bytes] | None = ...,
-        user: _builtins.str = ...,
-        min_applied_index: _builtins.int = ...,
-        min_revision: _builtins.int = ...,
-        needs_read_index: _builtins.bool = ...,
-        applied_index: _builtins.int = ...,
-        policy_revision: _builtins.int = ...,
-        has_users: _builtins.bool = ...,
-        first_revision: _builtins.int = ...,
-        wants_prev: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "arguments", b"arguments", "first_revision", b"first_revision", "has_users", b"has_users", "kind", b"kind", "min_applied_index", b"min_applied_index", "min_revision", b"min_revision", "needs_read_index", b"needs_read_index", "policy_revision", b"policy_revision", "user", b"user", "wants_prev", b"wants_prev"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReadRequest: _TypeAlias = ReadRequest  # noqa: Y015
-
-@_typing.final
-class ReadReply(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    @_typing.final
-    class Event(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        REVISION_FIELD_NUMBER: _builtins.int
-        KEY_FIELD_NUMBER: _builtins.int
-        IS_DELETE_FIELD_NUMBER: _builtins.int
-        EVENT_FIELD_NUMBER: _builtins.int
-        PREV_KV_FIELD_NUMBER: _builtins.int
-        revision: _builtins.int
-        key: _builtins.bytes
-        is_delete: _builtins.bool
-        event: _builtins.bytes
-        """A serialized mvccpb.Event, and what must be appended for its previous value."""
-        prev_kv: _builtins.bytes
-        def __init__(
-            self,
-            *,
-            revision: _builtins.int = ...,
-            key: _builtins.bytes = ...,
-            is_delete: _builtins.bool = ...,
-            event: _builtins.bytes = ...,
-            prev_kv: _builtins.bytes = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "is_delete", b"is_delete", "key", b"key", "prev_kv", b"prev_kv", "revision", b"revision"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-    RESULTS_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
-    COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
-    CODE_FIELD_NUMBER: _builtins.int
-    TEXT_FIELD_NUMBER: _builtins.int
-    EVENTS_FIELD_NUMBER: _builtins.int
-    LAST_REVISION_FIELD_NUMBER: _builtins.int
-    revision: _builtins.int
-    """The state that was read."""
-    compacted_revision: _builtins.int
-    code: _builtins.int
-    """A refusal for the client. A failure of the call itself only means that the sender must wait for its own state."""
-    text: _builtins.str
-    last_revision: _builtins.int
-    @_builtins.property
-    def results(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
-    @_builtins.property
-    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReadReply.Event]:
-        """With EVENTS: all those from first_revision through last_revision."""
-
-    def __init__(
-        self,
-        *,
-        results: _abc.Iterable[_builtins.bytes] | None = ...,
-        revision: _builtins.int = ...,
-        compacted_revision: _builtins.int = ...,
-        code: _builtins.int = ...,
-        text: _builtins.str = ...,
-        events: _abc.Iterable[Global___ReadReply.Event] | None = ...,
-        last_revision: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "compacted_revision", b"compacted_revision", "events", b"events", "last_revision", b"last_revision", "results", b"results", "revision", b"revision", "text", b"text"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReadReply: _TypeAlias = ReadReply  # noqa: Y015
 
 @_typing.final
 class MemberChange(_message.Message):
@@ -793,7 +541,6 @@ class AlarmRequest(_message.Message):
     KEEPS_COMMON_FIELD_NUMBER: _builtins.int
     ENDS_COMMON_FIELD_NUMBER: _builtins.int
     IS_RECLAIMING_FIELD_NUMBER: _builtins.int
-    AILMENT_FIELD_NUMBER: _builtins.int
     IS_ON_RESERVE_FIELD_NUMBER: _builtins.int
     action: Global___AlarmRequest.Action.ValueType
     sender: _builtins.int
@@ -808,8 +555,6 @@ class AlarmRequest(_message.Message):
     """With TELL, to any member: clear the cluster-wide alarm if it holds it."""
     is_reclaiming: _builtins.bool
     """With TELL: the sender is out of space, and raises its alarm unless compaction helps soon. Writes wait meanwhile."""
-    ailment: _builtins.str
-    """With TELL: why the sender cannot do all of its job. Empty if it is healthy, and from earlier releases."""
     is_on_reserve: _builtins.bool
     """With TELL: the sender's alarm is raised, and its log has only the space that its journal has preallocated."""
     def __init__(
@@ -822,12 +567,11 @@ class AlarmRequest(_message.Message):
         keeps_common: _builtins.bool = ...,
         ends_common: _builtins.bool = ...,
         is_reclaiming: _builtins.bool = ...,
-        ailment: _builtins.str = ...,
         is_on_reserve: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ailment", b"ailment", "ends_common", b"ends_common", "is_on_reserve", b"is_on_reserve", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ends_common", b"ends_common", "is_on_reserve", b"is_on_reserve", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -837,37 +581,12 @@ Global___AlarmRequest: _TypeAlias = AlarmRequest  # noqa: Y015
 class AlarmReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    @_typing.final
-    class AilmentsEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.int
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.int = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     NOT_LEADER_FIELD_NUMBER: _builtins.int
     RAISED_FIELD_NUMBER: _builtins.int
     CORRUPT_FIELD_NUMBER: _builtins.int
-    HEALTHY_FIELD_NUMBER: _builtins.int
-    AILMENTS_FIELD_NUMBER: _builtins.int
-    IS_QUORUM_SLOW_FIELD_NUMBER: _builtins.int
     ON_RESERVE_FIELD_NUMBER: _builtins.int
     not_leader: _builtins.bool
     """The request had no effect."""
-    is_quorum_slow: _builtins.bool
-    """The majority has lately been slow to commit, so a member's slow disk is no worse than the others'."""
     @_builtins.property
     def raised(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The members whose alarms are raised, as far as the responding node knows."""
@@ -875,14 +594,6 @@ class AlarmReply(_message.Message):
     @_builtins.property
     def corrupt(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The same for the CORRUPT alarm."""
-
-    @_builtins.property
-    def healthy(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The voters that are in contact with the leader, and not sick. Empty from earlier releases."""
-
-    @_builtins.property
-    def ailments(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
-        """The ailment of each sick member."""
 
     @_builtins.property
     def on_reserve(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -894,14 +605,11 @@ class AlarmReply(_message.Message):
         not_leader: _builtins.bool = ...,
         raised: _abc.Iterable[_builtins.int] | None = ...,
         corrupt: _abc.Iterable[_builtins.int] | None = ...,
-        healthy: _abc.Iterable[_builtins.int] | None = ...,
-        ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
-        is_quorum_slow: _builtins.bool = ...,
         on_reserve: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "corrupt", b"corrupt", "healthy", b"healthy", "is_quorum_slow", b"is_quorum_slow", "not_leader", b"not_leader", "on_reserve", b"on_reserve", "raised", b"raised"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["corrupt", b"corrupt", "not_leader", b"not_leader", "on_reserve", b"on_reserve", "raised", b"raised"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

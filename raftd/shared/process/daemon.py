@@ -24,13 +24,12 @@ from raftd.shared.process.systemd import ServiceManager
 from raftd.shared.settings.configuration import (
     Answered,
     Configuration,
-    ConfigurationError,
     Refused,
     changed,
     listening_flag,
     load,
-    without_effect,
 )
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.installed_version import installed_version
 from raftd.shared.standard_error import replace_standard_error
 from raftd.shared.systems import pip_install
@@ -86,11 +85,6 @@ class Daemon(ServiceManager):
         """The running program, for tests that inspect it or inject faults."""
         self.scope = trio.CancelScope()
         """Cancels the program at the end of its grace period."""
-
-    def prolong_shutdown(self, by_s: float) -> None:
-        """Extend the grace period, unless a second signal has shortened it."""
-        if not self.shutdown_forced:
-            self.scope.deadline += by_s
 
 
 def run(
@@ -166,7 +160,7 @@ def _print_refusal(
 
 def _log_start(program: str, configuration: Configuration) -> None:
     structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
-    for flag, reason in without_effect(configuration).items():
+    for flag, reason in configuration.ignored.items():
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
     for flag, reason in configuration.not_obeyed().items():
         structlog.get_logger().warning("an option cannot be obeyed as given", option=flag, reason=reason)

@@ -23,6 +23,7 @@ from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import gauge, histogram, rendered
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tasks.periods import next_period_at
@@ -102,7 +103,7 @@ class Monitoring:
         async with trio.open_nursery() as nursery:
             for url in addresses:
                 scheme, _, address = url.rpartition("://")
-                host, _, _ = address.rpartition(":")
+                host, _ = split_address(address)
                 # An address that is open to anybody needs no protection against DNS rebinding.
                 pages, hosts = (self._pages, self._hosts) if is_loopback(host) else ({}, ("*",))
                 application = partial(self._respond, pages, hosts)

@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, Self, TypeVar, cast
 
 from raftd.shared.limits import BUMP_REVISION_AUTO, BUMP_REVISION_MAX
-from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
-from raftd.shared.settings.configuration_files import read_toml as read_toml
-from raftd.shared.settings.hosts import checked_host
+from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.settings.hosts import checked_address
 from raftd.shared.settings.sources import (
     NOTHING_FOREIGN,
     Foreign,
@@ -60,7 +59,6 @@ def option(
     metavar: str = "",
     *,
     default: Any = dataclasses.MISSING,
-    retired: str = "",
     is_secret: bool = False,
 ) -> _T:
     """Return the dataclass field for an option: `name: str = option("name", text, "...", default="default")`.
@@ -76,14 +74,9 @@ def option(
         field(
             default=default,
             repr=not is_secret,
-            metadata={**metadata, "retired": retired, "is_secret": is_secret},
+            metadata={**metadata, "is_secret": is_secret},
         ),
     )
-
-
-def retired(flag: str, parse: Callable[[str], _T], why: str, metavar: str) -> _T:
-    """Return the field for an obsolete option. It is accepted with a warning, and left out of the help."""
-    return option(flag, parse, "", metavar, default=0, retired=why)
 
 
 # Parsers for options.
@@ -104,11 +97,6 @@ def boolean(value: str) -> bool:
     if value.lower() not in ("true", "t", "1", "false", "f", "0"):
         raise ValueError("true or false")
     return value.lower() in ("true", "t", "1")
-
-
-def anything(value: str) -> str:
-    """Accept any value, or none. For the options that earlier releases ignored, whatever their values."""
-    return value
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:
@@ -135,14 +123,6 @@ def revision_bump(value: str) -> int:
 def seconds_of(value: str) -> float:
     """Parse a duration. Only 0 needs no unit: etcd's file means nanoseconds by a bare number."""
     return 0.0 if value == "0" else parse_duration(value)
-
-
-def port_if_any(value: str) -> int | None:
-    """Parse a port number, 0 for any free port, or "none"."""
-    try:
-        return None if value == "none" else integer(0, 65535)(value)
-    except ValueError:
-        raise ValueError("a port, 0 for any that is free, or none") from None
 
 
 def choice(*allowed: str) -> Callable[[str], str]:
@@ -176,10 +156,8 @@ def host_names(value: str) -> tuple[str, ...]:
 
 def host_port(value: str) -> str:
     """Parse an address such as 127.0.0.1:2379, example.org:2379 or [::1]:2379."""
-    host, _, port = value.rpartition(":")
-    if port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535:
-        with suppress(ValueError):
-            return f"{checked_host(host)}:{port}"
+    with suppress(ValueError):
+        return checked_address(value)
     raise ValueError("HOST:PORT")
 
 
@@ -345,14 +323,6 @@ def changed(configuration: Configuration) -> dict[str, str]:
     }
 
 
-def without_effect(configuration: Configuration) -> dict[str, str]:
-    """Return the given options that are ignored or deprecated, with the reasons."""
-    given = changed(configuration)
-    fields = _fields_of(configuration)
-    retired = {flag: reason for flag in given if (reason := fields[flag].metadata["retired"])}
-    return {**retired, **configuration.ignored}
-
-
 def listening_flag(configuration: Configuration, address: str) -> str | None:
     """Return the flag that makes the program listen on `address`, or None if no flag names it."""
     for flag, declared in _fields_of(configuration).items():
@@ -364,7 +334,7 @@ def listening_flag(configuration: Configuration, address: str) -> str | None:
 
 def grouped_options(kind: type[Configuration]) -> "dict[str, list[dataclasses.Field[Any]]]":
     """Return the options that the help lists, by heading."""
-    fields = dict(_without_retired(_fields_of(kind)))
+    fields = dict(_fields_of(kind))
     groups = {
         heading: [fields.pop(flag) for flag in flags.split()] for heading, flags in kind.guide.groups.items()
     }
@@ -381,19 +351,11 @@ def _fields_of(configuration: Configuration | type[Configuration]) -> _Fields:
 
 def _as_option(declared: "dataclasses.Field[Any]") -> Option:
     parse = declared.metadata["parse"]
-    return Option(
-        parse,
-        "boolean" if parse is boolean else "optional" if parse is anything else "required",
-        is_retired=bool(declared.metadata["retired"]),
-    )
+    return Option(parse, is_boolean=parse is boolean)
 
 
 def _is_required(declared: "dataclasses.Field[Any]") -> bool:
     return declared.default is dataclasses.MISSING
-
-
-def _without_retired(fields: _Fields) -> _Fields:
-    return {flag: declared for flag, declared in fields.items() if not declared.metadata["retired"]}
 
 
 def _shown(value: Any) -> str:

@@ -2,11 +2,10 @@
 
 import re
 import tomllib
-import unicodedata
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 
 YAML_ENDINGS: Final = (".yaml", ".yml")
 _PARSER_ERRORS: Final = (ValueError, LookupError, AttributeError, RecursionError)
@@ -15,9 +14,6 @@ _YAML_START: Final = re.compile(r"""(?:\s|#.*\n)*+(?:---|\{|["']?[\w-]+["']? *:)
 """Matches the first line of YAML, or of JSON, which YAML includes."""
 _EXPONENT: Final = re.compile(r"\d+(?:\.\d*)?[eE][-+]?\d+$")
 """A number for etcd's parser; PyYAML insists on a point and a sign."""
-_QUOTES_AND_COMMENTS: Final = re.compile(r""""(?:[^"\\]|\\.)*"|'[^']*'|(?:^|(?<=[ \t]))#.*""")
-_INVISIBLE: Final = re.compile("[\u00a0\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff]")
-"""Invisible characters that replace spaces in text copied from a web page or a word processor."""
 
 
 class Unquoted(NamedTuple):
@@ -49,7 +45,6 @@ def read_toml(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(_text(file))
     except _PARSER_ERRORS as error:
-        _refuse_invisible(file, _text(file))
         raise ConfigurationError(f"--config-file {file} is not valid TOML: {error}") from None
 
 
@@ -68,7 +63,12 @@ def read_yaml(file: Path) -> dict[str, Any]:
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", unquoted)
     Loader.add_implicit_resolver("tag:yaml.org,2002:float", _EXPONENT, list("0123456789"))
     text = _text(file)
-    _refuse_invisible(file, text)  # YAML would treat them as part of a key or value
+    before, space, _ = text.partition("\N{NO-BREAK SPACE}")
+    if space:  # YAML would take it for a part of a key or a value
+        line = len(before.split("\n"))
+        raise ConfigurationError(
+            f"--config-file {file} has a no-break space (U+00A0) in line {line}; retype it"
+        )
     try:
         found = yaml.load(text, Loader)
     except (yaml.YAMLError, *_PARSER_ERRORS) as error:
@@ -83,20 +83,6 @@ def as_written(value: object) -> str:
     return value.text if isinstance(value, Unquoted) else str(value)
 
 
-def _refuse_invisible(file: Path, text: str) -> None:
-    if problem := describe_invisible(text):
-        raise ConfigurationError(f"--config-file {file} {problem}")
-
-
-def describe_invisible(text: str) -> str:
-    """Return a predicate that names a file's first stray invisible character, or "" if it has none."""
-    for number, line in enumerate(text.splitlines(), 1):
-        if found := _INVISIBLE.search(_QUOTES_AND_COMMENTS.sub("", line)):
-            what = f"{unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"
-            return f"has a {what} in line {number}; delete it, or type a space"
-    return ""
-
-
 def _one_line(error: Exception) -> str:
     return " ".join(str(error).split())
 
@@ -106,5 +92,5 @@ def _text(file: Path) -> str:
         return decode_text(file.read_bytes())
     except OSError as error:
         raise ConfigurationError(f"cannot read --config-file {file}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise ConfigurationError(f"--config-file {file} is not UTF-8 text; save it as UTF-8") from None
+    except UnicodeError:
+        raise ConfigurationError(f"--config-file {file} {NOT_UTF_8}") from None

@@ -1,4 +1,4 @@
-"""Validates the host of an address. This module avoids slow imports."""
+"""Validates, splits and joins addresses. This module avoids slow imports."""
 
 from typing import Final
 
@@ -24,3 +24,22 @@ def checked_host(host: str) -> str:
     ):
         raise ValueError(host)
     return name
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host of HOST:PORT, without brackets, and the port. Raises ValueError if there is no port."""
+    host, _, port = address.rpartition(":")
+    if not (port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535):
+        raise ValueError(f"{port!r} is not a port")
+    return host.strip("[]"), int(port)
+
+
+def join_address(host: str, port: int) -> str:
+    """The inverse of `split_address`."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def checked_address(address: str) -> str:
+    """Return HOST:PORT with the host as `checked_host` gives it. Raises ValueError."""
+    _, port = split_address(address)
+    return f"{checked_host(address[: address.rindex(':')])}:{port}"

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from raftd.shared.settings.configuration_files import Unquoted, as_written, read_options
 from raftd.shared.settings.variables import is_service_link, value_in_file
@@ -81,8 +81,7 @@ class Option:
     """What must be known of an option to find its text."""
 
     parse: Callable[[str], object]
-    value: Literal["required", "boolean", "optional"]
-    is_retired: bool
+    is_boolean: bool
 
     def accepts(self, text: str) -> bool:
         try:
@@ -204,9 +203,9 @@ class Sources:
     def _take_value(self, flag: str, rest: list[str]) -> str | None:
         """Remove the value of a flag from the following arguments. Return None if it is missing."""
         option = self._options.get(flag)
-        if option is None or option.value == "optional":
-            return rest.pop(0) if rest and not rest[0].startswith("-") else "" if option else "true"
-        if option.value == "boolean":
+        if option is None:
+            return rest.pop(0) if rest and not rest[0].startswith("-") else "true"
+        if option.is_boolean:
             return rest.pop(0) if rest and option.accepts(rest[0]) else "true"
         return rest.pop(0) if rest and not rest[0].startswith("--") else None
 
@@ -322,8 +321,7 @@ class Sources:
         return "true" if option is None else None
 
     def _suggestion(self, name: str, dashes: str) -> str:
-        current = [flag for flag, option in self._options.items() if not option.is_retired]
-        close = difflib.get_close_matches(self._synonyms.get(name, name), current, n=1)
+        close = difflib.get_close_matches(self._synonyms.get(name, name), self._options, n=1)
         return f" (did you mean {dashes}{close[0]}?)" if close else ""
 
 

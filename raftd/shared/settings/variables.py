@@ -28,8 +28,8 @@ def value_in_file(name: str, environ: Mapping[str, str]) -> str:
             problem = "it is empty"
     except OSError as error:
         problem = str(error.strerror)
-    except UnicodeDecodeError:
-        problem = "it is not text"
+    except UnicodeError:
+        problem = "it is not UTF-8 text"
     raise ConfigurationError(f"{name} names {path}: {problem}; give a readable file that holds the value")
 
 

@@ -6,6 +6,7 @@ The fast start of `clientctl` imports this module, so it must not import `crypto
 import os
 from pathlib import Path
 
+from raftd.shared.encoding.text_files import NOT_UTF_8
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.secret_files import how_to_read, is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.pem import PRIVATE_KEY, pem_blocks
@@ -29,6 +30,8 @@ def read_pem(path: Path, kind: bytes) -> bytes:
 def blocks_of(path: Path, content: bytes, kind: bytes) -> list[bytes]:
     try:
         return pem_blocks(content, kind)
+    except UnicodeError:
+        raise CertificateRefused(f"{path} {NOT_UTF_8}, in PEM") from None
     except ValueError as error:
         raise CertificateRefused(f"{path} is damaged: {error}; copy it again") from None
 

@@ -24,8 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
-from raftd.shared.tls.files import CertificateRefused as CertificateRefused
-from raftd.shared.tls.files import blocks_of, read_file, read_key, read_pem
+from raftd.shared.tls.files import CertificateRefused, blocks_of, read_file, read_key, read_pem
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import SCHEME, Identity, NoIdentity
 from raftd.shared.tls.incompatibilities import ambiguity_in, flaws_of
@@ -60,6 +59,9 @@ PARSE_ERRORS: Final = (
 )
 """What the certificate library raises for an irregular certificate. It is stricter than OpenSSL, and parses
 most fields only when they are used."""
+
+_DER_STARTS: Final = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x84")
+"""A sequence of 128 bytes or more, as every signed list is. No text begins like that."""
 
 Serial = tuple[bytes, int]
 """Identifies a certificate: its issuer's name in DER, and its serial number."""
@@ -366,7 +368,7 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
     """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
     one of the authorities."""
     content = read_file(path)
-    parts = blocks_of(path, content, REVOCATION_LIST)
+    parts = [] if content.startswith(_DER_STARTS) else blocks_of(path, content, REVOCATION_LIST)
     by_authority = {}
     for authority in authorities:
         with suppress(*PARSE_ERRORS):  # such an authority signs no list either

@@ -5,17 +5,18 @@ The scheme of a URL says whether it speaks TLS; plaintext is allowed only on loo
 --plaintext-networks.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftd.shared.settings.configuration import Configuration, ConfigurationError, anything, option, path
-from raftd.shared.settings.loopback import is_loopback as is_loopback
+from raftd.shared.settings.configuration import Configuration, option, path
+from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.settings.networks import Networks, may_dial, parse_networks
 from raftd.shared.settings.unix_urls import socket_path
-from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of
+from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of, suite_names, tls_version
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
 _HOW_TO_MAKE: Final = "(clientctl certs init makes the certificates)"
@@ -53,18 +54,24 @@ class TlsConfiguration(Configuration):
         default=(),
     )
     tls_min_version: str = option(
-        "tls-min-version", anything, "The oldest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.2"
+        "tls-min-version",
+        tls_version,
+        "The oldest version of TLS to allow: TLS1.2 or TLS1.3.",
+        default="TLS1.2",
     )
     tls_max_version: str = option(
-        "tls-max-version", anything, "The newest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.3"
+        "tls-max-version",
+        tls_version,
+        "The newest version of TLS to allow: TLS1.2 or TLS1.3.",
+        default="TLS1.3",
     )
-    cipher_suites: str = option(
+    cipher_suites: tuple[str, ...] = option(
         "cipher-suites",
-        anything,
+        suite_names,
         "The cipher suites to allow with TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; Python's "
         "defaults if not given.",
         "SUITE,…",
-        default="",
+        default=(),
     )
 
     @property
@@ -84,7 +91,13 @@ class TlsConfiguration(Configuration):
         return files and replace(files, protocols=protocols)
 
     def not_obeyed(self) -> dict[str, str]:
-        return protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)[1]
+        _, lacking = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
+        return {"cipher-suites": f"{', '.join(lacking)}: too weak for OpenSSL"} if lacking else {}
+
+    def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
+        protocols, _ = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
+        if protocols.newest < protocols.oldest:
+            yield "--tls-max-version excludes all that --tls-min-version and --cipher-suites allow; raise it"
 
 
 def file_option(flag: str, about: str) -> Path | None:

@@ -1,6 +1,7 @@
-"""Extracts the blocks of a PEM file as people save it: with comments in any encoding, byte-order marks, CRLF
-or indentation, in UTF-16, or concatenated from files that differ in all of these."""
+"""Extracts the blocks of a PEM file as people save it: with comments, byte-order marks, CRLF or
+indentation, or concatenated from files that differ in these."""
 
+import codecs
 import re
 from collections.abc import Iterator
 from typing import Final
@@ -9,15 +10,13 @@ CERTIFICATE: Final = b"CERTIFICATE"
 PRIVATE_KEY: Final = b"PRIVATE KEY"
 REVOCATION_LIST: Final = b"X509 CRL"
 
-_INVISIBLE: Final = re.compile(b"\xef\xbb\xbf|\xff\xfe|\xfe\xff|\xc2?\xa0")
-"""Byte-order marks, and the no-break spaces of text that was copied from a web page."""
 _END: Final = re.compile(b"-----END [A-Z0-9 ]+-----")
 _BEGIN: Final = re.compile(b"-----BEGIN ([A-Z0-9 ]+)-----")
 
 
 def pem_blocks(content: bytes, kind: bytes = b"") -> list[bytes]:
     """Return the blocks whose label ends with `kind`, in their plain form. Raises ValueError if one is
-    damaged, as in a file that is still being written."""
+    damaged, as in a file that is still being written, and UnicodeError if the file is not UTF-8 text."""
     # As in OpenSSL, text before BEGIN comments a block out. But a revocation must never be dropped silently.
     find_begin = _BEGIN.search if kind == REVOCATION_LIST else _BEGIN.fullmatch
     blocks: list[bytes] = []
@@ -43,8 +42,8 @@ def plain_pem(content: bytes, kind: bytes = b"") -> bytes:
 
 
 def _lines(content: bytes) -> Iterator[bytes]:
-    # The blocks are ASCII, which UTF-16 and UTF-32 only pad with zeros.
-    narrow = _INVISIBLE.sub(b"", content.replace(b"\0", b""))
+    if b"\0" in content:  # no block in a wider encoding would be found, not even a revocation list
+        raise UnicodeError
     # An END line is followed by more if a file lacked its last newline.
-    separated = _END.sub(rb"\g<0>\n", narrow)
+    separated = _END.sub(rb"\g<0>\n", content.replace(codecs.BOM_UTF8, b""))
     return filter(None, map(bytes.strip, separated.splitlines()))

@@ -1,25 +1,22 @@
-"""The versions of TLS and the cipher suites that a daemon allows, as etcd's flags set them.
-
-Earlier releases accepted any value of these flags, so none stops a program. A value that cannot be obeyed is
-logged, and errs on the strict side: at worst, only TLS 1.3 is left.
-"""
+"""The versions of TLS and the cipher suites that a daemon allows, as etcd's flags set them."""
 
 import re
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 TLS_1_2: Final = ssl.TLSVersion.TLSv1_2
 TLS_1_3: Final = ssl.TLSVersion.TLSv1_3
 
-_VERSION: Final = re.compile(r"(?:TLS)?V?1[._]?([0-3])")
+_VERSIONS: Final = {"TLS1.2": TLS_1_2, "TLS1.3": TLS_1_3}
 _SUITE: Final = re.compile(
     r"TLS_(?P<exchange>ECDHE_RSA|ECDHE_ECDSA|RSA)_WITH_"
     r"(?:AES_(?P<bits>128|256)_(?P<mode>GCM_SHA256|GCM_SHA384|CBC_SHA|CBC_SHA256)|CHACHA20_POLY1305(_SHA256)?)"
 )
 _SUITES_OF_1_3: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 """As in etcd, these are always enabled with TLS 1.3."""
-_ONLY_1_3: Final = "so only TLS 1.3 is allowed"
+_WEAK_SUITE: Final = re.compile(r"TLS_(ECDHE_RSA|ECDHE_ECDSA|RSA)_WITH_(RC4_128|3DES_EDE_CBC)_SHA")
+"""etcd accepts these too."""
 
 
 class Protocols(NamedTuple):
@@ -38,34 +35,32 @@ class Protocols(NamedTuple):
 DEFAULT_PROTOCOLS: Final = Protocols()
 
 
-def protocols_of(min_version: str, max_version: str, cipher_suites: str) -> tuple[Protocols, dict[str, str]]:
-    """Return what the three flags allow, and for each flag that is not obeyed as given, the reason."""
-    reasons = {}
-    oldest, newest = _version(min_version or "TLS1.2"), _version(max_version or "TLS1.3")
-    if oldest is None:
-        oldest, reasons["tls-min-version"] = TLS_1_3, f"it is neither TLS1.2 nor TLS1.3, {_ONLY_1_3}"
-    if newest is None:
-        newest, reasons["tls-max-version"] = TLS_1_3, "it is neither TLS1.2 nor TLS1.3"
-    suites = [suite for suite in re.split(r"[,\s]+", cipher_suites.upper()) if suite]
+def tls_version(value: str) -> str:
+    """Parse --tls-min-version or --tls-max-version. As in etcd, an empty one is the default."""
+    if value and value.upper() not in _VERSIONS:
+        raise ValueError(" or ".join(_VERSIONS))
+    return value.upper()
+
+
+def suite_names(value: str) -> tuple[str, ...]:
+    """Parse --cipher-suites."""
+    suites = tuple(value.upper().replace(",", " ").split())
+    for suite in suites:
+        if not (suite in _SUITES_OF_1_3 or _SUITE.fullmatch(suite) or _WEAK_SUITE.fullmatch(suite)):
+            raise ValueError(f"names of cipher suites as etcd has them; {suite} is none")
+    return suites
+
+
+def protocols_of(min_version: str, max_version: str, suites: Sequence[str]) -> tuple[Protocols, list[str]]:
+    """Return what the three flags allow, which may be no version at all, and the suites that OpenSSL
+    lacks."""
     ciphers = dict(_available(suites))
-    if unknown := [suite for suite in suites if suite not in ciphers and suite not in _SUITES_OF_1_3]:
-        reasons["cipher-suites"] = f"{', '.join(unknown)}: unknown, or too weak for OpenSSL"
-    if suites and not ciphers:
-        oldest = TLS_1_3
-        if unknown:
-            reasons["cipher-suites"] += f", {_ONLY_1_3}"
-    oldest = max(oldest, TLS_1_2)
-    if newest < oldest:
-        newest, reasons["tls-max-version"] = oldest, "it would leave no version that may be used"
-    return Protocols(oldest, newest, tuple(ciphers.values())), reasons
+    oldest = TLS_1_3 if suites and not ciphers else _VERSIONS.get(min_version, TLS_1_2)
+    lacking = [suite for suite in suites if suite not in ciphers and suite not in _SUITES_OF_1_3]
+    return Protocols(oldest, _VERSIONS.get(max_version, TLS_1_3), tuple(ciphers.values())), lacking
 
 
-def _version(text: str) -> ssl.TLSVersion | None:
-    found = _VERSION.fullmatch(text.strip().upper())
-    return ssl.TLSVersion(TLS_1_3 - 3 + int(found[1])) if found else None
-
-
-def _available(suites: list[str]) -> Iterator[tuple[str, str]]:
+def _available(suites: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield the standard name and OpenSSL's name of each suite for TLS 1.2 that OpenSSL has."""
     for suite in suites:
         if found := _SUITE.fullmatch(suite):

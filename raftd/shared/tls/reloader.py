@@ -18,17 +18,10 @@ from raftd.shared.log import get_logger
 from raftd.shared.reasons import WarningKind
 from raftd.shared.tasks.containment import report
 from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.identity import Identity
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S, NOT_RELOADED, RENEWAL_DUE
-from raftd.shared.tls.loader import (
-    CertificateRefused,
-    Material,
-    NotValidYet,
-    Usage,
-    as_text,
-    load,
-    load_revocations,
-)
+from raftd.shared.tls.loader import Material, NotValidYet, Usage, as_text, load, load_revocations
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.steady_clock import SteadyWallClock
 

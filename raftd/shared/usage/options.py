@@ -3,7 +3,8 @@
 import os
 from pathlib import Path
 
-from raftd.shared.settings.configuration import ConfigurationError, option, seconds_of
+from raftd.shared.settings.configuration import option, seconds_of
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.usage.slow_log import UNARY_REQUEST_S
 
 

@@ -18,7 +18,7 @@ from urllib.parse import unquote
 
 from tests.e2e.machines import debian
 from tests.e2e.machines.commands import call
-from tests.support.programs import INSTALLABLE, TESTS, unpack_release
+from tests.support.programs import INSTALLABLE, RELEASES, TESTS, unpack_release
 
 ROOT = TESTS.parent
 SOURCES = (
@@ -28,9 +28,9 @@ SOURCES = (
 VERSION = metadata.version("raftd")
 NEXT_VERSION = f"{VERSION}.1"
 """That of `Images.next`."""
-EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "4172837c"
-LAST_VERSION = "0.1.0"
-BEFORE_STACK_SETTINGS, BEFORE_MASKED_NGINX = "815443fa", "d6846621"
+EARLIER = "7c876be1"
+"""A checkout whose `setup` wrote no description."""
+FIRST_VERSION = "0.1.0"
 PYTHON = Path("/usr/bin/python3")
 """The host's own builds the layers, because earlier releases may not support the one that runs the tests."""
 INSTALL = """
@@ -85,7 +85,7 @@ class Images:
             (layer / "etc").mkdir(parents=True)
             (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
             with TemporaryDirectory(dir=self._cache) as scratch:
-                for release in {BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, BEFORE_MASKED_NGINX, LAST}:
+                for release in RELEASES:
                     unpack_release(release, Path(scratch), ("deploy",))
                 own = {
                     it.read_text(): it for it in (*Path(scratch).glob("*/deploy/requirements*.txt"), *lists)

@@ -17,9 +17,9 @@ import pytest
 from docs.generators.console import sections
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.fleet import each
-from tests.e2e.machines.images import LAST
 from tests.e2e.machines.load import Load, restored_revision
 from tests.e2e.machines.site import FIVE, INSTALL, PAUSED_RENEWAL, Site
+from tests.support.programs import LAST
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES

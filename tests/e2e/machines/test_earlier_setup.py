@@ -22,8 +22,9 @@ def test_the_shared_operators_key_is_replaced(fleet, images):
     node.shell("clientctl auth enable")
     shared = "clientctl --cert /root/n1/operator/client.crt --key /root/n1/operator/client.key member list"
     node.shell(shared)
-    before = node.shown("raftd@n1", "InvocationID")
 
+    node.shell(f"systemctl stop raftd@n1 && {present.installer} && systemctl start raftd@n1")
+    before = node.shown("raftd@n1", "InvocationID")
     admin.shell(present.installer)
     admin.shell(f"clientctl setup {DIRECTORY} && clientctl deliver {DIRECTORY}")
     node.wait_for(shared, "revoked")

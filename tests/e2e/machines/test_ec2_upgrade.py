@@ -15,10 +15,10 @@ from tests.e2e.machines.ec2 import (
     launch_by_the_guide,
     upgrade,
 )
-from tests.e2e.machines.images import BEFORE_STACK_SETTINGS, LAST
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import follow
 from tests.repository.deploy.stack import created
+from tests.support.programs import FIRST
 
 pytestmark = ON_EC2
 
@@ -27,9 +27,9 @@ UNIT_NAMES = "systemctl list-units --plain --no-legend 'raftd*' 'proxyd*' 'nginx
 PORTS = "ss -Hltn | awk '{print $4}' | sort"
 
 
-@pytest.fixture(scope="module", params=[BEFORE_STACK_SETTINGS, LAST])
-def earlier(request, images):
-    return images.of_commit(request.param)
+@pytest.fixture(scope="module")
+def earlier(images):
+    return images.of_commit(FIRST)
 
 
 @pytest.fixture(scope="module")

@@ -11,9 +11,9 @@ import pytest
 from docs.generators.console import DOCS, blocks, sections
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.fleet import each
-from tests.e2e.machines.images import BEFORE_EDITIONS
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.site import ADDRESSES, FIVE, HOME, INSTALL, Site
+from tests.support.programs import LAST
 
 pytestmark = ON_MACHINES
 
@@ -54,16 +54,13 @@ def release_of(machine):
     return machine.shell("cat /opt/raftd/venv/delivered-from")
 
 
-def test_a_cluster_without_editions_is_adopted_without_a_question(site):
+def test_a_cluster_of_the_last_release_is_adopted_without_a_question(site):
     site.follow([MAKE])
-    old = f"export PYTHONPATH={site.check_out_release(BEFORE_EDITIONS)}"
-    site.laptop.shell(f"{old}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth && ! test -e certs/edition.json")
+    old = f"export PYTHONPATH={site.check_out_release(LAST)}"
+    site.laptop.shell(f"{old}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
     site.load.start()
     status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
-    # The renewal's machine gets what `setup --rebuild-from` needs, and nothing else changes.
-    renewal = "p1: renews the certificates daily, with the authorities' keys"
-    expected = UP_TO_DATE.replace("p1: up to date", renewal).splitlines()
-    assert (status, shown.splitlines()[-len(FIVE) :]) == (0, expected), shown
+    assert (status, shown.splitlines()[-len(FIVE) :]) == (0, UP_TO_DATE.splitlines()), shown
     assert site.laptop.shell(DELIVER) == UP_TO_DATE
     assert "No backup is set up" in site.follow(USE)
 

@@ -92,7 +92,7 @@ def test_installing_starts_nothing(machine):
     assert machine.run("find", "/usr/lib/raftd", "/opt/raftd", "/etc/raftd", *unsafe.split()) == ""
     assert machine.shell("find /opt/raftd/venv/ -path '*/trio/__pycache__/__init__.*.pyc'")
     is_compiled = bool(machine.shell("find /checkout -name '*-cp311-*.whl'"))
-    for command in ("raftd", "proxyd", "clientctl", "/opt/raftd/venv/bin/bench"):
+    for command in ("raftd", "proxyd", "clientctl", "/opt/raftd/venv/bin/raftd-bench"):
         version = machine.run("runuser", "-u", "raftd", "--", command, "--version")
         assert ("(compiled)" in version) == is_compiled
 

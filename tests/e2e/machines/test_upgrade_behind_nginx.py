@@ -1,5 +1,4 @@
-"""A cluster with NGINX is upgraded, changed and rolled back, while a stock client writes. It begins with the
-last release that knew neither PROXY headers nor the change buffer, which both directions have to adapt to."""
+"""A cluster with NGINX is upgraded, changed and rolled back, while a stock client writes."""
 
 import re
 from collections import Counter
@@ -7,10 +6,10 @@ from collections import Counter
 import pytest
 
 from tests.e2e.machines import ON_MACHINES
-from tests.e2e.machines.images import BEFORE_PROXY_HEADERS
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.site import FIVE, HOME, INSTALL, Site
 from tests.e2e.machines.stock_writer import CONNECTIONS
+from tests.support.programs import LAST
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES
@@ -18,20 +17,6 @@ pytestmark = ON_MACHINES
 MAKE, SETUP, *_ = INSTALL["Five machines"]
 DELIVER = "clientctl deliver"
 UP_TO_DATE = "".join(f"{name}: up to date\n" for name in FIVE)
-BUFFER_ROWS = """
-from pathlib import Path
-from raftd.kv import TABLES
-from raftd.store import Store
-from raftd.store.limits import BufferLimits
-
-with Store.open(Path("/var/lib/raftd/n3"), tables=TABLES) as store:
-    store.change_buffer.limits = BufferLimits(1, table_divisor=1, scattered_distance=0, merged_pages=0.0)
-    tables = store.begin_write()
-    tables.put_all("keys", dict(tables.scan("keys", b"")))
-    store.write(tables.freeze())
-    store.flush(store.state.applied_index)
-"""
-"""Leaves rows in the change buffer, as a crash does with a large database."""
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +26,7 @@ def site(fleet, images, tmp_path_factory):
     made.pause_daily_renewal()
     made.trust_host_keys()
     made.follow([MAKE])
-    old = f"export PYTHONPATH={made.check_out_release(BEFORE_PROXY_HEADERS)}"
+    old = f"export PYTHONPATH={made.check_out_release(LAST)}"
     made.laptop.shell(f"{old}; {SETUP.command} --nginx && {DELIVER} --enable-auth")
     made.load = Load(made["app"], tmp_path_factory.mktemp("site"), "app/load/", "stock_writer.py")
     made.load.start()
@@ -69,7 +54,7 @@ def check_that_it_has_settled(site):
 
 
 def test_the_upgrade_fails_no_call(site):
-    assert "reloaded raftd-nginx" in site.laptop.shell(f"{DELIVER} --upgrade")
+    assert "restarted proxyd@5402" in site.laptop.shell(f"{DELIVER} --upgrade")
     wait_until_spread(site, 2)
     check_that_it_has_settled(site)
     top = "clientctl --endpoints https://10.0.1.10:5379 top --once"
@@ -110,23 +95,6 @@ def test_a_hung_proxyd_is_replaced(site):
 
 
 def test_the_rollback_fails_no_call(site):
-    site["n3"].write("/run/buffer_rows.py", BUFFER_ROWS)
-    site["n3"].shell(
-        "systemctl stop raftd@n3 && runuser -u raftd /opt/raftd/venv/bin/python /run/buffer_rows.py"
-    )
-    said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{BEFORE_PROXY_HEADERS}")
-    assert "reloaded raftd-nginx" in said
-    assert "prepared its data for the earlier release" in said
-    check_that_it_has_settled(site)
-
-
-def test_a_stray_proxyd_of_that_release_is_noticed_and_stopped(site):
-    p1 = site["p1"]
-    # One that cannot write the audit log ends for good, and is no danger to NGINX's port.
-    p1.attempt("systemctl start proxyd")
-    assert (p1.shown("proxyd", "ActiveState"), p1.shown("proxyd", "ExecMainStatus")) == ("failed", "2")
-    p1.write("/etc/systemd/system/proxyd.service.d/audit.conf", "[Service]\nLogsDirectory=raftd/proxyd\n")
-    p1.attempt("systemctl daemon-reload && systemctl start proxyd")
-    site.laptop.wait_for("clientctl doctor", "p1: a lone proxyd keeps restarting")
-    assert "p1: stopped proxyd\n" in site.laptop.shell(DELIVER)
+    said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
+    assert "restarted proxyd@5402" in said
     check_that_it_has_settled(site)

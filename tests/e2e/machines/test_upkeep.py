@@ -7,10 +7,10 @@ import pytest
 
 from docs.generators.console import blocks, sections
 from tests.e2e.machines import ON_MACHINES
-from tests.e2e.machines.images import BEFORE_MASKED_NGINX
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import NODES, follow
 from tests.e2e.machines.site import FIVE, HOME, INSTALL, Site
+from tests.support.programs import LAST
 
 pytestmark = ON_MACHINES
 
@@ -31,7 +31,7 @@ def site(fleet, images):
     made.pause_daily_renewal()
     made.trust_host_keys()
     made.follow([MAKE])
-    old = f"export PYTHONPATH={made.check_out_release(BEFORE_MASKED_NGINX)}"
+    old = f"export PYTHONPATH={made.check_out_release(LAST)}"
     second = "--proxy p2=10.0.1.9 --ssh p2=203.0.113.9"
     made.laptop.shell(f"{old}; {SETUP.command} {second} --nginx && {DELIVER} --enable-auth")
     made["app"].shell("clientctl put app/greeting hello")
@@ -135,6 +135,6 @@ def test_a_node_that_returns_with_old_data_is_added_again(site):
 def test_the_rollback_remembers_not_to_compile(site, tmp_path):
     """Since their reboots, the machines have the memory for it."""
     with no_call_fails(site, tmp_path):
-        said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{BEFORE_MASKED_NGINX}")
+        said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
     assert said.count("installed raftd (plain Python)") == len(FIVE) + 1
     site.check_that_all_is_well()

@@ -153,7 +153,7 @@ def test_other_programs_refer_to_wsl(program):
     assert output.removeprefix("raftd-").startswith(f"{program} {USE_WSL}")
 
 
-@pytest.mark.parametrize("statement", ["from raftd.testing import Cluster", "import clientctl.certificates"])
+@pytest.mark.parametrize("statement", ["from raftd.testing import Cluster"])
 def test_other_modules_refer_to_wsl(statement):
     _, output = run(python(statement))
     assert output.splitlines()[-1].startswith("ImportError: ")

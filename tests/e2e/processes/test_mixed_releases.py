@@ -1,6 +1,5 @@
 """Nodes, proxies and clients of an earlier release and of this one in one cluster, as during an upgrade."""
 
-import re
 import shutil
 import subprocess
 import sys
@@ -9,6 +8,7 @@ from contextlib import ExitStack
 from itertools import cycle
 from pathlib import Path
 
+import grpc
 import pytest
 import trio
 
@@ -16,18 +16,20 @@ from bench.clusters import process
 from clientctl.errors import ReplyLost
 from clientctl.requests import compare, put_request, range_request
 from clientctl.sync import Client
+from proto.rpc_pb2 import PutRequest
+from proto.rpc_pb2_grpc import KVStub
 from raftd.config import LARGE_REPLY_BYTES
 from raftd.shared.process.ports import PortGuard
 from tests.support.processes.commands import patient_environment
-from tests.support.programs import unpack_release
+from tests.support.programs import RELEASES, unpack_release
 from tests.support.retries import overwrite_and_retry
 from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[3]
-REFUSALS = {"899ffae": "the data has a table 'links', which this program does not know", "bb10b04": "format"}
-"""What each earlier release says of the data once this one has used them."""
+EARLY = "d6846621"
+"""The last checkout before 0.1.0."""
 
 
 class Mixture:
@@ -98,6 +100,8 @@ class Mixture:
             self.command(release, name, "put", "key", value)
             assert self.command(release, name, "get", "key", "--print-value-only") == value
             self._update(name, value)
+            with grpc.insecure_channel(self.addresses[name]) as channel:  # a node writes for such a client
+                KVStub(channel).Put(PutRequest(key=b"stock"), timeout=BOUND_S, wait_for_ready=True)
 
     def _update(self, name: str, value: str) -> None:
         """As Kubernetes writes: it succeeds once, and then gets the key instead."""
@@ -118,7 +122,7 @@ def of(release: Path) -> dict[str, str]:
     return {**patient_environment(), "PYTHONPATH": str(release)}
 
 
-@pytest.fixture(params=REFUSALS)
+@pytest.fixture(params=RELEASES)
 def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]:
     earlier = unpack_release(request.param, tmp_path)
     with ExitStack() as stack:
@@ -129,32 +133,36 @@ def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]
         yield made
 
 
-def test_a_rolling_upgrade(mixture: Mixture) -> None:
-    """Each release is the leader at some stage. The earlier one refuses migrated data."""
+@pytest.mark.parametrize("leader", ["n1", "n3"], ids=["earlier", "present"])
+def test_a_rolling_upgrade(mixture: Mixture, leader: str) -> None:
     for release, names in ((mixture.earlier, ("n1", "n2", "p1")), (mixture.present, ("n3", "p2"))):
         for name in names:
             mixture.start(release, name)
+    with Client([mixture.addresses[name] for name in ("n1", "n2", "n3")], timeout=BOUND_S) as client:
+        client.put("key", "formed")
+        mixture.command(mixture.present, "p2", "move-leader", f"{voters(client)[leader]:x}")
     mixture.check("first")
-    add_user = mixture.present, "n3", "user", "add", "ann", "--no-password"
-    assert "upgrade all members first" in mixture.run(*add_user).stderr
     for name in ("n1", "n2"):
         mixture.stop(name)
         mixture.start(mixture.present, name)
         mixture.check(name)
-    block_until(lambda: mixture.run(*add_user).returncode == 0)  # until n3 has heard of the new releases
-    mixture.stop("n1")
-    mixture.start(mixture.earlier, "n1")
-    assert REFUSALS[mixture.earlier.name] in mixture.refusal("n1")
 
 
-@pytest.mark.parametrize(
-    "mixture",
-    [
-        *("490e3d1", "7c876be1", "c13b7514", "bd962956", "129ee3a3"),
-        *("bc946fcd", "815443fa", "d6846621", "4172837c"),
-    ],
-    indirect=True,
-)
+@pytest.mark.parametrize("mixture", [EARLY], indirect=True)
+def test_an_early_checkout_is_refused_and_upgrades_with_all_members_stopped(mixture, tmp_path):
+    for name in mixture.addresses:
+        mixture.start(mixture.earlier, name)
+    mixture.command(mixture.earlier, "p1", "put", "kept", "early")
+    mixture.stop("n3")
+    mixture.start(mixture.present, "n3")
+    for name in ("n1", "n3"):
+        block_until(lambda: "stop all members, upgrade them" in (tmp_path / f"{name}.log").read_text())  # noqa: B023
+    mixture.stop_all()
+    for name in mixture.addresses:
+        mixture.start(mixture.present, name)
+    assert mixture.command(mixture.present, "n3", "get", "kept") == "kept\nearly"
+
+
 def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
     """Between restarts it waits as rolling-restart.sh does, without a user."""
     for name in mixture.addresses:
@@ -177,10 +185,8 @@ def voters(client: Client) -> dict[str, int]:
     return {member.name: member.ID for member in client.member_list().members if not member.isLearner}
 
 
-@pytest.mark.parametrize("mixture", ["bc946fcd"], indirect=True)
 @pytest.mark.parametrize("majority", ["earlier", "present"])
 def test_a_member_of_the_other_release_founds_leaves_and_joins(mixture, tmp_path, majority):
-    """Only one of the releases sends reasons, and the other reads only sentences."""
     most, other = mixture.releases if majority == "earlier" else mixture.releases[::-1]
     for name, release in ("n1", most), ("n2", most), ("n3", other):
         mixture.start(release, name)
@@ -210,7 +216,6 @@ def test_a_member_of_the_other_release_founds_leaves_and_joins(mixture, tmp_path
         add_again()
 
 
-@pytest.mark.parametrize("mixture", ["bc946fcd"], indirect=True)
 @pytest.mark.parametrize("nodes", ["earlier", "present"])
 def test_clients_and_proxies_of_both_releases_get_the_same_answers(mixture, nodes):
     for name in ("n1", "n2", "n3"):
@@ -235,36 +240,7 @@ def test_clients_and_proxies_of_both_releases_get_the_same_answers(mixture, node
             trio.run(overwrite_and_retry, mixture.addresses[name], "large/0")
 
 
-@pytest.mark.parametrize("mixture", ["bd962956"], indirect=True)
-def test_a_long_lease_prevents_a_rollback_only_after_the_whole_upgrade(mixture):
-    nodes = ("n1", "n2", "n3")
-    for name in nodes:
-        mixture.start(mixture.earlier, name)
-    with Client([mixture.addresses[name] for name in nodes], timeout=BOUND_S) as client:
-        lease = client.lease_grant(3600).ID
-        present, earlier = mixture.present, mixture.earlier
-        for name, release in ("n1", present), ("n2", present), ("n1", earlier), ("n3", present):
-            mixture.stop(name)
-            mixture.start(release, name)
-            mixture.command(release, name, "put", "key", name)
-            assert client.lease_keep_alive(lease).TTL == 3600
-        mixture.stop("n1")
-        mixture.start(present, "n1")
-        mixture.command(present, "n1", "put", "key", "upgraded")
-        assert client.lease_keep_alive(lease).TTL == 3600
-    mixture.command(present, "n1", "get", "key")
-    mixture.stop("n1")
-    mixture.start(earlier, "n1")
-    assert re.search("row of format 12|entry of format 9", mixture.refusal("n1"))
-
-
-@pytest.mark.parametrize(
-    "mixture",
-    ["7c876be1", "c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621", "4172837c"],
-    indirect=True,
-)
 def test_a_member_can_go_back_to_an_earlier_release(mixture):
-    """It ignores the format level in the membership."""
     for name in mixture.addresses:
         mixture.start(mixture.present, name)
     mixture.check("present")
@@ -274,9 +250,7 @@ def test_a_member_can_go_back_to_an_earlier_release(mixture):
     mixture.check("back")
 
 
-@pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
 def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
-    """They use a proxy of the earlier release, which checks no history."""
     nodes = {"n1": mixture.earlier, "n2": mixture.earlier, "n3": mixture.present}
     for name, release in {**nodes, "p1": mixture.earlier}.items():
         mixture.start(release, name)
@@ -289,32 +263,9 @@ def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
             mixture.stop(name)
             shutil.rmtree(tmp_path / name)
         for name, release in nodes.items():
-            mixture.start(release, name, f"--restore={tmp_path / 'backup.db'}")
+            mixture.start(release, name, f"--restore={tmp_path / 'backup.db'}", "--bump-revision=auto")
         clients[0].get("before")
         written = {}
         for number, client in enumerate(clients[::-1] * 3):
             written[b"after/%d" % number] = client.put(f"after/{number}", "x").header.revision
         assert {kv.key: kv.mod_revision for kv in client.get("after/", prefix=True).kvs} == written
-
-
-@pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
-def test_an_earlier_release_refuses_a_directory_until_its_automatic_bump_is_done(mixture, tmp_path):
-    """It would skip the bump, and so differ from the other members."""
-    nodes, snapshot = ("n1", "n2", "n3"), str(tmp_path / "backup.db")
-    for name in nodes:
-        mixture.start(mixture.present, name)
-    mixture.command(mixture.present, "n1", "snapshot", "save", snapshot)
-    for name in nodes:
-        mixture.stop(name)
-        shutil.rmtree(tmp_path / name)
-        restore = "snapshot", "restore", snapshot, f"--data-dir={tmp_path / name}", "--bump-revision=auto"
-        mixture.command(mixture.present, name, *restore)
-    for name in nodes:
-        mixture.start(mixture.earlier if name == "n1" else mixture.present, name)
-    assert "row of format 11" in mixture.refusal("n1")
-    mixture.start(mixture.present, "n1")
-    mixture.command(mixture.present, "n1", "put", "key", "formed")
-    mixture.stop("n1")
-    mixture.start(mixture.earlier, "n1")
-    with Client([mixture.addresses["n1"]], timeout=BOUND_S) as client:
-        assert client.put("key", "x").header.revision > 10**15

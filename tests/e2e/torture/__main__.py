@@ -17,9 +17,8 @@ from tests.e2e.torture.report import Summary
 from tests.e2e.torture.run import NEEDS, Plan, interrupt_on_signals, run
 from tests.harness.service.waits import printed, worse
 from tests.support.needs import reason_to_skip
-from tests.support.programs import installed_packages, unpack_release
+from tests.support.programs import LAST, installed_packages, unpack_release
 
-EARLIER, LAST = "490e3d1", "4172837c"
 MIXED_EVERY = 3
 PROBLEMS_SHOWN = 20
 
@@ -45,7 +44,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--mixed",
         action=argparse.BooleanOptionalAction,
-        help=f"n1 runs release {EARLIER}; by default for seeds that are multiples of {MIXED_EVERY}",
+        help=f"n1 runs release {LAST}; by default for seeds that are multiples of {MIXED_EVERY}",
     )
     parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
     parser.add_argument("--folder", type=Path, default=Path("build/torture"))
@@ -85,7 +84,7 @@ async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> Non
             plan = Plan(
                 *(seed, nodes, faults, seconds, options.rate, options.election_timeout),
                 users=options.users,
-                earlier=EARLIER if is_mixed else "",
+                earlier=LAST if is_mixed else "",
             )
             folder = options.folder / str(seed)
             summary = await run(plan, folder)

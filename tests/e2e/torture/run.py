@@ -6,7 +6,6 @@ import sys
 import traceback
 from contextlib import nullcontext
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -79,8 +78,7 @@ async def _torture(plan: Plan, cluster: Cluster) -> None:
         nursery.start_soon(watchers.witness, cluster.operator)
         async with load(cluster, watchers, plan.seed, plan.rate, USERS if plan.users else ()) as clients:
             if plan.users:
-                # A member of 490e3d1 diverges if a password changes while its user writes.
-                clients.start_soon(partial(users.keep_changing, passwords=plan.earlier != "490e3d1"))
+                clients.start_soon(users.keep_changing)
             begun = report.now()
             for number, episode in enumerate(nemesis.episodes(plan.seed, plan.faults), 1):
                 await nemesis.play(cluster, episode)

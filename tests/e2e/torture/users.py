@@ -48,8 +48,8 @@ class Users:
             await self._grant(name)
         await self._change(auth.AuthEnableRequest())
 
-    async def keep_changing(self, *, passwords: bool) -> None:
-        changes = [self._replace_role, self._change_password] if passwords else [self._replace_role]
+    async def keep_changing(self) -> None:
+        changes = [self._replace_role, self._change_password]
         while True:
             await trio.sleep(self._random.uniform(*PAUSE_S))
             name = self._random.choice(USERS)

@@ -99,7 +99,8 @@ PROMISES = {
         "unit/clientctl/machines/test_restore",
     ),
     "earlier releases and their data keep working": (
-        f"{MIXED}test_a_rolling_upgrade_with_authentication[4172837c]",
+        f"{MIXED}test_a_rolling_upgrade[c6501ba4-present]",
+        f"{MIXED}test_a_rolling_upgrade_with_authentication[c6501ba4]",
         "integration/node/lifecycle/test_releases.py",
     ),
     "TLS and users keep others out": (

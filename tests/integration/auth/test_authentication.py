@@ -8,8 +8,8 @@ import trio
 
 from clientctl import Client
 from clientctl.errors import InvalidRequest, OutcomeUnknown
+from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.services.auth.authentication import NEEDS
-from raftd.services.auth.tokens import TOKEN_S
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, refusal_text

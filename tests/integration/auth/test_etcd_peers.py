@@ -12,7 +12,8 @@ from raftd.security import Security
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tls.etcd_peers import PeerRules
-from raftd.shared.tls.loader import CertificateRefused, load_caller
+from raftd.shared.tls.files import CertificateRefused
+from raftd.shared.tls.loader import load_caller
 from raftd.shared.transport.client.channel import connect
 from tests.support.nodes.serving import serving
 from tests.support.tls.certificates import CALLING, SERVING

@@ -1,4 +1,4 @@
-"""Rewording our own messages changes no decision, and neither does a sender that has only the old sentences.
+"""Rewording our own messages changes no decision.
 
 `tests/repository/project/test_sentences.py` checks the source for the decisions that no scenario here
 reaches.
@@ -39,6 +39,7 @@ from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import BOUND_S, until
 
 
+@pytest.fixture(autouse=True)
 def reword(monkeypatch):
     """Replace every word of every failure that is not etcd's, and of every ailment."""
     initialize = Status.__init__
@@ -53,20 +54,6 @@ def reword(monkeypatch):
     monkeypatch.setattr("raftd.kv.sessions.REPLY_GONE_TEXT", "word")
     for number, ailment in enumerate(Ailment):
         monkeypatch.setattr(ailment, "_value_", f"word {number}")
-
-
-def send_no_reasons(monkeypatch):
-    for module in ("connection", "grpc_server"):
-        monkeypatch.setattr(f"raftd.shared.transport.server.{module}.encode_reason", lambda status: "")
-    monkeypatch.setattr(
-        "raftd.services.session_stream.failure_fields", lambda status: (status.code, status.text)
-    )
-    monkeypatch.setattr("raftd.kv.sessions._with_reason", lambda stored: stored)
-
-
-@pytest.fixture(autouse=True, params=[reword, send_no_reasons])
-def messages(request, monkeypatch):
-    request.param(monkeypatch)
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from raftd.core.config import RaftConfig
 from raftd.core.messages import Envelope
 from raftd.duties.quota import flush_tables
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.schema.log_entry import COMMAND_OVERHEAD_BYTES, PAYLOAD_FORMAT, GroupResults, Result, single
+from raftd.kv.schema.log_entry import COMMAND_OVERHEAD_BYTES, GroupResults, Result, single
 from raftd.kv.schema.write_set import one_by_one
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
@@ -75,8 +75,6 @@ class MemoryNetwork:
 
 
 class NodeLinks:
-    payload_format = PAYLOAD_FORMAT
-
     def __init__(self, network: MemoryNetwork, node_id: int) -> None:
         self._network = network
         self._node_id = node_id

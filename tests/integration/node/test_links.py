@@ -18,12 +18,11 @@ from raftd.core.messages import (
     Message,
     RequestVote,
 )
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
 from raftd.peers.links import PeerIdentity, PeerLinks, Plane
-from raftd.services.older_members import Forwarding
 from raftd.services.peer import MemberParts, PeerService
-from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
@@ -81,8 +80,7 @@ class Peer:
         self.links = PeerLinks(
             self.identity, addresses, self.node.receive, self.node.lose, self.node.restored.append
         )
-        forwarding = Forwarding(None, self.links, Writes(None, self.links, 300))
-        self.service.parts = MemberParts(self.links, forwarding, *[None] * 7)
+        self.service.parts = MemberParts(self.links, *[None] * 7)
 
     async def say_until_heard(self, to: "Peer", message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""
@@ -241,6 +239,7 @@ async def test_a_malformed_message_is_dropped_and_counted() -> None:
         "raftd-sender": "2",
         "raftd-receiver": "1",
         "raftd-format": str(config.PEER_FORMAT),
+        "raftd-payload": str(PAYLOAD_FORMAT),
     }
     async with linked(one, two) as addresses, connect(addresses[1], isolated=True) as channel:
         async with channel.stream(PEER["Control"], metadata=named) as stream:

@@ -26,9 +26,8 @@ from raftd.kv.schema.log_entry import (
     decode_payload,
     single,
 )
-from raftd.node.proposals import Proposals, Refusal, Submission, refusal_status
+from raftd.node.proposals import Proposals, Refusal, Submission
 from raftd.shared.limits import COMMANDS_AT_ONCE
-from raftd.shared.outcomes import Outcome
 
 pytestmark = pytest.mark.interpreted
 
@@ -75,7 +74,7 @@ class Client:
         return submission
 
     def propose(self) -> None:
-        self.proposals.propose(cast(Raft, self.log), 7, logs_write_sets=True)
+        self.proposals.propose(cast(Raft, self.log), 7)
 
     def apply(self, entry: Entry) -> None:
         groups = decode_payload(entry.payload).groups if entry.kind is EntryKind.COMMANDS else []
@@ -321,13 +320,6 @@ def test_too_few_results_are_noticed() -> None:
     client.propose()
     with pytest.raises(ValueError, match="longer than argument 1"):
         client.proposals.on_applied(client.log.entries[0], applied(results(b"1"), results(b"2")))
-
-
-@pytest.mark.parametrize("refusal", Refusal)
-def test_every_refusal_is_certainly_not_done(refusal: Refusal) -> None:
-    status = refusal_status(refusal)
-    assert status.known_outcome == Outcome.NOT_DONE
-    assert status.text.startswith("etcdserver: ")
 
 
 def test_the_leaders_put_path_can_be_measured() -> None:

@@ -9,7 +9,8 @@ import pytest
 
 from raftd.image import bitnami, volumes
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import ConfigurationError, load
+from raftd.shared.settings.configuration import load
+from raftd.shared.settings.configuration_files import ConfigurationError
 from tests.repository.deploy.containerfile import OF_IMAGE
 from tests.repository.deploy.stack import DEPLOY
 

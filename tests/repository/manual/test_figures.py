@@ -28,7 +28,7 @@ from docs.generators.figures import (
 )
 
 BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
-ETCDLOAD = SimpleNamespace(knows_operations=True)
+ETCDLOAD = SimpleNamespace()
 LATENCY_MS = {"etcd": 2.0, "stock": 3.0}
 RATE = {"etcd": 1000, "stock": 2000}
 

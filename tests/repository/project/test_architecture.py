@@ -63,7 +63,7 @@ CLIENTCTL_LAYERS = (
         *("recipes", "lock", "semaphore", "election", "job_queue", "cache", "schedule"),
         *("threads", "sync", "aio", "etcd3"),
     ),
-    ("tools", "certificates"),
+    ("tools",),
     ("cli", "main", "__main__"),
 )
 MACHINES = "clientctl.tools.machines"
@@ -209,7 +209,7 @@ def test_clientctl_has_layers():
     """None imports a later one. Every module and folder at the root belongs to one."""
     parts = {path.stem for path in (ROOT / "clientctl").iterdir() if path.suffix == ".py"}
     parts |= {path.parent.name for path in (ROOT / "clientctl").glob("*/__init__.py")}
-    assert parts - {"__init__", "_old_paths"} == {part for layer in CLIENTCTL_LAYERS for part in layer}
+    assert parts - {"__init__"} == {part for layer in CLIENTCTL_LAYERS for part in layer}
     for position, layer in enumerate(CLIENTCTL_LAYERS):
         above = {f"clientctl.{part}" for later in CLIENTCTL_LAYERS[position + 1 :] for part in later}
         for part in layer:

@@ -35,12 +35,11 @@ def test_generated_code_is_fresh(generated: Path) -> None:
     assert stale == [], "run `make proto`"
 
 
-def test_old_import_paths_lead_to_the_same_modules() -> None:
+def test_the_stubs_import_paths_lead_to_the_same_modules() -> None:
     names = [path.stem for path in (ROOT / "proto").glob("*_pb2.py")]
     assert {"kv_pb2", "rpc_pb2", "lock_pb2", "election_pb2", "auth_pb2"} <= set(names)
     for name in names:
         assert import_module(f"proto.{name}") is import_module(f"raftd.shared.pb.{name}")
-        assert import_module(f"raftd.shared.{name}") is import_module(f"raftd.shared.pb.{name}")
 
 
 @pytest.mark.parametrize("path", sorted(ROOT.glob("raftd/shared/pb/*_pb2.py")), ids=lambda path: path.stem)

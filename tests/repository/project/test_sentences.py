@@ -21,9 +21,9 @@ SEARCHES = {
     *("find", "index", "compile", "match", "fullmatch", "search", "findall", "finditer", "sub"),
 }
 READERS = {
-    "raftd/shared/older_texts.py": "earlier releases",
     "raftd/shared/errors.py": "etcd",
     "clientctl/errors.py": "gRPC for Go",
+    "bench/generator/grpcio_channel.py": "grpcio",
     "clientctl/connection/watch_stream.py": "etcd",
     "clientctl/cli/command.py": "the names of commands",
     "clientctl/tools/remedies.py": "the names of commands",

@@ -1,7 +1,6 @@
 """The memory for handling a whole database does not grow with it."""
 
 import subprocess
-import sys
 import tracemalloc
 
 import pytest
@@ -50,24 +49,6 @@ def test_the_keys_of_a_snapshot_are_not_kept_in_memory(tmp_path, monkeypatch, wo
     save(tmp_path / "small", 1)
     buffers = peak_bytes(work, tmp_path / "small")  # since Python 3.14, each open file takes 128 KiB
     assert peak_bytes(work, tmp_path / "snapshot") - buffers < 2000 * 400 / 2
-
-
-def test_a_python_without_sqlite_gets_the_same_results(tmp_path, monkeypatch):
-    def results():
-        with SnapshotFile(path) as file:
-            return file.hash_kv(30), list(snapshot_reader.restored_rows(path, b"digest"))
-
-    save(path := tmp_path / "snapshot", 50)
-    expected = results()
-    monkeypatch.setitem(sys.modules, "sqlite3", None)
-    assert results() == expected
-
-
-@pytest.mark.slow
-def test_the_programs_load_without_sqlite():
-    modules = "raftd.lifecycle.startup, proxyd.server, clientctl.tools.backup.uploader"
-    program = f"import sys; sys.modules['sqlite3'] = None; import {modules}"
-    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_a_restore_commits_as_it_goes(tmp_path, monkeypatch):

@@ -103,8 +103,8 @@ def test_an_environment_file_is_read(tmp_path, content):
     ("content", "cause"),
     [
         ("BACKUP_URL=/b".encode("utf-8-sig"), "byte-order mark"),
-        ("BACKUP_URL=/b".encode("utf-16"), "is in UTF-16"),
-        ("BACKUP_URL=/ü".encode("latin-1"), "line 1, is not in UTF-8"),
+        ("BACKUP_URL=/b".encode("utf-16"), "is not UTF-8 text"),
+        ("BACKUP_URL=/ü".encode("latin-1"), "is not UTF-8 text"),
         (b"BACKUP_URL=/b\nexport AWS_SECRET_ACCESS_KEY=secret", "line 2, begins with `export`"),
         (b"BACKUP_URL=s3://b/c # production", "line 1, ends with a comment"),
         (b'BACKUP_URL=/b\nAWS_SECRET_ACCESS_KEY="secret" # rotated', "line 2, ends with a comment"),

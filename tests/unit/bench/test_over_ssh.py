@@ -4,7 +4,7 @@ ones."""
 from types import SimpleNamespace
 
 from bench.live import over_ssh
-from clientctl.tools.members.reconciliation import Blocked
+from clientctl.tools.members.steps import Blocked
 
 
 def test_the_report_is_kept_if_the_cluster_does_not_recover(tmp_path, monkeypatch, capsys):

@@ -88,9 +88,8 @@ class Leader:
     """A leader that evaluates commands, next to a reference replica that executes each at apply time. Entries
     are committed and applied at random times."""
 
-    def __init__(self, seed: int, *, logs_write_sets: bool) -> None:
+    def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.logs_write_sets = logs_write_sets
         self.machine = StateMachine(LIMITS)
         self.tables, self.expected_tables = MemoryTransaction(TABLES), MemoryTransaction(TABLES)
         self.is_lent = False
@@ -215,7 +214,7 @@ class Leader:
 
     def propose(self) -> None:
         before = len(self.log.entries)
-        self.proposals.propose(cast(Raft, self.log), self.time_ms, logs_write_sets=self.logs_write_sets)
+        self.proposals.propose(cast(Raft, self.log), self.time_ms)
         for entry in self.log.entries[before:]:
             proposed = self.proposals._in_log[entry.index][TERM]
             self.groups[entry.index] = [it.group for it in proposed.submissions]
@@ -291,15 +290,12 @@ def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
     return tables
 
 
-@pytest.mark.parametrize(
-    "logs_write_sets", [True, False], ids=["write sets in the log", "commands in the log"]
-)
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.slow
-def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_sets: bool) -> None:
+def test_evaluating_ahead_equals_executing_at_apply_time(seed: int) -> None:
     """With sessions that expire, are closed, evicted or unknown, numbers that come again or late, and
     commands that cannot be evaluated ahead."""
-    leader = Leader(seed, logs_write_sets=logs_write_sets)
+    leader = Leader(seed)
     steps = [leader.submit] * 8 + [leader.propose] * 5 + [leader.commit, leader.apply] * 9
     steps += [leader.lend_or_return, leader.run_deletion_step, partial(leader.append, EntryKind.MEMBERSHIP)]
     for step in range(3000):
@@ -317,7 +313,7 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
 @pytest.mark.sample(first=1)
 @pytest.mark.interpreted
 def test_a_batch_leaves_the_same_rows_as_its_entries_one_by_one(seed):
-    leader = Leader(seed, logs_write_sets=True)
+    leader = Leader(seed)
     leader.lead_again()
     for _ in range(500):
         leader.time_ms += leader.random.choice((0, 0, 1, leader.random.randrange(40)))
@@ -428,7 +424,7 @@ def test_the_lookups_of_a_turn_are_bounded(commands_per_group, evaluated, waitin
         log.entries.clear()
         for _ in range(50 // commands_per_group):
             proposals.add(Submission(group, 100, lambda _: None))
-        proposals.propose(cast(Raft, log), 0, logs_write_sets=True)
+        proposals.propose(cast(Raft, log), 0)
         write_sets = [each for entry in log.entries for each in decode_payload(entry.payload).write_sets]
         assert len(proposals.waiting) == waiting
         assert sum(len(write_set.sequences) for write_set in write_sets) == evaluated

@@ -1,12 +1,9 @@
 """The rule that compares the members' waits. Member 1 leads, and any work may wait 800 ms."""
 
-from types import SimpleNamespace
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftd.duties.health.older_members import OlderFollowers
 from raftd.duties.health.rule import judge
 from raftd.shared.backlog import MARKS_MAX, Backlog
 from raftd.shared.pb.peer_pb2 import Vitals
@@ -60,13 +57,3 @@ def test_a_backlog_knows_recent_ages_exactly_and_the_oldest_too():
     for second in range(1, now + 1):
         backlog.reach(10 * second, second)
     assert [backlog.age_s(finished, now) for finished in (10 * now, 10 * now - 35, 0)] == [0, 3, now - 1]
-
-
-@pytest.mark.parametrize(("acknowledged", "members"), [(9, {1}), (8, set())], ids=["prompt", "slow too"])
-def test_followers_without_vitals_still_say_what_is_usual(acknowledged, members):
-    older = OlderFollowers(lambda member: False)
-    followers = [SimpleNamespace(node_id=it, match_index=acknowledged) for it in (2, 3)]
-    for now in (0, 1):
-        older.sample(SimpleNamespace(term=1, last_index=9, followers=followers), now)
-    vitals = {1: Vitals(recent_wait_ms=1000, longest_wait_ms=1000), **older.vitals()}
-    assert judge(vitals, (1, 2, 3), 1, 0.8).overdue == members

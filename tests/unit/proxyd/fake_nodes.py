@@ -37,6 +37,7 @@ from raftd.shared.session.messages import (
     ReadResult,
     Result,
     encode_reply,
+    failure_fields,
 )
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -171,7 +172,7 @@ class FakeNode:
         for read in asked(request).reads:
             self.reads.append(read)
             if self.refusal_of_reads is not None:
-                read_results.append(ReadResult(read.id, *self.refusal_of_reads))
+                read_results.append(ReadResult(read.id, *failure_fields(self.refusal_of_reads.status())))
             elif self.refuses_reads:
                 read_results.append(ReadResult(read.id, *errors.LEADER_CHANGED))
             elif 0 < _revision_of(read) < self.cluster.history.compacted:

@@ -8,6 +8,7 @@ from proxyd.pages.keys_page import KeysPage
 from proxyd.proxy import Proxy
 from proxyd.user_proxies import UserProxies
 from raftd.shared import errors
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import RangeRequest
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.transport.local_calls import AwaitedCall
@@ -56,4 +57,7 @@ async def test_without_a_quorum_a_node_is_believed_in_the_end(autojump_clock, un
 
 async def test_without_news_the_call_may_be_retried(autojump_clock, unheard):
     await unheard.read.done.wait()
-    assert (unheard.read.error.code, unheard.read.error.outcome) == (errors.UNAVAILABLE, "not-done")
+    assert (unheard.read.error.code, unheard.read.error.known_outcome) == (
+        errors.UNAVAILABLE,
+        Outcome.NOT_DONE,
+    )

@@ -4,7 +4,8 @@ import pytest
 
 from proxyd.config import MAX_ENDPOINTS
 from proxyd.options import ProxyConfiguration
-from raftd.shared.settings.configuration import ConfigurationError, load
+from raftd.shared.settings.configuration import load
+from raftd.shared.settings.configuration_files import ConfigurationError
 
 
 def given(*arguments: str, **environ: str) -> ProxyConfiguration:

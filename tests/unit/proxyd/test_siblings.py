@@ -17,7 +17,7 @@ from proxyd.siblings import spreading
 from proxyd.siblings.directory import Siblings
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.networks import parse_networks
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.balancer import Balancer

@@ -3,7 +3,8 @@
 import pytest
 import trio
 
-from proxyd.cluster.leader_table import Leader, LeaderTable, NodeView
+from proxyd.cluster.leader_table import Leader, LeaderTable
+from proxyd.cluster.node_view import NodeView
 from proxyd.cluster.succession import ForeignCluster
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 

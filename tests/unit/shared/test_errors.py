@@ -2,7 +2,6 @@
 
 import pytest
 
-from proto import errors as public
 from raftd.shared import errors
 from raftd.shared.errors import Status, status_for
 from raftd.shared.outcomes import Outcome
@@ -43,18 +42,3 @@ def test_an_error_matches_by_code_and_text():
     assert errors.TIMEOUT.matches(Result(code=code, text=text))
     assert not errors.TIMEOUT.matches(Result(code=errors.UNKNOWN, text=text))
     assert not errors.TIMEOUT.matches(errors.TIMEOUT_CONNECTION_LOST.status())
-
-
-@pytest.mark.parametrize(
-    ("old", "other", "text"),
-    [
-        (public.NOT_DONE_OUTCOME, public.UNKNOWN_OUTCOME, "not-done"),
-        (public.UNKNOWN_OUTCOME, public.NOT_DONE_OUTCOME, "unknown"),
-    ],
-)
-def test_the_old_spellings_of_an_outcome_work(old, other, text):
-    assert old == text
-    for status in (public.Status(*public.TIMEOUT, old), public.Status(*public.TIMEOUT, outcome=text)):
-        assert type(status.outcome) is str
-        assert status.outcome == status.args[2] == text != other
-        assert str(status) == f"UNAVAILABLE: etcdserver: request timed out (outcome: {text})"

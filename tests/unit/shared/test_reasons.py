@@ -1,12 +1,10 @@
-"""Reasons survive the wire, and are found in the sentences of earlier releases."""
+"""Reasons survive the wire."""
 
 import pickle
 
 import pytest
 
 from clientctl.errors import NotDone, OutcomeUnknown, ReplyLost, error_of_unary_write
-from raftd.services.leader_link import LEADER_TOO_OLD
-from raftd.services.request_decoding import not_for_clients
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
@@ -14,9 +12,6 @@ from raftd.shared.reason_codec import DETAILS_BYTES_MAX, encode_reason, received
 from raftd.shared.reasons import Reason
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.messages import ReadResult, failure_fields
-from raftd.shared.tls.identity import Role
-from raftd.shared.tls.method_roles import admin_needed
-from raftd.shared.transport.client.channel import not_connected
 
 
 def test_each_reason_travels_in_a_result_with_its_details():
@@ -38,34 +33,11 @@ def test_long_details_are_left_out():
 
 @pytest.mark.parametrize(
     ("sent", "reason"),
-    [("", Reason.MEMBER_REMOVED), ("member-left-out", Reason.MEMBER_LEFT_OUT), ("later?%=&", None)],
+    [("", None), ("member-left-out", Reason.MEMBER_LEFT_OUT), ("later?%=&", None)],
 )
-def test_a_text_counts_only_without_a_reason(sent, reason):
+def test_no_reason_is_read_from_a_text(sent, reason):
     text = "node 1f was removed from this cluster"
     assert received_status(errors.FAILED_PRECONDITION, text, sent).reason is reason
-
-
-@pytest.mark.parametrize(
-    "status",
-    [
-        *(
-            error.status()
-            for error in (errors.STOPPING, errors.NO_ANSWER, errors.USERS_CHANGED, LEADER_TOO_OLD)
-        ),
-        *(
-            error.status()
-            for error in (errors.REVISION_UNREACHABLE, errors.REPLY_TOO_LARGE, not_for_clients(9))
-        ),
-        errors.stands_aside("has a disk that is full, or nearly so"),
-        admin_needed(Role.CLIENT),
-        not_connected("[::1]:1", Reason.CONNECTION_REFUSED, "Connection refused"),
-        not_connected("n1:1", Reason.CONNECTION_FAILED, "no answer"),
-    ],
-    ids=lambda status: status.reason.value,
-)
-def test_an_earlier_proxy_that_drops_the_reason_loses_nothing(status):
-    received = received_status(status.code, status.text, "")
-    assert (received.reason, received.details) == (status.reason, status.details)
 
 
 def test_errors_with_one_text_are_told_apart():

@@ -13,7 +13,8 @@ from clientctl.cli.options import Quantity
 from docs.generators.reference import FOLDER
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import Answered, ConfigurationError, load
+from raftd.shared.settings.configuration import Answered, load
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.units import format_duration, format_size, parse_duration, parse_size
 
 DURATIONS_S = {

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftd.store import AppliedState, CorruptRecord, DiskFull, StoreRefused, verify
-from raftd.store.bulk_load import merge_slice
+from raftd.store.bulk_load import update
 from raftd.store.files.directory import DATA_FILE
 from raftd.store.files.environment import CHANGE_BUFFER, META
 from raftd.store.limits import BUFFER_LIMITS, MERGE_IDLE_S, MERGE_INTERVAL_S, ROWS_PER_CALL
@@ -56,7 +56,7 @@ def test_a_flush_of_random_keys_changes_few_pages(large, value, offset):
     scatter(large, value, offset)
     buffered = pages_of(large)
     while not large.change_buffer.is_empty:
-        merge_slice(large)
+        update(large, lambda _: None)
     assert len(buffered - before) < 250 < 600 < len(pages_of(large) - before)
 
 
@@ -70,13 +70,13 @@ def test_a_merge_that_finds_no_space_loses_nothing(tmp_path, file_system):
         volume.leave("blocks")
         with open_member(volume.path / "data") as store:
             with pytest.raises(DiskFull):
-                merge_slice(store)
+                update(store, lambda _: None)
             with store.read() as reader:
                 assert sum(value for _, value in reader.scan("keys", b"")) == 1000
             volume.free()
             store.undo_flush()
             while not store.change_buffer.is_empty:
-                merge_slice(store)
+                update(store, lambda _: None)
             with store.read() as reader:
                 assert sum(value for _, value in reader.scan("keys", b"")) == 1000
             assert verify(store).problems == ()
@@ -182,7 +182,7 @@ def test_earlier_releases_refuse_the_tables_only_while_rows_are_buffered(large):
     with pytest.raises(StoreRefused, match=CHANGE_BUFFER):
         open_as_before()
     while not large.change_buffer.is_empty:
-        merge_slice(large)
+        update(large, lambda _: None)
     open_as_before()
 
 

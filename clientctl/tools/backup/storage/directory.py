@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Final
 
+from clientctl.files.output_file import move_into_place, sync
 from clientctl.tools.backup.config import CHUNK_BYTES, FLOOR_BYTES_MAX, FLOOR_DIVISOR
 from clientctl.tools.backup.errors import Damaged, StorageError, VolumeFull, is_lack_of_space
 from raftd.shared.presence import is_present
@@ -61,10 +62,9 @@ class Directory:
                     os.fchmod(file.fileno(), 0o600)
                     shutil.copyfileobj(content, file, CHUNK_BYTES)
                 sync(partial)
-                partial.replace(path)
+                move_into_place(partial, path)
             finally:
                 partial.unlink(missing_ok=True)
-            sync(path.parent)
 
     def delete(self, name: str) -> None:
         with self._translated_errors():
@@ -114,14 +114,6 @@ class Directory:
 def floor_bytes(volume_bytes: int) -> int:
     """Return the free space that no object may take."""
     return min(FLOOR_BYTES_MAX, volume_bytes // FLOOR_DIVISOR)
-
-
-def sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _names_in(folder: Path) -> list[str]:

@@ -122,6 +122,3 @@ class Status:
         yield gauge("raftd_backup_revision", "The newest revision in the backup.", self.revision)
         about = "Failed attempts to reach the cluster, to store or to verify."
         yield counter("raftd_backup_failures_total", about, self.failures)
-
-
-Health = Status  # its former name

@@ -9,7 +9,8 @@ from google.protobuf.message_factory import GetMessageClass
 from clientctl.connection.administration import Administration
 from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.tools.certificates.issuing import OPERATOR
-from clientctl.tools.members.reconciliation import POLL_S, Blocked
+from clientctl.tools.members.reconciliation import POLL_S
+from clientctl.tools.members.steps import Blocked
 from clientctl.user import AUTH
 from raftd.shared import errors
 from raftd.shared.etcd.key_ranges import prefix_end

@@ -23,9 +23,8 @@ from clientctl.tools.machines.machine import Machine, canonical, is_address
 from clientctl.tools.machines.raftd_python.nginx import COUNTS
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import read_text
-from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 from raftd.shared.presence import is_present
-from raftd.shared.settings.configuration_files import describe_invisible
 from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
 
@@ -112,8 +111,8 @@ class DescriptionFile:
         self.exists = is_present(self.path)
         try:
             self._saved = decode_text(self.path.read_bytes()) if self.exists else ""
-        except UnicodeDecodeError:
-            raise InvalidSetup(f"{self.path} is not in UTF-8; save it as that") from None
+        except UnicodeError:
+            raise InvalidSetup(f"{self.path} {NOT_UTF_8}") from None
         self._text = self._saved if self.exists else _TEMPLATE.format(settings=as_toml({"cluster": cluster}))
 
     def description(self) -> Description:
@@ -178,8 +177,7 @@ class DescriptionFile:
         try:
             document = tomllib.loads(self._text)
         except (ValueError, RecursionError) as error:
-            problem = describe_invisible(self._text) or f"is not valid TOML: {error}"
-            raise InvalidSetup(f"{self.path} {problem}") from None
+            raise InvalidSetup(f"{self.path} is not valid TOML: {error}") from None
         tables = (*_TABLES.values(), _PEOPLE)
         for key, value in document.items():
             if key not in (*_SETTINGS, *tables):

@@ -56,7 +56,7 @@ from clientctl.tools.machines.raftd_python.settings_files import (
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import read_text
-from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 from raftd.shared.presence import is_present
 from raftd.shared.tls.identity import Role
 
@@ -420,5 +420,5 @@ def _read(path: Path) -> str | None:
         return decode_text(path.read_bytes())
     except FileNotFoundError:
         return None
-    except UnicodeDecodeError:
-        raise InvalidSetup(f"{path} is not in UTF-8; save it as that") from None
+    except UnicodeError:
+        raise InvalidSetup(f"{path} {NOT_UTF_8}") from None

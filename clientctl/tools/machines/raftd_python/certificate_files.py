@@ -162,7 +162,7 @@ def _unpacked(stream: IO[bytes]) -> dict[str, str]:
     except tarfile.TarError:
         raise Refused("the input is no archive of certificates") from None
     return {
-        name: decoded(content[member.offset_data :][: member.size], is_pem=True)
+        name: decoded(Path(name), content[member.offset_data :][: member.size])
         for name, member in members.items()
         if name in NAMES
     }

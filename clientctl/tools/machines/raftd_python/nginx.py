@@ -9,7 +9,6 @@ import re
 import sys
 import tomllib
 from collections.abc import Sequence
-from importlib.util import find_spec
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
@@ -105,7 +104,9 @@ stream {{
 {listeners}
 
         proxy_pass proxyd;
-{addressing}\
+        # Tells proxyd the client's address. Each proxyd needs --proxy-protocol-networks {source_network}.
+        proxy_protocol on;
+        proxy_bind $source;
         # Then the next proxyd is tried.
         proxy_connect_timeout 1s;
         # In effect none: a JSON watch or a waiting lock may be silent for any time.
@@ -113,11 +114,6 @@ stream {{
         proxy_socket_keepalive on;
     }}
 }}
-"""
-_ADDRESSING: Final = f"""\
-        # Tells proxyd the client's address. Each proxyd needs --proxy-protocol-networks {SOURCE_NETWORK}.
-        proxy_protocol on;
-        proxy_bind $source;
 """
 _EXAMPLE_HEADER: Final = """\
 # NGINX in front of several proxyd, passing TLS through: a complete nginx.conf for NGINX >= 1.22 with the
@@ -180,18 +176,6 @@ SYSTEM_NGINX: Final = Layout(
 """The EC2 stack uses the distribution's service."""
 
 
-def release_reads_headers() -> bool:
-    """False for an earlier release, whose proxyd knows neither PROXY headers nor siblings."""
-    try:
-        return find_spec("proxyd.siblings") is not None
-    except ImportError:
-        return False
-
-
-def sends_headers(configuration: str) -> bool:
-    return "proxy_protocol" in configuration.split()
-
-
 def lack_of_memory(count: int, memory_mib: int) -> str:
     """Say why a machine is too small for this many proxyd, and what to do; nothing if it is not."""
     if (fitting := memory_mib // MEMORY_PER_PROXYD_MIB) >= count:
@@ -238,8 +222,7 @@ def instance_settings(settings: str, index: int, layout: Layout = OWN_NGINX) -> 
     for key, value in own.items():
         settings = with_value(settings, (key,), shifted(value))
     fixed = {"listen-addr": f"127.0.0.1:{layout.first_port + index}"}
-    if release_reads_headers():
-        fixed |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
+    fixed |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
     for key, value in fixed.items():
         settings = with_value(with_value(settings, (key.replace("-", "_"),), None), (key,), value)
     return layout.header + settings
@@ -260,23 +243,21 @@ def worker_connections(count: int, memory_bytes: int) -> int:
     return min(2 * (clients + BACKLOG), NGINX_FILES)
 
 
-def configuration(address: str, count: int, layout: Layout = OWN_NGINX, *, with_headers: bool = True) -> str:
+def configuration(address: str, count: int, layout: Layout = OWN_NGINX) -> str:
     """Return the configuration of an NGINX on this machine that listens where a single proxyd would."""
     addresses = [address]
     if layout.has_ipv6 and address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
         addresses.append(address.replace("0.0.0.0", "[::]"))
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return layout.header + _render(addresses, count, layout, memory_bytes, with_headers=with_headers)
+    return layout.header + _render(addresses, count, layout, memory_bytes)
 
 
 def example_configuration() -> str:
     """Return deploy/nginx/passthrough.conf, which suits two proxyd with any amount of memory."""
-    return _EXAMPLE_HEADER + _render(["2379"], 2, SYSTEM_NGINX, sys.maxsize, with_headers=True)
+    return _EXAMPLE_HEADER + _render(["2379"], 2, SYSTEM_NGINX, sys.maxsize)
 
 
-def _render(
-    addresses: Sequence[str], count: int, layout: Layout, memory_bytes: int, *, with_headers: bool
-) -> str:
+def _render(addresses: Sequence[str], count: int, layout: Layout, memory_bytes: int) -> str:
     ports = range(layout.first_port, layout.first_port + count)
     connections = worker_connections(count, memory_bytes)
     return _CONFIGURATION.format(
@@ -284,7 +265,7 @@ def _render(
         process="\n".join(layout.process).format(connections=connections),
         workers=(count + 1) // 2,
         connections=connections,
-        addressing=_ADDRESSING if with_headers else "",
+        source_network=SOURCE_NETWORK,
         servers="\n".join(f"        server 127.0.0.1:{port} max_fails=0;" for port in ports),
         listeners="\n".join(
             f"        listen {address} backlog={BACKLOG} so_keepalive=30s:10s:3;" for address in addresses

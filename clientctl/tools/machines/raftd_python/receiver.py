@@ -2,7 +2,7 @@
 
 `deploy/machine.sh` runs it too:
 
-    python -m clientctl.machines.receiver ROOT [FOLDER]
+    python -m clientctl.tools.machines.raftd_python.receiver ROOT [FOLDER]
 """
 
 import json
@@ -15,15 +15,18 @@ import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from clientctl.tools.certificates.revocation_lists import drops_revocations as drops_revocations
 from clientctl.tools.machines.raftd_python.certificate_files import NAMES, CertificateFiles
-from clientctl.tools.machines.raftd_python.folder import CLIENT_FILE, PROXY_FILE, proxyd_count, units_of
-from clientctl.tools.machines.raftd_python.folder import read_folder as read_folder
-from clientctl.tools.machines.raftd_python.folder import unit_of as unit_of
+from clientctl.tools.machines.raftd_python.folder import (
+    CLIENT_FILE,
+    PROXY_FILE,
+    proxyd_count,
+    read_folder,
+    unit_of,
+    units_of,
+)
 from clientctl.tools.machines.raftd_python.nginx import (
     COUNT_FILE,
     COUNTS,
@@ -35,15 +38,12 @@ from clientctl.tools.machines.raftd_python.nginx import (
     instance_settings,
     instances,
     lack_of_memory,
-    release_reads_headers,
-    sends_headers,
     unit_settings,
 )
 from clientctl.tools.machines.raftd_python.retention import Settings, retention_in
 from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
     adds_members,
-    backup_url,
     differences,
     differs_only_in_machines,
     merged,
@@ -69,10 +69,7 @@ cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
 RESTART_ROUNDS_MAX: Final = 4
 """The proxyd behind NGINX restart in this many groups at most, so that it takes well under a minute."""
-_SERVICE_CHECK: Final = "clientctl.backup.service_check"
-"""The path that earlier releases know too."""
-_UNKNOWN_TABLE: Final = "'change_buffer'"
-"""An earlier release names this table when it refuses data that has buffered rows."""
+_SERVICE_CHECK: Final = "clientctl.tools.backup.service_check"
 
 
 class Request(StrEnum):
@@ -177,8 +174,6 @@ class Receiver:
             edits, error = [], str(refused)
         units = self._units.values() if systemd.is_present else ()
         stale = {*self._stale(), *(unit for edit in edits for unit in edit.outdates)}
-        if self._must_reload_later(stale):
-            stale.add(self._layout.unit)
         present, coming = self._retention(edits)
         return {
             "error": error,
@@ -198,12 +193,8 @@ class Receiver:
     def install(self, *, updates: bool, takes_over: bool = False) -> None:
         """Install the certificates and the missing settings. With `updates`, also change existing ones."""
         self._install_certificates(updates=updates, takes_over=takes_over)
-        is_rollback = self._sends_headers() and not release_reads_headers()
         for edit in self._edits(updates=updates):
             self._apply(edit)
-        if is_rollback and self._systemd.is_running(self._layout.unit):
-            # Any proxyd that starts from now on refuses headers.
-            self._systemd.control("reload", self._layout.unit)
         if updates and self._ends_backup():
             self._systemd.control("disable", "--now", BACKUP_UNIT)
             (self._delivered / BACKUP_FILE).unlink()
@@ -240,12 +231,9 @@ class Receiver:
     def reload_nginx(self) -> None:
         """Give NGINX its new configuration, if it has one, and move all clients to its new workers.
 
-        Former workers serve their connections by the former configuration, and those of an earlier release
-        cut them after a minute. A proxyd that restarts sends its clients away gracefully.
+        Former workers serve their connections by the former configuration. A proxyd that restarts sends its
+        clients away gracefully.
         """
-        if self._must_reload_later(self._stale()):
-            self._restart_instances()
-            self._apply(self._nginx_edit(with_headers=True))
         if self._layout.unit in self._stale():
             for unit in self._instances:
                 self._systemd.mark_stale(unit)
@@ -268,8 +256,6 @@ class Receiver:
 
     def found(self) -> None:
         """Let the node found a cluster at its next start. The caller knows that there is none."""
-        if not _knows_new_cluster_file():
-            return
         self._systemd.control("stop", self._node)
         if self._node_state() != EMPTY:
             raise Refused(f"{self._data} has data, so it cannot bootstrap a cluster; move it aside")
@@ -310,9 +296,7 @@ class Receiver:
         """Check backup.env, hide it from other users, and let the service write to the directory in it."""
         file = self._configuration / BACKUP_FILE
         file.chmod(file.stat().st_mode & 0o700)
-        url = backup_url(read_text(file) or "")
-        if find_spec(_SERVICE_CHECK):  # earlier releases have none
-            url = run(sys.executable, "-I", "-m", _SERVICE_CHECK, str(file))
+        url = run(sys.executable, "-I", "-m", _SERVICE_CHECK, str(file))
         drop_in = Path(f"{self._root}/etc/systemd/system/{BACKUP_UNIT}.service.d/directory.conf")
         drop_in.unlink(missing_ok=True)
         if url.startswith("/") and not f"{url}/".startswith("/var/lib/raftd-backup/"):
@@ -405,27 +389,9 @@ class Receiver:
         yield from edits
         if self._layout is OWN_NGINX:
             yield _Edit(self._nginx_unit, UNIT)
-        if not self._must_reload_later([*self._stale(), *(unit for edit in edits for unit in edit.outdates)]):
-            yield self._nginx_edit(with_headers=release_reads_headers())
-        elif not self._systemd.is_running(self._layout.unit):
-            yield self._nginx_edit(with_headers=False)
+        address = tomllib.loads(self._files[PROXY_FILE])["listen-addr"]
+        yield self._edit(self._layout.file, configuration(address, count, self._layout))
         yield _Edit(self._delivered / COUNT_FILE, self._files[COUNT_FILE])
-
-    def _must_reload_later(self, stale: Iterable[str]) -> bool:
-        """True if NGINX is to begin sending PROXY headers, which stale proxyd may not understand."""
-        return (
-            not set(stale).isdisjoint(self._instances)
-            and release_reads_headers()
-            and not self._sends_headers()
-        )
-
-    def _sends_headers(self) -> bool:
-        return sends_headers(read_text(self._configuration / self._layout.file) or "")
-
-    def _nginx_edit(self, *, with_headers: bool) -> _Edit:
-        address, count = tomllib.loads(self._files[PROXY_FILE])["listen-addr"], len(self._instances)
-        text = configuration(address, count, self._layout, with_headers=with_headers)
-        return self._edit(self._layout.file, text)
 
     def _apply(self, edit: _Edit) -> None:
         for unit in edit.outdates:
@@ -450,11 +416,7 @@ class Receiver:
         """Return a file of the folder as this machine is to have it."""
         is_of_node = bool(self._node) and self._units.get(name) == self._node
         try:
-            return (
-                without_founding(self._files[name])
-                if is_of_node and _knows_new_cluster_file()
-                else self._files[name]
-            )
+            return without_founding(self._files[name]) if is_of_node else self._files[name]
         except ValueError as error:
             raise Refused(f"the folder's {name}: {error}; correct it") from None
 
@@ -572,9 +534,9 @@ class Receiver:
         status = self._systemd.show(self._node, "StatusText") if self._systemd.is_running(self._node) else ""
         state = next((state for state in (FORMING, JOINING) if status.startswith(state)), MEMBER)
         # A node that forms a cluster, and would have marked an empty directory, has been restored.
-        return MEMBER if state == FORMING and _knows_new_cluster_file() else state
+        return MEMBER if state == FORMING else state
 
-    def _run_unit(self, verb: str, *units: str, may_merge: bool = True) -> None:
+    def _run_unit(self, verb: str, *units: str) -> None:
         if BACKUP_UNIT in units:
             self.prepare_backup()
         try:
@@ -582,30 +544,9 @@ class Receiver:
         except Refused as refused:
             unit = min(units, key=self._systemd.is_running)
             said = self._systemd.last_words(unit)
-            if may_merge and _UNKNOWN_TABLE in said and self._merge_change_buffer():
-                self._run_unit(verb, unit, may_merge=False)
-                return
             raise Refused(f"{unit} does not start: {said or refused}") from None
         if self._systemd.is_present:
             self.changes += [f"{verb}ed {unit}" for unit in units]
-
-    def _merge_change_buffer(self) -> bool:
-        """After a rollback, have the newer release finish what its node has left undone. Return False if that
-        release is gone."""
-        for release in sorted(Path(f"{self._root}/opt/raftd/releases").glob("*"), key=os.path.getmtime)[::-1]:
-            if any(release.glob("lib*/*/site-packages/raftd/lifecycle/rollback.py")):
-                run(str(release / "bin/python"), "-I", "-m", "raftd.lifecycle.rollback", str(self._data))
-                self.changes.append("prepared its data for the earlier release")
-                return True
-        return False
-
-
-def _knows_new_cluster_file() -> bool:
-    """False for an earlier release, whose nodes could never found a cluster with `without_founding`."""
-    try:
-        return find_spec("raftd.lifecycle.founding") is not None
-    except ImportError:
-        return False
 
 
 def _hand_over(directory: Path) -> None:

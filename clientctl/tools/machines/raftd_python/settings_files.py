@@ -3,6 +3,7 @@
 import re
 import shlex
 import tomllib
+from contextlib import suppress
 from typing import Final
 
 from clientctl.tools.machines.raftd_python.toml_text import with_value
@@ -11,34 +12,52 @@ BACKUP_FILE: Final = "backup.env"
 _STATE: Final = "initial-cluster-state"
 _LISTS: Final = ("initial-cluster", "endpoints", _STATE)
 """The settings that say where a server's cluster is. The folder's replace a machine's own."""
-_BACKUP_URL: Final = re.compile(r"""^[ \t]*BACKUP_URL[ \t]*=[ \t]*["']?([^\s"']*).*$""", re.MULTILINE)
 _VARIABLE: Final = re.compile(
-    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*')?(?:\\.|[^\n])*\n?""", re.MULTILINE | re.DOTALL
+    r"""^[ \t]*(\w+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*')?((?:\\.|[^\n])*)\n?""", re.MULTILINE | re.DOTALL
 )
 
 
-def backup_url(text: str) -> str:
-    """Return the URL in the text of a backup.env."""
-    return str(["", *_BACKUP_URL.findall(text)][-1])
-
-
 def environment_of(text: str) -> dict[str, str]:
-    """Return the variables of a backup.env. Raises ValueError for a quote that is not closed."""
-    values = {
-        name: line.partition("=")[2].replace("\\\n", "").strip() for name, line in _variables(text).items()
-    }
-    # As in systemd, a quote within a value is an ordinary character.
-    return {
-        name: "".join(shlex.split(value)) if value.startswith(("'", '"')) else re.sub(r"\\(.)", r"\1", value)
-        for name, value in values.items()
-    }
+    """Return the variables of a backup.env, as systemd reads them. Raises ValueError for a line that it would
+    skip or misread; the message reveals no value."""
+    variables, position = {}, 0
+    while position < len(text):
+        number = text.count("\n", 0, position) + 1
+        if found := _VARIABLE.match(text, position):
+            try:
+                variables[found[1]] = _value_of(found)
+            except ValueError as error:
+                raise ValueError(f"line {number}, {error}") from None
+            position = found.end()
+            continue
+        line, _, _ = text[position:].partition("\n")
+        if re.match(r"\s*export\s", line):
+            raise ValueError(f"line {number}, begins with `export`, so systemd skips it: remove that word")
+        if line.strip()[:1] not in ("", "#", ";"):
+            raise ValueError(f"line {number}, is not NAME=VALUE, so systemd skips it: correct or remove it")
+        position += len(line) + 1
+    return variables
+
+
+def _value_of(assignment: re.Match[str]) -> str:
+    name, quoted, rest = assignment[1], assignment[2] or "", assignment[3].replace("\\\n", "").strip()
+    if rest.startswith(("'", '"')) or (rest.endswith("\\") and not rest.endswith("\\\\")):
+        raise ValueError("ends within a value: close its quote, or remove the last backslash")
+    if re.search(r"(^|\s)#", rest):
+        raise ValueError(f"ends with a comment, which systemd adds to {name}: move it to a line of its own")
+    # A quote within a value is an ordinary character.
+    return "".join(shlex.split(quoted.replace("\\\n", ""))) + re.sub(r"\\(.)", r"\1", rest)
+
+
+def backup_url(text: str) -> str:
+    """Return the URL in the text of a backup.env, whatever is wrong with its other lines."""
+    with suppress(ValueError):
+        return environment_of(_variables(text).get("BACKUP_URL", "")).get("BACKUP_URL", "")
+    return ""
 
 
 def with_backup_url(text: str, url: str) -> str:
-    if backup_url(text) == url:
-        return text
-    changed, count = _BACKUP_URL.subn(lambda _: f"BACKUP_URL={url}", text)
-    return changed if count else f"BACKUP_URL={url}\n{text}"
+    return text if backup_url(text) == url else with_variable(text, "BACKUP_URL", url)
 
 
 def with_variable(text: str, name: str, value: str) -> str:
@@ -79,7 +98,7 @@ def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
     }
     text = _VARIABLE.sub(lambda found: changed.get(found[1], found[0]), installed)
     added = "".join(line for name, line in changed.items() if name not in present)
-    return text + ("\n" if added and not text.endswith("\n") else "") + added
+    return text + ("\n" if added and text and not text.endswith("\n") else "") + added
 
 
 def _variables(text: str) -> dict[str, str]:

@@ -30,7 +30,8 @@ from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import removal, restorer
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.members.reconciliation import Blocked, until_healthy
+from clientctl.tools.members.reconciliation import until_healthy
+from clientctl.tools.members.steps import Blocked
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size
 

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,20 +25,21 @@ class Refused(Exception):
 
 
 def read_text(path: Path) -> str | None:
-    """Return a file's text, in whichever encoding it was saved; None if it does not exist."""
+    """Return a file's text; None if it does not exist. Raises Refused."""
     try:
-        content = path.read_bytes()
+        return decoded(path, path.read_bytes())
     except FileNotFoundError:
         return None
-    return decoded(content, is_pem=path.suffix in PEM_SUFFIXES)
 
 
-def decoded(content: bytes, *, is_pem: bool) -> str:
-    if is_pem and b"\0" in content:
-        # Such files are often concatenated, and only some of their parts may be in UTF-16.
-        content = re.sub(b"\0|\xff\xfe|\xfe\xff", b"", content)
-    is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))
-    return content.decode("utf-16" if is_wide else "utf-8-sig", "replace")
+def decoded(path: Path, content: bytes) -> str:
+    """Return the text of a file's content. Raises Refused for settings or certificates that would be
+    misread."""
+    is_settings = path.suffix in (".toml", ".env")
+    with suppress(UnicodeError):
+        if not (b"\0" in content and (is_settings or path.suffix in PEM_SUFFIXES)):
+            return content.decode("utf-8-sig", "strict" if is_settings else "replace")
+    raise Refused(f"{path} is not UTF-8 text; save it as UTF-8")
 
 
 def write_text(path: Path, text: str, mode: int | None = 0o644, group: str = "") -> None:

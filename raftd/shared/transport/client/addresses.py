@@ -12,6 +12,7 @@ from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.transport.options import CONNECT_S_MAX
 
@@ -25,11 +26,11 @@ _logged: Final[set[str]] = set()
 
 async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
     """Return the IP addresses for "host:port". Raises Status."""
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     reason, began_at = f"no DNS answer within {CONNECT_S_MAX:g} s", trio.current_time()
     with Timeout(CONNECT_S_MAX):
         try:
-            found = await trio.socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
+            found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except OSError as error:
             reason = str(error.strerror)
         except RuntimeError as error:  # a lookup needs a thread, and the process may be at its limit

@@ -14,6 +14,7 @@ from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, NotTaken, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
@@ -184,10 +185,9 @@ class Server:
             stream = await trio.open_unix_socket(path)
         else:
             authority = self.address
-            host, _, port = authority.rpartition(":")
-            host = host.strip("[]")
+            host, port = split_address(authority)
             tunnel = self._options.tunnel
-            stream = await (connect_to_any(hosts, int(port)) if tunnel is None else tunnel(host, int(port)))
+            stream = await (connect_to_any(hosts, port) if tunnel is None else tunnel(host, port))
         connected = detach_socket(stream, self._options.dead_after_s)
         on_progress()
         connection = tls = None

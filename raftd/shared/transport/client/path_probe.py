@@ -15,6 +15,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import KIB
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import BrokenPath, PathFault
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 
@@ -77,7 +78,7 @@ async def broken_paths(
 async def _accepts(address: str) -> bool:
     """True if a TCP connection to the address can be opened."""
     with Timeout(PROBE_S / 3), suppress(Status, OSError, ValueError):
-        port = int(address.rpartition(":")[2])
+        _, port = split_address(address)
         await (await connect_to_any(await resolve(address, False), port)).aclose()
         return True
     return False

@@ -14,6 +14,7 @@ import trio
 
 from raftd.shared.limits import RETRY_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
+from raftd.shared.settings.hosts import checked_address, split_address
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tasks.awake_clock import AwakeClock
 from raftd.shared.tasks.containment import Contained, name_of, supervise
@@ -179,10 +180,10 @@ async def listen(
         if path := socket_path(address):
             _remove_stale_socket(path)
             return [Listener(await _bind(socket.AF_UNIX, path), priority, evict, path)]
-        host, _, port_text = address.rpartition(":")
-        if not host or not port_text.isdecimal() or int(port_text) > 65535:
-            raise OSError(errno.EINVAL, "not of the form host:port")
-        host, port = host.strip("[]"), int(port_text)
+        try:
+            host, port = split_address(checked_address(address))
+        except ValueError:
+            raise OSError(errno.EINVAL, "not of the form host:port") from None
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         absent: OSError | None = None
         for family, (ip, _, *rest) in dict.fromkeys((family, where) for family, _, _, _, where in found):

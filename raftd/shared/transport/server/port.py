@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from raftd.shared import budgets
+from raftd.shared.settings.hosts import split_address
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.call import LogFailure
@@ -72,14 +73,14 @@ class Port:
 
     def scope_of(self, peer: str, certificate: bytes) -> Mapping[str, Any]:
         """Return the ASGI scope of a connection. Its `admit` runs the guard's check for this client."""
-        host, _, port = peer.partition(":")[2].rpartition(":")
+        client = split_address(peer.partition(":")[2])
 
         def admit(path: str) -> Identity | None:
             return None if self.guard is None else self.guard.admit(path, certificate, ())
 
         is_tls = self.guard is not None and self.guard.certificates is not None
         scheme = "https" if is_tls else "http"
-        return {"client": (host.strip("[]"), int(port)), "admit": admit, "scheme": scheme}
+        return {"client": client, "admit": admit, "scheme": scheme}
 
     def on_refused(self, reason: str, peer: str) -> None:
         """Log a connection that cannot be served."""

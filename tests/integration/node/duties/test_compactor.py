@@ -14,7 +14,6 @@ from raftd.duties.retention import KeepPeriod, KeepRevisions, Retention, retenti
 from raftd.duties.retention_file import RetentionFile
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.key_encoding import LINKS
-from raftd.kv.schema.log_entry import PRUNING_FORMAT
 from raftd.kv.schema.metadata import State
 from raftd.node.clocks import ClusterClock
 from raftd.node.proposals import Refusal
@@ -22,7 +21,7 @@ from raftd.node.reserve import Reserve
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
-from tests.integration.node.harness import NodeLinks, Nodes, running_nodes, submit
+from tests.integration.node.harness import Nodes, running_nodes, submit
 from tests.support.waiting import until
 
 
@@ -146,7 +145,7 @@ async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock
 
 
 @pytest.mark.parametrize(("key_bytes", "links"), [(400, 0), (1000, 2)])
-async def test_links_are_pruned_once_all_members_can(tmp_path, autojump_clock, monkeypatch, key_bytes, links):
+async def test_links_are_pruned(tmp_path, autojump_clock, key_bytes, links):
     def state_of(reader):
         return len(list(reader.scan(LINKS, b"", None))), State.load(reader).prunes_links
 
@@ -156,7 +155,6 @@ async def test_links_are_pruned_once_all_members_can(tmp_path, autojump_clock, m
         await until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
         return {await node.applier.read(state_of, trio.CapacityLimiter(1)) for node in nodes.all}
 
-    monkeypatch.setattr(NodeLinks, "payload_format", PRUNING_FORMAT - 1)
     async with running_nodes(tmp_path) as nodes:
         for node in nodes.all:
             nodes.start_soon(Compactor(node, None).run)
@@ -165,9 +163,6 @@ async def test_links_are_pruned_once_all_members_can(tmp_path, autojump_clock, m
             await submit(leader, kind, rpc_pb2.PutRequest(key=b"x" * key_bytes).SerializeToString())
         await write(nodes, 1)
         await submit(leader, Kind.COMPACT, rpc_pb2.CompactionRequest(revision=4).SerializeToString())
-        assert await states() == {(links, False)}
-        monkeypatch.setattr(NodeLinks, "payload_format", PRUNING_FORMAT)
-        await write(nodes, 1)
         assert await states() == {(0, links > 0)}
 
 

@@ -4,12 +4,10 @@ import pytest
 
 from raftd.duties.health.rule import GRACE_S, Conduct, Observations, decide
 from raftd.node.health import Ailment, Work
-from raftd.shared.older_texts import name_of_ailment
 from raftd.shared.pb.peer_pb2 import LeadersView
 
 OVERDUE = Observations(LeadersView(is_overdue=True), is_late=True)
 SLOW_DISK = OVERDUE._replace(cause=Ailment.SLOW_DISK)
-UNJUDGED = Observations(is_late=True, does_leader_judge=False)
 SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
 
 
@@ -30,9 +28,6 @@ SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
         ),
         (Observations(has_flag=True, is_dispensable=False), SERVES, REFUSES),
         (Observations(has_flag=True, is_dispensable=False, do_others_serve=False), SERVES, SERVES),
-        (UNJUDGED, SERVES, SERVES),
-        (UNJUDGED._replace(cause=Ailment.SLOW_DISK), YIELDS, YIELDS),
-        (UNJUDGED._replace(cause=Ailment.SLOW_DISK, is_majority_slow=True), SERVES, SERVES),
     ],
 )
 def test_only_a_member_that_cannot_serve_refuses_its_clients(seen, at_first, after_grace):
@@ -41,8 +36,3 @@ def test_only_a_member_that_cannot_serve_refuses_its_clients(seen, at_first, aft
         conduct = decide(conduct, seen, now)
         assert (conduct.stands_aside, conduct.refuses_clients) == expected
     assert decide(conduct, Observations(LeadersView()), GRACE_S) == Conduct()
-
-
-@pytest.mark.parametrize("ailment", Ailment)
-def test_the_ailments_of_earlier_releases_are_recognized(ailment):
-    assert name_of_ailment(ailment.value) == ailment.name.lower()

@@ -8,13 +8,9 @@ import trio
 
 from raftd.duties.lease_countdown import RENEWAL_WINDOW_MS, LeaseCountdown
 from raftd.kv.schema.lease_rows import SHORT_TTL_MAX_S, Lease, LeaseChange
-from raftd.kv.schema.log_entry import CHECKPOINTS_FORMAT, TOKEN_KEYS_FORMAT
-from raftd.kv.schema.metadata import STATE, STATE_KEY
 from raftd.node.clocks import ClusterClock
-from raftd.shared import errors
 from raftd.shared.frontend.backend import PENDING_TTL
 from tests.integration.node.duties.lease_cluster import cluster_of
-from tests.integration.node.harness import NodeLinks
 
 TTL_S = 1000
 WINDOW_S = RENEWAL_WINDOW_MS // 1000
@@ -63,8 +59,7 @@ async def test_a_renewal_that_is_not_committed_is_not_acknowledged(tmp_path, aut
         await let_pass(cluster, 100)
         monkeypatch.setattr((await cluster.nodes.leader()).proposals, "propose", lambda *_, **__: None)
         for _ in range(2):
-            with pytest.raises(errors.Status):
-                await cluster.ask(1, renew=True)
+            assert await cluster.ask(1, renew=True) == PENDING_TTL
 
 
 @pytest.mark.parametrize(("ttl_s", "entries"), [(SHORT_TTL_MAX_S, 0), (SHORT_TTL_MAX_S + 1, 1)])
@@ -89,33 +84,6 @@ async def test_idle_leases_cost_an_entry_per_interval(tmp_path, autojump_clock, 
         index = leader.last_index
         await trio.sleep(30)
         assert leader.last_index - index == entries
-
-
-async def test_checkpoints_begin_when_all_members_know_them_and_never_end(
-    tmp_path, autojump_clock, monkeypatch
-):
-    monkeypatch.setattr(NodeLinks, "payload_format", TOKEN_KEYS_FORMAT)
-    async with cluster_of(tmp_path) as cluster:
-        leader = await cluster.nodes.leader()
-        for lease in (1, 2):
-            await cluster.grant(lease, TTL_S)
-        index = leader.last_index
-        await let_pass(cluster, 300)
-        assert await cluster.ask(1, renew=True) == TTL_S
-        assert leader.last_index == index
-        assert leader.applier.tables.get(STATE, STATE_KEY)[0] == 6
-        await change_leader(cluster)
-        assert await cluster.ask(2) >= TTL_S - 1
-
-        monkeypatch.setattr(NodeLinks, "payload_format", CHECKPOINTS_FORMAT)
-        await trio.sleep(2)
-        await let_pass(cluster, 300)
-        monkeypatch.setattr(NodeLinks, "payload_format", TOKEN_KEYS_FORMAT)
-        await change_leader(cluster)
-        assert await cluster.ask(1, renew=True) == TTL_S
-        await change_leader(cluster)
-        assert await cluster.ask(1) >= TTL_S - 2
-        assert TTL_S - 310 <= await cluster.ask(2) <= TTL_S - 240
 
 
 @pytest.mark.parametrize("after_ms", [0, RENEWAL_WINDOW_MS, RENEWAL_WINDOW_MS + 1])
@@ -152,9 +120,7 @@ async def test_a_renewal_that_waits_for_a_commit_holds_up_no_other(tmp_path, aut
         await cluster.grant(1, TTL_S)
         await let_pass(cluster, 100)
         await cluster.grant(2, SHORT_TTL_MAX_S)
-        renew = partial(
-            cluster.leases[leader].times, [1, 2], renew=True, deadline=math.inf, takes_pending=True
-        )
+        renew = partial(cluster.leases[leader].times, [1, 2], renew=True, deadline=math.inf)
         with monkeypatch.context() as slow_disks:
             slow_disks.setattr(leader.proposals, "propose", lambda *_, **__: None)
             with trio.fail_after(0.2):

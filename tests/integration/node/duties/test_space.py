@@ -194,26 +194,6 @@ def a_follower():
     )
 
 
-@pytest.mark.interpreted
-async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> None:
-    """In each of its terms: it may log every call that it does not know."""
-    asked = []
-
-    async def alarm(leader: int, request: Any, deadline: float) -> Any:
-        asked.append(leader)
-        raise Status(errors.UNIMPLEMENTED, "unknown method Alarm")
-
-    node = a_follower()
-    store = SimpleNamespace(files=tmp_path)
-    alarms = Alarms(
-        node, SimpleNamespace(alarm=alarm, knows_vitals=lambda _: False), store, SpaceAlarm(QUOTA_BYTES)
-    )
-    for term in (5, 5, 6, 6):
-        node.soft_state = SoftState(Role.FOLLOWER, term, 2)
-        await alarms.exchange()
-    assert asked == [2, 2]
-
-
 @pytest.mark.slow
 async def test_a_member_that_is_gone_holds_up_nobody(
     tmp_path: Path, disks: dict[str, Space], monkeypatch: pytest.MonkeyPatch
@@ -282,24 +262,17 @@ async def test_an_alarm_without_a_member_is_one_of_its_own(tmp_path: Path, disks
             await leader.put(b"k", b"v")
 
 
-@pytest.mark.parametrize("knows_it", [True, False], ids=["this release", "an earlier one"])
 @pytest.mark.interpreted
-async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
-    tmp_path: Path, knows_it: bool
-) -> None:
-    """An earlier one takes it for that of the member which keeps it."""
-
+async def test_the_leader_learns_of_an_alarm_without_a_member(tmp_path: Path) -> None:
     async def alarm(leader: int, told: Any, deadline: float) -> Any:
-        return AlarmReply(raised=[*([0] if knows_it and told.keeps_common else []), *([1] * told.is_raised)])
+        return AlarmReply(raised=[*([0] if told.keeps_common else []), *([1] * told.is_raised)])
 
     node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(files=tmp_path)
-    alarms = Alarms(
-        node, SimpleNamespace(alarm=alarm, knows_vitals=lambda _: False), store, SpaceAlarm(QUOTA_BYTES)
-    )
+    alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
-    assert alarms.raised() == [0 if knows_it else 1]
+    assert alarms.raised() == [0]
     assert node.gates.lacks_space
 
 
@@ -315,9 +288,7 @@ async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: P
     node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(files=tmp_path)
-    alarms = Alarms(
-        node, SimpleNamespace(alarm=alarm, knows_vitals=lambda _: False), store, SpaceAlarm(QUOTA_BYTES)
-    )
+    alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
     await alarms.take(AlarmRequest(action=AlarmRequest.TELL, sender=2, ends_common=True))
     assert told == [True, False]

@@ -1,13 +1,12 @@
-"""Buffered rows survive a crash, and are in nothing that an earlier release may have to read."""
+"""Buffered rows survive a stop or a crash, and are in every copy of the tables."""
 
 from dataclasses import replace
 
 import pytest
 
 from raftd.kv import TABLES
-from raftd.lifecycle import rollback
 from raftd.snapshots.compact_copy import empty_change_buffer
-from raftd.store import Store, StoreRefused, verify
+from raftd.store import Store, verify
 from tests.integration.node.lifecycle.recoveries import crash, restore, save, start
 from tests.support.kv.directories import TINY_BUFFER
 from tests.support.nodes.serving import FAST, serving
@@ -33,26 +32,12 @@ async def members(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("is_graceful", [True, False])
-async def test_only_a_graceful_stop_empties_the_buffer(members, is_graceful):
+async def test_the_buffer_outlasts_the_process(members, is_graceful):
     (member,) = members.all
     await (member.stop() if is_graceful else crash(member))
     with Store.open(member.configuration.directory, tables=TABLES) as store:
-        assert store.change_buffer.is_empty is is_graceful
+        assert not store.change_buffer.is_empty
         assert verify(store).problems == ()
-    await start(members, member)
-    assert {await member.get(key) for key in KEYS} == {b"new"}
-
-
-async def test_the_buffer_of_a_crashed_node_is_merged_for_a_rollback(members):
-    (member,) = members.all
-    directory = member.configuration.directory
-    for wrong, why in ((directory, "in use"), (directory / "other", "has no data.mdb")):
-        with pytest.raises(StoreRefused, match=why):
-            rollback.main(wrong)
-    await crash(member)
-    rollback.main(directory)
-    with Store.open(directory, tables=TABLES) as store:
-        assert (store.change_buffer.is_empty, verify(store).problems) == (True, ())
     await start(members, member)
     assert {await member.get(key) for key in KEYS} == {b"new"}
 

@@ -6,7 +6,8 @@ import pytest
 
 from raftd.etcd_options import ETCD
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import ConfigurationError, load, without_effect
+from raftd.shared.settings.configuration import load
+from raftd.shared.settings.configuration_files import ConfigurationError
 
 SAMPLE = """\
 # This is the configuration file for the etcd server.
@@ -44,7 +45,7 @@ def configured(*arguments: str, **environ: str) -> NodeConfiguration:
     return load(NodeConfiguration, "raftd", "1", "A data node.", arguments, environ)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_a_members_file(tmp_path: Path, encoding: str, newline: str) -> None:
     file = tmp_path / "etcd.conf.YML"
@@ -52,8 +53,8 @@ def test_a_members_file(tmp_path: Path, encoding: str, newline: str) -> None:
     told = configured("--config-file", str(file))
     assert (told.name, told.data_dir, told.election_timeout_ms) == ("m1", Path("/var/lib/m1"), 1000)
     assert told.listen_client_urls == ("http://localhost:2379", "http://127.0.0.1:4001")
-    assert without_effect(told) == {f"enable-v2 in {file}": "there is no v2 API"}
-    assert told.cipher_suites == "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+    assert told.ignored == {f"enable-v2 in {file}": "there is no v2 API"}
+    assert told.cipher_suites == ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",)
 
 
 def test_certificates_are_read_from_sections(tmp_path: Path) -> None:
@@ -68,13 +69,13 @@ def test_certificates_are_read_from_sections(tmp_path: Path) -> None:
 def test_variables_of_both_names() -> None:
     told = configured(ETCD_NAME="etcd", RAFTD_NAME="raftd", ETCD_LOG_LEVEL="warn", ETCD_PRE_VOTE="true")
     assert (told.name, told.log_level) == ("raftd", "warning")
-    assert without_effect(told) == {"ETCD_PRE_VOTE": "it is always enabled"}
+    assert told.ignored == {"ETCD_PRE_VOTE": "it is always enabled"}
 
 
 def test_flags_as_in_go() -> None:
     told = configured("-name", "n", "-pre-vote", "--logger", "zap", "--experimental-corrupt-check-time=1h")
     assert (told.name, told.corrupt_check_s) == ("n", 3600)
-    assert set(without_effect(told)) == {"pre-vote", "logger"}
+    assert set(told.ignored) == {"pre-vote", "logger"}
 
 
 @pytest.mark.parametrize(
@@ -155,9 +156,6 @@ def test_what_etcd_takes_for_no_bound_or_by_an_older_name() -> None:
         "auth-token-ttl",
     ],
 )
-@pytest.mark.parametrize("value", ["", "=", "=nonsense", "=-1", "=0"])
-def test_options_that_were_once_ignored_never_stop_a_node(flag, value):
-    told = configured(f"--{flag}{value}", "--name=n")
-    assert told.name == "n"
-    assert told.token_ttl_s > 0
-    assert told.serves_json == (flag != "enable-grpc-gateway" or value in ("", "="))
+def test_a_value_that_etcd_refuses_is_refused(flag):
+    with pytest.raises(ConfigurationError, match=f"--{flag}"):
+        configured(f"--{flag}=nonsense")

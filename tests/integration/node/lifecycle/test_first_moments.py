@@ -62,10 +62,10 @@ def test_no_code_of_the_node_relies_on_path_exists():
 async def test_a_node_that_has_just_started_does_not_deny_an_alarm(tmp_path, monkeypatch):
     may_report, report = trio.Event(), alarms.Alarms._report
 
-    async def report_late(self, leader, term):
+    async def report_late(self, leader):
         await may_report.wait()
         self.own.set_manually(raised=True)
-        await report(self, leader, term)
+        await report(self, leader)
 
     monkeypatch.setattr(alarms.Alarms, "_report", report_late)
     monkeypatch.setattr(alarms, "FIRST_REPORTS_S", BOUND_S)
@@ -87,7 +87,7 @@ async def test_a_node_that_has_just_started_does_not_deny_an_alarm(tmp_path, mon
 
 
 async def test_a_voter_that_never_reports_its_alarms_only_delays_writes(tmp_path, monkeypatch):
-    async def never_report(self, leader, term):
+    async def never_report(self, leader):
         await trio.sleep_forever()
 
     monkeypatch.setattr(alarms.Alarms, "_report", never_report)

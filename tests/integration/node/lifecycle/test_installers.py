@@ -14,7 +14,8 @@ from raftd.lifecycle.preflight import load_security
 from raftd.main import ABOUT
 from raftd.options import NodeConfiguration
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.settings.configuration import ConfigurationError, load
+from raftd.shared.settings.configuration import load
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.units import parse_duration
 from tests.support.processes.commands import run_python
 from tests.support.tls.certificates import CALLING, SERVING

@@ -44,12 +44,11 @@ async def test_an_address_that_nobody_answers_at_is_named_once(
     ]
 
 
-@pytest.mark.parametrize("encoded_reason", ["member-removed", ""], ids=["this release", "earlier release"])
-async def test_only_its_own_removal_stops_a_node(encoded_reason: str) -> None:
+async def test_only_its_own_removal_stops_a_node() -> None:
     """A member that does not know yet that it was removed passes on the refusal that it gets itself."""
     refusals = {
-        "removed:1": received_status(errors.FAILED_PRECONDITION, removed_text(1), encoded_reason),
-        "leader:2": received_status(errors.NOT_FOUND, removed_text(ME.id), encoded_reason),
+        "removed:1": received_status(errors.FAILED_PRECONDITION, removed_text(1), "member-removed"),
+        "leader:2": received_status(errors.NOT_FOUND, removed_text(ME.id), "member-removed"),
     }
 
     def dial(address: str) -> NoReturn:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from raftd.shared.settings.configuration import Answered, ConfigurationError, changed
+from raftd.shared.settings.configuration import Answered, changed
+from raftd.shared.settings.configuration_files import ConfigurationError
 from tests.support.nodes.options import configured
 
 THREE = "n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2390,n3=http://127.0.0.1:2400"

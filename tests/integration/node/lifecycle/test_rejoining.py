@@ -11,7 +11,7 @@ from clientctl.tools.members import reconciliation
 from clientctl.tools.members.reconciliation import reconcile
 from raftd.kv import TABLES
 from raftd.lifecycle.member_replacement import started_over
-from raftd.peers import links
+from raftd.peers import bootstrap, links
 from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
 from tests.integration.node.lifecycle.former_members import JOINING, is_refused_with_its_data, lose_log
@@ -137,16 +137,11 @@ async def test_a_damaged_member_that_was_left_out_keeps_what_it_has(tmp_path, ha
 
 @pytest.mark.parametrize("harm", [bool, lose_log, damage_tables])
 @pytest.mark.slow
-async def test_a_removal_proves_nothing_beside_a_release_that_forces_under_the_same_id(
+async def test_a_removal_proves_nothing_to_the_data_of_a_release_that_forced_under_the_same_id(
     tmp_path, monkeypatch, harm
 ):
-    announce = links.PeerLinks._metadata
-
-    def announce_older(self, peer):
-        return {key: value for key, value in announce(self, peer).items() if key != "raftd-forks"}
-
-    monkeypatch.setattr(links.PeerLinks, "_metadata", announce_older)
-    monkeypatch.setattr("raftd.duties.member_changes.INTERVAL_S", 0.01)
+    monkeypatch.setattr(bootstrap, "PAYLOAD_FORMAT", links.FORKS_LEVEL - 1)
+    monkeypatch.setattr(links.PeerLinks, "format_level", links.FORKS_LEVEL - 1)
     async with serving(tmp_path, 3, rejoin_if_removed=True) as members:
         leader, (removed, _) = await members.leader(), await members.followers()
         await until(lambda: removed.server.membership.cluster.payload_format < links.FORKS_LEVEL)

@@ -3,7 +3,8 @@
 import pytest
 
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import ConfigurationError, changed, load, without_effect
+from raftd.shared.settings.configuration import changed, load
+from raftd.shared.settings.configuration_files import ConfigurationError
 
 
 @pytest.fixture(params=["alone", "beside a file"])
@@ -15,7 +16,7 @@ def configured(request, tmp_path):
 
 def test_a_variable_without_effect_is_named_without_its_value(configured):
     names = {"ETCD_PASSWORD", "ETCD_PORT", "ETCD_DATADIR", "ETCD_CFG_OTHER", "ETCD_ON_K8S", "ETCD_WAL_DIR"}
-    warnings = without_effect(configured(**dict.fromkeys(names, "secret")))
+    warnings = configured(**dict.fromkeys(names, "secret")).ignored
     assert (set(warnings), "secret" in str(warnings)) == (names, False)
 
 
@@ -29,7 +30,7 @@ def test_service_links_get_no_warning(configured):
         "PORT_2379_TCP_ADDR",
     )
     names = [f"{service}_{link}" for service in ("ETCD", "ETCD_CLIENT") for link in links]
-    assert not without_effect(configured(**dict.fromkeys(names, "tcp://10.0.0.1:2379")))
+    assert not configured(**dict.fromkeys(names, "tcp://10.0.0.1:2379")).ignored
 
 
 @pytest.mark.parametrize(
@@ -55,11 +56,11 @@ def test_cfg_variables_count_as_keys_of_the_file(configured):
     assert configured(ETCD_CFG_NAME="given", ETCD_NAME="other").name == "given"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_the_password_may_come_from_a_file_and_is_never_shown(configured, tmp_path, encoding):
     (tmp_path / "password").write_text("sesame ü \r\n", encoding)
     node = configured(ETCD_ROOT_PASSWORD_FILE=f"{tmp_path}/password", ETCD_ROOT_PASSWORD="other")
-    assert (node.root_password, without_effect(node)) == ("sesame ü ", {})
+    assert (node.root_password, node.ignored) == ("sesame ü ", {})
     assert "sesame" not in f"{node} {changed(node)}"
 
 

@@ -4,8 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftd.kv.limits import ADMITTED, LIMITS
-from raftd.peers import links
+from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
@@ -73,19 +72,3 @@ async def test_the_limit_on_operations_is_the_same_through_a_proxy(tmp_path, lim
             with pytest.raises(Status) as raised:
                 await channel.unary(KV["Txn"], txn(limit + 1), timeout=BOUND_S)
             assert errors.TOO_MANY_OPERATIONS.matches(raised.value)
-
-
-async def test_a_member_of_an_older_release_keeps_the_bounds_low(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It would refuse such an entry when it applies it, and its data would differ from the others'."""
-    sent = links.PeerLinks._metadata
-    monkeypatch.setattr(
-        links.PeerLinks,
-        "_metadata",
-        lambda self, peer: {key: it for key, it in sent(self, peer).items() if key != links._PAYLOAD_KEY},
-    )
-    async with serving(tmp_path, 3, **RAISED) as members:
-        leader = await members.leader()
-        await until(lambda: leader.server.core.writes.limits == ADMITTED)
-        assert (await refused(leader, KV["Txn"], puts(129)))[:2] == errors.TOO_MANY_OPERATIONS

@@ -87,13 +87,6 @@ def put(sequence: int, key: bytes, value: bytes) -> Command:
     return Command(sequence=sequence, kind=Kind.PUT, request=request)
 
 
-class NoLinks:
-    """Session streams forward nothing, so `Writes` has little to ask here."""
-
-    def too_old_for_large_requests(self) -> bool:
-        return False
-
-
 @asynccontextmanager
 async def stream_to(node: Node, admission=None) -> AsyncIterator[Client]:
     cluster = ClusterIdentity(
@@ -105,7 +98,7 @@ async def stream_to(node: Node, admission=None) -> AsyncIterator[Client]:
     )
     service = SessionStreams(
         node,
-        Writes(node, NoLinks(), 300),
+        Writes(node, 300),
         node.state_machine,
         Headers(node, cluster.cluster_id, node.raft.node_id),
         SimpleNamespace(cluster=cluster),

@@ -6,14 +6,10 @@ import trio
 from raftd.core.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from raftd.kv.auth.commands import encode_change
 from raftd.kv.limits import LIMITS
-from raftd.peers import links
 from raftd.services.leader_link import OWN_SESSIONS
-from raftd.services.peer import PeerService
 from raftd.services.request_decoding import MEMBER_KINDS, not_for_clients
-from raftd.services.session_stream import MemberStream, SessionStream
 from raftd.services.writes import Writes
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.frontend import unary_writes
 from raftd.shared.metadata import RELAY_COMMANDS
 from raftd.shared.pb import auth_pb2, rpc_pb2
@@ -159,30 +155,3 @@ async def test_users_that_share_a_batch_keep_their_permissions(tmp_path, monkeyp
             leader.transfer_leadership(None if led else channel.node.raft.node_id)
             await until(lambda led=led: channel.node.has_leader and channel.node.is_leader != led)
         assert (await call("root", rpc_pb2.RangeRequest(key=b"secret"))).kvs[0].version == 40
-
-
-@pytest.mark.sample(first=1)
-@pytest.mark.parametrize("is_known", [True, False])
-async def test_writes_are_forwarded_to_a_leader_of_an_older_release(tmp_path, monkeypatch, is_known):
-    """A node learns a member's release when that one connects, which may be after the first write."""
-
-    async def unimplemented(self, call):
-        raise Status(errors.UNIMPLEMENTED, "Method not found")
-
-    monkeypatch.setattr(PeerService, "commands", unimplemented)
-    monkeypatch.setattr(links.PeerLinks, "all_take_commands", not is_known)
-    async with serving(tmp_path, 3) as members:
-        for member in members.all * 2:
-            await member.put(b"k", b"v")
-        assert await version(members.all[0], b"k") == 6
-
-
-async def test_roles_change_beside_members_that_take_only_clients_writes_in_sessions(tmp_path, monkeypatch):
-    metadata = links.PeerLinks._metadata
-    monkeypatch.setattr(links.PeerLinks, "_metadata", lambda *it: metadata(*it) | {"raftd-commands": "true"})
-    monkeypatch.setattr(MemberStream, "_check", SessionStream._check)
-    async with serving(tmp_path, 3) as members:
-        await members.register_sessions()
-        for member, name in zip(members.all, "abc", strict=True):
-            await add_role(member, name)
-        assert await roles(members.all[0]) == ["a", "b", "c"]

@@ -124,7 +124,7 @@ def test_txn(clientctl: CommandLine) -> None:
     assert reply["responses"][0]["Response"]["ResponseRange"]["count"] == 1
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 @pytest.mark.parametrize("ending", ["\n\n", "\n", "", "\t\n \t\n"])
 def test_scripts_as_editors_save_them(
@@ -159,7 +159,10 @@ def test_txn_asks_for_its_sections(clientctl: CommandLine) -> None:
         (b"\nget k --bogus\n\n\n", "no such option"),
         (b"\nget k\n", "ended before"),
         (b"", "ended before"),
-        ("\nput k v\n\n".encode("utf-16") + b"!", "the input is damaged UTF-16 text; save it as UTF-8"),
+        *(
+            ("\nput k v\n\n\n".encode(encoding), "the input is not UTF-8 text; save it as UTF-8")
+            for encoding in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")
+        ),
     ],
 )
 def test_a_malformed_txn_is_not_sent(clientctl: CommandLine, script: bytes, complaint: str) -> None:
@@ -350,7 +353,7 @@ def test_settings_come_from_flag_environment_file_default(
     assert clientctl("get", "", "-w=simple")[0] == 0
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig"])
 def test_config_files_as_editors_save_them(clientctl: CommandLine, tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "settings.toml"
     file.write_bytes('\r\nwrite-out\t= "JSON"\r\n'.encode(encoding))

@@ -73,6 +73,7 @@ def test_a_failing_task_and_refused_certificates_are_problems():
     found = healthy()
     found.nodes[2].failing_tasks["Leases.run"] = "KeyError"
     found.proxies["p:1"].warnings.append("certificates not reloaded: ca.crt holds no certificate in PEM")
+    found.proxies["p:1"].warning_kinds.append("not-reloaded")
     problems = {problem.problem: problem for problem in diagnose(found).problems}
     assert problems.pop("its background task Leases.run keeps failing with KeyError").subject == "n2"
     ((_, refusal),) = problems.items()
@@ -209,7 +210,12 @@ CASES = {
     "n2: lacks 4 MiB": (report(missing_for_copy_bytes=3 * MIB + 1), 1),
     "n2: grows by 500 MiB a day, and is full in 2.0 days": (report(growth_bytes_per_day=500 * MIB), 1),
     "n2: --initial-cluster lacks n4": (report(unlisted=["n4"]), 1),
-    "n2: authority x expires": (lambda it: it.nodes[2].warnings.append("authority x expires"), 1),
+    "n2: authority x expires": (
+        lambda it: it.nodes[2].MergeFrom(
+            ServerReport(warnings=["authority x expires"], warning_kinds=["authority-expires"])
+        ),
+        1,
+    ),
     "this client: certificate": (lambda it: setattr(it, "own_warning", "certificate y expires"), 1),
     "cluster: runs different releases": (lambda it: setattr(it.nodes[2], "release", ""), 1),
     "proxy p:1: knows no leader": (lambda it: setattr(it.proxies["p:1"].table, "leader", 0), 1),

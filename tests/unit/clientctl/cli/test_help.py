@@ -12,7 +12,8 @@ from clientctl.cli.examples import EXAMPLES
 from clientctl.main import run
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import Answered, ConfigurationError, load
+from raftd.shared.settings.configuration import Answered, load
+from raftd.shared.settings.configuration_files import ConfigurationError
 
 DAEMONS = {"raftd": NodeConfiguration, "proxyd": ProxyConfiguration}
 SCREEN_LINES = 24

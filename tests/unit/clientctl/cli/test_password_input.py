@@ -25,8 +25,6 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         "grün\n".encode(),
         "grün\r\n".encode(),
         codecs.BOM_UTF8 + "grün".encode(),
-        "grün\r\n".encode("utf-16"),
-        "grün\n".encode("utf-16-be"),
     ],
 )
 def test_a_file_as_people_save_it(
@@ -43,8 +41,10 @@ def test_a_file_as_people_save_it(
         ("пароль\n".encode("utf-16-le"), "UTF-8"),
         (b"x" * (PASSWORD_BYTES_MAX + 1), "more than"),
         (b"\n", "empty"),
+        ("grün\r\n".encode("utf-16"), "UTF-8"),
+        ("grün\n".encode("utf-16-be"), "UTF-8"),
     ],
-    ids=["latin-1", "utf-16 that does not show it", "long", "empty"],
+    ids=["latin-1", "utf-16 that does not show it", "long", "empty", "utf-16", "utf-16-be"],
 )
 def test_a_refusal_names_the_cause(
     clientctl: CommandLine, sent: list[str], subcommand: str, saved, cause
@@ -55,7 +55,7 @@ def test_a_refusal_names_the_cause(
     assert not sent
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_without_a_terminal_it_is_read_twice(clientctl, sent, subcommand, encoding):
     for text, status in (("a b\r\na b\r\n", 0), ("a\nb\n", 2), ("a\n", 2), ("", 2)):
         assert clientctl("user", subcommand, "joe", stdin=text.encode(encoding))[0] == status

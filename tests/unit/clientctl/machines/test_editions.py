@@ -70,7 +70,7 @@ def test_an_edited_setting_counts_but_a_login_or_an_encoding_does_not(made, copy
     change(made, "certs extend")
     settings = made / "n1/n1.toml"
     text = settings.read_text()
-    settings.write_text(text, "utf-16", newline="\r\n")
+    settings.write_text(text, "utf-8-sig", newline="\r\n")
     assert conflict(copy, delivered(made)) is None
     settings.write_text(f"{text}leader-priority = 1\n")
     assert conflict(copy, delivered(made)) is Conflict.OLDER

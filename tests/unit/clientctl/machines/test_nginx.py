@@ -5,8 +5,7 @@ import tomllib
 
 import pytest
 
-from clientctl.main import run
-from clientctl.tools.machines.raftd_python import nginx, receiver
+from clientctl.tools.machines.raftd_python import nginx
 from clientctl.tools.machines.raftd_python.nginx import COUNTS, instance_settings
 from raftd.shared.transport.server.descriptors import MEMORY_PER_CONNECTION_BYTES
 from tests.support.processes.nginx import CONFIGURATIONS
@@ -56,58 +55,3 @@ def test_the_proxyd_are_full_before_a_worker_is(count, mib):
     files = re.search(r"LimitNOFILE=(\d+)", (CONFIGURATIONS.parent / "proxyd@.service").read_text())[1]
     admitted = count * min(int(files), (mib << 20) // count // MEMORY_PER_CONNECTION_BYTES)
     assert 2 * admitted < nginx.worker_connections(count, mib << 20) <= nginx.NGINX_FILES
-
-
-class Services:
-    """Stands in for systemd, and fails if NGINX ever sends headers to a proxyd that does not expect them.
-    `running` has the settings that each unit has read. It gives up once after `budget` changes."""
-
-    def __init__(self, etc):
-        self.running, self.history, self.budget, self._etc = {}, [], -1, etc
-
-    def control(self, verb, *units):
-        if verb not in ("start", "restart", "reload"):
-            return ""
-        self.budget -= 1
-        if self.budget == 0:
-            raise receiver.Refused("interrupted")
-        for unit in units:
-            self.running[unit] = next(self._etc.glob(f"{unit.replace('@', '-')}.*")).read_text()
-            self.history.append((verb, unit))
-        if nginx.sends_headers(self.running.get("raftd-nginx", "")):
-            assert all("127.0.79." in settings for settings in self.running.values())
-        return ""
-
-    def show(self, unit, name):
-        known = {"ActiveState": "active", "InvocationID": str(self.history.count(("restart", unit)))}
-        return known.get(name, "") if unit in self.running else ""
-
-
-@pytest.mark.parametrize("interrupted_at", range(6))
-def test_nginx_and_its_proxyd_agree_throughout_an_upgrade_and_a_rollback(
-    made, tmp_path, monkeypatch, interrupted_at
-):
-    services = Services(tmp_path / "machine/etc/raftd")
-    monkeypatch.setattr(receiver.Systemd, "control", services.control)
-    monkeypatch.setattr(receiver.Systemd, "show", services.show)
-    monkeypatch.setattr(receiver.Systemd, "last_words", lambda _self, _unit: "")
-    assert run(["setup", f"--dir={made}", "--nginx", "--backup="]) == 0
-
-    def deliver():
-        machine = receiver.Receiver(receiver.read_folder(made / "p1"), str(tmp_path / "machine"))
-        return [machine.answer(request, "p1") for request in ("install", "start", "restart")][-1]
-
-    for is_new in (False, True, False):
-        monkeypatch.setattr(nginx, "find_spec", {"proxyd.siblings": is_new or None}.get)
-        was_running, services.budget = bool(services.running), interrupted_at
-        try:
-            reply = deliver()
-        except receiver.Refused:
-            reply = deliver()
-        assert (reply["stale"], nginx.sends_headers(services.running["raftd-nginx"])) == ([], is_new)
-        # Only a restart moves the clients off the former workers.
-        assert not was_running or [verb for verb, _ in services.history[-3:]] == [
-            "reload",
-            "restart",
-            "restart",
-        ]

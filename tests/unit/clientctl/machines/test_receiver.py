@@ -157,11 +157,12 @@ def test_an_empty_volume_holds_no_member(made, tmp_path):
 
 
 @pytest.mark.parametrize("encodings", [("utf-16", "ascii"), ("ascii", "utf-16"), ("utf-16-be", "utf-8-sig")])
-def test_pem_files_that_were_concatenated_from_several_encodings(made, encodings):
+def test_pem_files_that_were_concatenated_from_several_encodings_are_refused(made, encodings):
     file = made / "n1/client.crl"
     text = file.read_text()
     file.write_bytes(b"".join(text.encode(encoding) for encoding in encodings))
-    assert receiver.read_folder(made / "n1")["client.crl"].count(text) == 2
+    with pytest.raises(receiver.Refused, match=r"client\.crl is not UTF-8 text"):
+        receiver.read_folder(made / "n1")
 
 
 def test_a_node_may_found_a_cluster_only_when_it_is_told_to(ask, etc, tmp_path):

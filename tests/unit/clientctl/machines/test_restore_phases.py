@@ -17,7 +17,7 @@ from clientctl.tools.machines.restore import application, observation
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.members.reconciliation import Blocked
+from clientctl.tools.members.steps import Blocked
 from clientctl.tools.members.survey import Survey
 from tests.unit.clientctl.machines.observations import DESCRIPTION, EDITION, MACHINES, NODES
 from tests.unit.clientctl.machines.restoring import FILES, SNAPSHOT, Nodes, install

@@ -134,7 +134,7 @@ def test_later_machines_get_folders_like_the_first(made, way):
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
     text = '# Ours\n[nodes]\n"n1.a" = "10.0.0.1" # rack 4\n\n[people]\nann = "Admin"\nbob = "client"'

@@ -13,7 +13,6 @@ from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError
 from clientctl.requests import compare, delete_request, put_request, range_request
 from raftd.kv.requests import sizes
-from raftd.services.admin.usage import Usage
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
@@ -21,7 +20,7 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb import usage_pb2 as usage
 from raftd.shared.pb.table_pb2 import ReportRequest
 from raftd.shared.pb.usage_pb2 import ClientUsage, TopResponse
-from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.usage.audit_log import AuditLog, Caller
 from raftd.shared.usage.options import check_audit_log
@@ -106,19 +105,6 @@ async def test_only_root_reports_the_age_of_the_backup(tmp_path, via, is_earlier
         assert await backup_ages_s(channel) == {0}
         await report({"token": tokens["root"]})
         assert await backup_ages_s(channel) == {5000}
-
-
-@both
-@pytest.mark.parametrize("error", [errors.UNIMPLEMENTED, errors.PERMISSION_DENIED])
-async def test_the_age_of_the_backup_reaches_a_node_without_the_method(tmp_path, monkeypatch, via, error):
-    async def lacking(*_):
-        raise Status(error, "unknown method")
-
-    monkeypatch.setattr(Usage, "report_backup_age", lacking)
-    async with serving(tmp_path, 1) as members, address_of(members, via) as address:
-        async with Client([address], timeout=BOUND_S) as client, connect(address) as channel:
-            await client.report_backup_age(address, 5_000_000)
-            assert await backup_ages_s(channel) == {5000}
 
 
 async def test_a_node_learns_whom_a_proxy_serves(tmp_path, monkeypatch):

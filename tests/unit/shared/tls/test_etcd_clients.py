@@ -13,6 +13,7 @@ from cryptography import x509
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.identity import (
     CLIENT_ROLES,
     IDENTITY_METADATA,
@@ -21,7 +22,7 @@ from raftd.shared.tls.identity import (
     Role,
     forwarded,
 )
-from raftd.shared.tls.loader import CertificateRefused, Usage
+from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates

@@ -7,7 +7,8 @@ import pytest
 from clientctl.client import Client
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import ConfigurationError, load
+from raftd.shared.settings.configuration import load
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.networks import allows, parse_networks
 
 

@@ -1,14 +1,22 @@
-"""etcd's flags for TLS versions and cipher suites: every value starts a server, and none weakens it."""
+"""etcd's flags for TLS versions and cipher suites: no value weakens a server."""
 
 import pytest
 
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import load
+from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.tls.protocols import TLS_1_2, TLS_1_3, Protocols, protocols_of
 
 GCM = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
 ONLY_1_3 = Protocols(TLS_1_3, TLS_1_3)
+
+
+def configured(*values, kind=NodeConfiguration):
+    flags = map("--{}={}".format, ("tls-min-version", "tls-max-version", "cipher-suites"), values)
+    return load(
+        kind, "raftd", "", "", [*flags, *["--endpoints=127.0.0.1:1"] * (kind is ProxyConfiguration)], {}
+    )
 
 
 @pytest.mark.parametrize(
@@ -16,15 +24,14 @@ ONLY_1_3 = Protocols(TLS_1_3, TLS_1_3)
     [
         (("", "", ""), Protocols(), []),
         (("TLS1.3", "", ""), ONLY_1_3, []),
-        (("tlsv1.3", "1.3", ""), ONLY_1_3, []),
-        (("TLS1.0", "TLS1.2", ""), Protocols(TLS_1_2, TLS_1_2), []),
-        (("newest", "", ""), ONLY_1_3, ["tls-min-version"]),
-        (("", "newest", ""), Protocols(), ["tls-max-version"]),
-        (("", "TLS1.1", ""), Protocols(TLS_1_2, TLS_1_2), ["tls-max-version"]),
-        (("TLS1.3", "TLS1.2", ""), ONLY_1_3, ["tls-max-version"]),
+        (("", "tls1.2", ""), Protocols(TLS_1_2, TLS_1_2), []),
         (("", "", "TLS_AES_128_GCM_SHA256"), ONLY_1_3, []),
         (("", "", "TLS_RSA_WITH_RC4_128_SHA"), ONLY_1_3, ["cipher-suites"]),
-        (("", "", f"ALL, {GCM}"), Protocols(ciphers=("ECDHE-RSA-AES128-GCM-SHA256",)), ["cipher-suites"]),
+        (
+            ("", "", f"TLS_RSA_WITH_RC4_128_SHA, {GCM}"),
+            Protocols(ciphers=("ECDHE-RSA-AES128-GCM-SHA256",)),
+            ["cipher-suites"],
+        ),
         (
             ("", "", "TLS_RSA_WITH_AES_256_CBC_SHA,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"),
             Protocols(ciphers=("AES256-SHA", "ECDHE-ECDSA-CHACHA20-POLY1305")),
@@ -33,12 +40,26 @@ ONLY_1_3 = Protocols(TLS_1_3, TLS_1_3)
     ],
 )
 def test_values(flags, expected, logged):
-    protocols, reasons = protocols_of(*flags)
-    assert (protocols, list(reasons)) == (expected, logged)
+    node = configured(*flags)
+    protocols, _ = protocols_of(node.tls_min_version, node.tls_max_version, node.cipher_suites)
+    assert (protocols, list(node.not_obeyed())) == (expected, logged)
+
+
+@pytest.mark.parametrize("kind", [NodeConfiguration, ProxyConfiguration])
+@pytest.mark.parametrize(
+    "flags",
+    [
+        *(("newest", "", ""), ("TLS1.0", "", ""), ("", "TLS1.1", ""), ("TLS1.3", "TLS1.2", "")),
+        *(("", "", f"ALL,{GCM}"), ("", "TLS1.2", "TLS_AES_128_GCM_SHA256")),
+    ],
+)
+def test_what_cannot_be_obeyed_is_refused(kind, flags):
+    with pytest.raises(ConfigurationError, match=r"--tls-m..-version|--cipher-suites"):
+        configured(*flags, kind=kind)
 
 
 def test_suites_for_another_kind_of_key_leave_tls_1_3():
-    protocols, _ = protocols_of("", "TLS1.2", GCM)
+    protocols, _ = protocols_of("", "TLS1.2", [GCM])
     assert protocols.usable_with(is_rsa_key=True) == protocols
     assert protocols.usable_with(is_rsa_key=False).oldest == TLS_1_3
 

@@ -13,7 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from clientctl.tools.certificates.issuing import Authority
 from raftd.shared.errors import Status
 from raftd.shared.tls import reloader
-from raftd.shared.tls.loader import CertificateRefused, Usage, load_caller
+from raftd.shared.tls.files import CertificateRefused
+from raftd.shared.tls.loader import Usage, load_caller
 from raftd.shared.tls.reloader import Certificates
 from tests.support.tls import client_ports
 from tests.support.tls.certificates import authority_pem, issue, list_pem, period, write_files
@@ -26,11 +27,7 @@ AS_SAVED = {
     "comment in Latin-1": lambda pem: COMMENT.encode("latin-1") + pem,
     "byte-order mark": lambda pem: codecs.BOM_UTF8 + pem,
     "CRLF": lambda pem: pem.replace(b"\n", b"\r\n"),
-    "UTF-16": lambda pem: (COMMENT + pem.decode()).replace("\n", "\r\n").encode("utf-16"),
-    "UTF-16 without a mark": lambda pem: pem.decode().encode("utf-16-be"),
-    "UTF-16 appended to UTF-8": lambda pem: COMMENT.encode() + pem.decode().encode("utf-16"),
     "indented, with blank lines": lambda pem: b"  " + pem.replace(b"\n", b" \n\n  "),
-    "no-break spaces": lambda pem: pem.replace(b"\n", "\N{NO-BREAK SPACE}\n".encode()),
     "no last newline": bytes.strip,
 }
 DAMAGE = {
@@ -41,6 +38,10 @@ DAMAGE = {
     "a line missing": lambda pem: b"\n".join(line for at, line in enumerate(pem.split(b"\n")) if at != 2),
     "not base64": lambda pem: pem.replace(b"-----\n", "-----\nö".encode(), 1),
     "another space": lambda pem: pem.replace(b"\n-----END", "\N{EM SPACE}\n-----END".encode()),
+    "UTF-16": lambda pem: (COMMENT + pem.decode()).replace("\n", "\r\n").encode("utf-16"),
+    "UTF-16 without a mark": lambda pem: pem.decode().encode("utf-16-be"),
+    "UTF-16 appended to UTF-8": lambda pem: pem + pem.decode().encode("utf-16"),
+    "no-break spaces": lambda pem: pem.replace(b"\n", "\N{NO-BREAK SPACE}\n".encode()),
     "commented out": lambda pem: b"# " + pem.replace(b"\n", b"\n# "),
 }
 each_file = pytest.mark.parametrize("file", ["certificate", "key", "authorities", "revoked"])
