@@ -109,6 +109,21 @@ class MirrorLimits:
     ended_ttl_s: int = 5
 
 
+BULK_CALLS_MAX: Final = 8
+"""How many calls `export` and `import` have in flight."""
+IMPORT_BATCH_BYTES: Final = 512 << 10
+"""Keys and values per transaction of `import`, unless a single key is larger."""
+IMPORT_LINE_BYTES_MAX: Final = 64 << 20
+"""The longest line of `import`: the largest value that a node can take, with an escape for each byte."""
+IMPORT_DOCUMENT_BYTES_MAX: Final = 512 << 20
+"""The largest file in a format that `import` has to hold in memory."""
+IMPORT_ATTEMPTS_MAX: Final = 100
+"""How often `import` tries to write a key while others write it, or keys beside it."""
+IMPORT_RETRY_S: Final = 60.0
+"""How long `import` waits for a cluster that has stopped answering."""
+LEASE_TTL_S_MAX: Final = 9_000_000_000
+"""The longest TTL that servers grant."""
+
 HISTORY_CHANGES: Final = 1000
 """How many of the newest changes `clientctl.history` returns by default."""
 REVERT_KEYS_MAX: Final = (TXN_OPERATIONS // 2) ** 2

@@ -11,7 +11,8 @@ import trio
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.errors import InvalidRequest, KeyValueError
-from clientctl.recipes.lease_copies import Change, LeaseCopies, nursery_of_calls
+from clientctl.recipes.concurrent_calls import nursery_of_calls
+from clientctl.recipes.lease_copies import Change, LeaseCopies
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
 from clientctl.watch import Watch
 from raftd.shared import errors

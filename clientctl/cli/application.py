@@ -27,7 +27,7 @@ from clientctl.cli.settings import ETCDCTL
 
 _PURPOSE = "Use, install and operate raftd, a replicated key-value store with etcd's API."
 _SUBJECTS = {
-    "Keys": ("get", "put", "del", "txn", "watch", "history", "undelete"),
+    "Keys": ("get", "put", "del", "txn", "watch", "history", "undelete", "export", "import"),
     "Leases and locks": ("lease", "lock", "elect"),
     "Diagnosis": ("doctor", "endpoint", "top", "du", "check"),
     "Maintenance": ("member", "move-leader", "alarm", "compaction", "defrag", "downgrade"),
@@ -111,6 +111,7 @@ class _LazyGroup(CommandGroup):
             usage,
         )
         from clientctl.cli.auth import certs, enable, role, user
+        from clientctl.cli.bulk import export, importing
         from clientctl.cli.keys import history, lease, lock, mirror, txn, undelete, watch
 
         for module in (
@@ -118,6 +119,8 @@ class _LazyGroup(CommandGroup):
             watch,
             history,
             undelete,
+            export,
+            importing,
             lease,
             lock,
             endpoint,

@@ -20,6 +20,11 @@ EXAMPLES: Final[Mapping[str, str]] = {
         clientctl get app/greeting --print-value-only
         clientctl get app/ --prefix --keys-only
     """,
+    "export": "clientctl export config/",
+    "import": """
+        clientctl import config.jsonl --dry-run
+        clientctl import settings.json --format object --prefix config/
+    """,
     "del": """
         clientctl del app/cache/ --prefix
         clientctl del --range logs/2025 logs/2026

@@ -7,8 +7,7 @@ TTL.
 
 import heapq
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -16,7 +15,8 @@ import trio
 
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
-from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.errors import InvalidRequest
+from clientctl.recipes.concurrent_calls import for_each
 from clientctl.requests import put_request
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
@@ -134,27 +134,7 @@ class LeaseCopies:
     async def _for_each(
         self, items: Iterable[_Value], operate: Callable[[_Value], Awaitable[object]]
     ) -> None:
-        waiting = list(items)[::-1]
-
-        async def work() -> None:
-            while waiting:
-                await operate(waiting.pop())
-
-        async with nursery_of_calls() as nursery:
-            for _ in range(min(len(waiting), self._limits.lease_calls_max)):
-                nursery.start_soon(work)
-
-
-@asynccontextmanager
-async def nursery_of_calls() -> AsyncIterator[trio.Nursery]:
-    """Open a nursery that raises the first failed call of its tasks as it is, not in a group."""
-    try:
-        async with trio.open_nursery() as nursery:
-            yield nursery
-    except ExceptionGroup as group:
-        if group.split(KeyValueError)[1] is not None:
-            raise
-        raise group.exceptions[0] from None
+        await for_each(items, operate, self._limits.lease_calls_max)
 
 
 def _attached(change: Change, copies: dict[int, int]) -> Change:

@@ -26,6 +26,10 @@ class ScratchMap:
     def put(self, key: bytes, value: bytes = b"") -> None:
         self._execute("REPLACE INTO map VALUES (?, ?)", (key, value))
 
+    def add(self, key: bytes, value: bytes) -> bool:
+        """Put a key unless it is there already, and return whether it was new."""
+        return self._execute("INSERT OR IGNORE INTO map VALUES (?, ?)", (key, value)).rowcount == 1
+
     def delete(self, key: bytes) -> None:
         self._execute("DELETE FROM map WHERE key = ?", (key,))
 

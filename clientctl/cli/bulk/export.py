@@ -1,0 +1,98 @@
+"""The `export` command."""
+
+from base64 import b64encode
+from collections.abc import Iterable
+from contextlib import suppress
+from json.encoder import encode_basestring
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.options import parse_bytes
+from clientctl.cli.output.streams import DONE, NotShown, drain, say, write
+from clientctl.cli.settings import Settings
+from clientctl.config import BULK_CALLS_MAX
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.kv_pb2 import KeyValue
+
+_LINE_END: Final = "}\n"
+_INCOMPLETE: Final = '{"error": "the export has failed here, so it is incomplete"}\n'
+
+
+def add_commands(group: click.Group) -> None:
+    """Add `export` to the root command."""
+    subcommand(group, "export")(_export)
+
+
+@click.argument("prefix", callback=parse_bytes)
+@click.option(
+    "--leased", is_flag=True, help="Include the keys that have a lease, with the time that is left."
+)
+def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
+    """Write the keys that start with PREFIX as JSON Lines, for `import`.
+
+    They are in order, and all of one revision. Bytes that are not UTF-8 are written as key_base64 or
+    value_base64. The output of a failed export ends with a line that `import` refuses.
+    """
+    import trio
+
+    # The last line stays open until the end, so that even a killed export leaves nothing that can be
+    # imported.
+    held_back, left_out = "", 0
+
+    async def export(client: "Client") -> None:
+        nonlocal held_back, left_out
+        async for page in client.get_pages(prefix, prefix=True):
+            ttls = await _ttls_of(client, page.kvs) if leased else {}
+            lines = [
+                _line(pair, ttls.get(pair.lease, 0))
+                for pair in page.kvs
+                if not pair.lease or pair.lease in ttls
+            ]
+            left_out += len(page.kvs) - len(lines)
+            await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # so that one page waits at most
+            if lines:
+                write((held_back + _LINE_END.join(lines)).encode())
+                held_back = _LINE_END
+
+    try:
+        with_client(settings, export)
+    except BaseException:
+        with suppress(NotShown):
+            write((held_back + _INCOMPLETE).encode())
+        raise
+    write(held_back.encode())
+    if left_out:
+        reason = "their leases have ended" if leased else "they have a lease; --leased includes them"
+        say(f"Keys left out: {left_out:,}, because {reason}.")
+    return DONE
+
+
+def _line(pair: "KeyValue", ttl_s: int) -> str:
+    """Return a key's line without its end."""
+    line = f"{{{_member('key', pair.key)}, {_member('value', pair.value)}"
+    return f'{line}, "ttl": {ttl_s}' if ttl_s else line
+
+
+def _member(name: str, data: bytes) -> str:
+    try:
+        return f'"{name}": {encode_basestring(data.decode())}'
+    except UnicodeDecodeError:
+        return f'"{name}_base64": "{b64encode(data).decode()}"'
+
+
+async def _ttls_of(client: "Client", pairs: "Iterable[KeyValue]") -> dict[int, int]:
+    """Return the seconds that each of their leases has left, unless it has ended."""
+    from clientctl.recipes.concurrent_calls import for_each
+
+    ttls = {}
+
+    async def look_up(lease: int) -> None:
+        if (reply := await client.lease_time_to_live(lease)).grantedTTL:
+            ttls[lease] = max(1, reply.TTL)
+
+    await for_each({pair.lease for pair in pairs} - {0}, look_up, BULK_CALLS_MAX)
+    return ttls

@@ -1,0 +1,156 @@
+"""Compares the records of an import with a cluster, and writes them.
+
+Each step takes a batch of records in the order of their keys, and treats the range from the first key to the
+last as a whole, which is much cheaper than key by key. That range may be too full, be forbidden in part, or
+change meanwhile, and the server's limits may be lower than usual. In each case, the batch is split in two.
+"""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from enum import StrEnum
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from clientctl.cli.bulk.key_files import Record
+from clientctl.client import Client
+from clientctl.config import IMPORT_ATTEMPTS_MAX, IMPORT_RETRY_S, ROUND_PAUSE_S
+from clientctl.errors import InvalidRequest, KeyValueError, NotDone
+from clientctl.requests import compare, put_request, range_request, txn_request
+from raftd.shared import errors
+
+_Value = TypeVar("_Value")
+Batch = Sequence[Record]
+
+_SPLITTING_CODES: Final = (errors.INVALID_ARGUMENT, errors.PERMISSION_DENIED, errors.RESOURCE_EXHAUSTED)
+_DIFFERS: Final = (
+    "the cluster has a different value; --dry-run lists all such keys, and --overwrite replaces them"
+)
+
+
+class State(StrEnum):
+    """How a record compares with the cluster."""
+
+    NEW = "new"
+    DIFFERENT = "different"
+    EQUAL = "equal"
+
+
+class Refused(NotDone):
+    """A record cannot be imported."""
+
+    record: Record
+
+
+def _refusal(record: Record, code: int, text: str) -> Refused:
+    refused = Refused(code, text)
+    refused.record = record
+    return refused
+
+
+class Loader:
+    """The methods raise `Refused`, or the client's errors."""
+
+    def __init__(self, client: Client, *, overwrites: bool) -> None:
+        self._client = client
+        self._overwrites = overwrites
+        self._has_answered = False
+
+    async def states_of(self, batch: Batch) -> list[State]:
+        """Compare records with the cluster."""
+        return (await self._read(batch))[0]
+
+    async def check(self, batch: Batch) -> Batch:
+        """Return the records that have to be written, once it is clear that their keys may be."""
+        if due := self._due(batch, await self.states_of(batch)):
+            await self.check_writing(due)
+        return due
+
+    async def check_writing(self, batch: Batch, *, with_values: bool = False) -> None:
+        """Have the server judge these puts, in a branch of a transaction that never runs."""
+        puts = [put_request(record.key, record.value if with_values else b"") for record in batch]
+        request = txn_request([compare(batch[0].key, "mod", "<", 0)], puts, [])
+        if await self._call_for(batch, partial(self._client.execute_txn, request)) is None:
+            for half in _halves(batch):
+                await self.check_writing(half, with_values=with_values)
+
+    async def write(self, batch: Batch) -> Counter[State]:
+        """Give the keys their values, and return the states in which they were found."""
+        states, revision = await self._read(batch)
+        await self._write(batch, states, revision, IMPORT_ATTEMPTS_MAX)
+        return Counter(states)
+
+    async def _read(self, batch: Batch) -> tuple[list[State], int]:
+        """Return the records' states, and a revision up to which they include all changes."""
+        request = range_request(*_span(batch), limit=2 * len(batch))
+        reply = await self._call_for(batch, partial(self._client.execute_range, request))
+        if reply is None or reply.more:
+            (first, revision), (second, _) = [await self._read(half) for half in _halves(batch)]
+            return first + second, revision
+        values = {pair.key: pair.value for pair in reply.kvs}
+        states = [
+            State.NEW if key not in values else State.EQUAL if values[key] == value else State.DIFFERENT
+            for key, value, _, _ in batch
+        ]
+        return states, reply.header.revision
+
+    def _due(self, batch: Batch, states: list[State]) -> Batch:
+        if State.DIFFERENT in states and not self._overwrites:
+            raise _refusal(batch[states.index(State.DIFFERENT)], errors.ABORTED, _DIFFERS)
+        return [record for record, state in zip(batch, states, strict=True) if state is not State.EQUAL]
+
+    async def _write(self, batch: Batch, states: list[State], revision: int, attempts_left: int) -> None:
+        if not (due := self._due(batch, states)):
+            return
+        if not attempts_left:
+            raise _refusal(due[0], errors.ABORTED, "another program keeps writing it")
+        leases = {0: 0}
+        for ttl in {record.ttl for record in due if record.ttl}:
+            leases[ttl] = (await self._call(partial(self._client.lease_grant, ttl))).ID
+        # This also makes the retry harmless, if a first attempt has succeeded unnoticed.
+        is_untouched = compare(due[0].key, "mod", "<", revision + 1)
+        is_untouched.range_end = _span(due)[1] or b""
+        puts = [put_request(record.key, record.value, lease=leases[record.ttl or 0]) for record in due]
+        reply = await self._call_for(
+            due, partial(self._client.execute_txn, txn_request([is_untouched], puts, []))
+        )
+        if reply is None or not reply.succeeded:
+            for half in _halves(due):
+                await self._write(half, *await self._read(half), attempts_left - 1)
+
+    async def _call_for(self, batch: Batch, call: Callable[[], Awaitable[_Value]]) -> _Value | None:
+        """Make a call about these records. Return None if it is refused, but may work for fewer."""
+        try:
+            return await self._call(call)
+        except NotDone as error:
+            if error.code not in _SPLITTING_CODES or errors.NO_SPACE.matches(error):
+                raise
+            if len(batch) == 1:
+                raise _refusal(batch[0], error.code, error.text) from None
+            return None
+
+    async def _call(self, call: Callable[[], Awaitable[_Value]]) -> _Value:
+        """Once the cluster has answered, outlast a failover that takes longer than one call's timeout."""
+        deadline = trio.current_time() + IMPORT_RETRY_S
+        while True:
+            try:
+                reply = await call()
+            except KeyValueError as error:
+                is_refusal = isinstance(error, InvalidRequest) or error.code == errors.RESOURCE_EXHAUSTED
+                is_final = is_refusal and not errors.TOO_MANY_REQUESTS.matches(error)
+                if is_final or not self._has_answered or trio.current_time() > deadline:
+                    raise
+                await trio.sleep(ROUND_PAUSE_S)
+            else:
+                self._has_answered = True
+                return reply
+
+
+def _span(batch: Batch) -> tuple[bytes, bytes | None]:
+    return batch[0].key, batch[-1].key + b"\0" if len(batch) > 1 else None
+
+
+def _halves(batch: Batch) -> list[Batch]:
+    middle = len(batch) // 2
+    return [batch[:middle], batch[middle:]] if middle else [batch]
