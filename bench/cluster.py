@@ -33,7 +33,7 @@ from bench.flags import ROUND_TRIP_OPTION
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dialling
 from raftd.shared import log_events
-from raftd.shared.process.ports import PortBusy, PortGuard
+from raftd.shared.ports import PortBusy, PortGuard
 
 START_TIMEOUT_S = 60.0
 """Timeout for all processes to start serving. A loaded two-core machine needs about a tenth of it."""

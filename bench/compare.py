@@ -59,7 +59,7 @@ from bench.signals import stop_at_signal
 from bench.trials.faults import Fault, Kill, Pause, Term, spoken
 from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial, failover_run
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 QUICK: Length = {"rounds": 2, "seconds": 1.5, "warmup": 0.5, "trials": 3}
 FULL: Length = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}

@@ -37,7 +37,7 @@ from bench.trials.timeline import longest_gap
 from bench.trials.version_check import check, read_histories
 from clientctl.client import Client
 from clientctl.tools.backup.objects import VERIFIED
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 START_BOUND_S = 90.0
 STEP_BOUND_S = 60.0

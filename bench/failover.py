@@ -61,7 +61,7 @@ from bench.trials.outages import failover_figures, notes, report_trial, tables, 
 from bench.trials.trial import Trial, failover_run
 from clientctl.cli.options import combined
 from clientctl.tools.members.survey import Survey
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 _OF_OWN_CLUSTER = (
     "local",

@@ -44,7 +44,7 @@ from bench.results.plots_growth import plot_growth
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
 from bench.tables import Draw
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 RESTART = "restart"
 ALL = "all"

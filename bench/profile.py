@@ -26,7 +26,7 @@ from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
 from bench.lone_put import Counts, count_lone_put, with_recorders
 from bench.tables import aligned, markdown, number
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 _STAGES = {
     "store-log": "write the log",

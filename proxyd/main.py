@@ -9,7 +9,7 @@ refuse_on_windows("proxyd", SystemExit)  # before the imports that would fail th
 
 from proxyd import server
 from proxyd.options import ProxyConfiguration
-from raftd.shared.process import daemon
+from raftd.serving.process import daemon
 from raftd.shared.tls.loader import NotValidYet
 
 ABOUT = (

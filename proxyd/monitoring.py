@@ -16,13 +16,13 @@ from proxyd.options import ProxyConfiguration
 from proxyd.pages.keys_page import KeysPage
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
+from raftd.serving.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
+from raftd.serving.process.monitoring import CHECK_TIMEOUT_S, SERIALIZABLE_READ, Check, Monitoring
+from raftd.serving.transport.call_counters import Traffic
+from raftd.serving.transport.local_calls import invoke, own_call
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
-from raftd.shared.process.monitoring import CHECK_TIMEOUT_S, SERIALIZABLE_READ, Check, Monitoring
-from raftd.shared.transport.local_calls import invoke, own_call
-from raftd.shared.transport.server.call_counters import Traffic
 
 
 class ProxyMonitoring:

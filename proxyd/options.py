@@ -8,6 +8,8 @@ from typing import ClassVar, Final
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
+from raftd.serving.frontend.watch_options import notify_option
+from raftd.serving.usage.options import audit_log_option, check_audit_log, slow_request_option
 from raftd.shared.settings.configuration import (
     Guide,
     boolean,
@@ -21,7 +23,6 @@ from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.settings.networks import Networks, parse_networks
 from raftd.shared.settings.unix_urls import socket_path
-from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
@@ -33,7 +34,6 @@ from raftd.shared.tls.options import (
     metrics_url_problems,
     url_problems,
 )
-from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_request_option
 
 SERVER_TLS: Final = CLIENT_PORT_TLS
 CLIENT_TLS: Final = ("cert", "key", "cacert")

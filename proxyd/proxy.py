@@ -22,15 +22,15 @@ from proxyd.services.leader_table import TableService
 from proxyd.siblings.directory import REPORT, TOP, Siblings
 from proxyd.user_proxy import SharedParts, UserProxy
 from proxyd.watch.stream import WatchStream
-from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.health import Health
-from raftd.shared.frontend.reflection import with_reflection
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.frontend.health import Health
+from raftd.serving.frontend.reflection import with_reflection
+from raftd.serving.transport.balancer import Balancer
+from raftd.serving.transport.service import Service
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.pb.usage_pb2 import TopRequest, TopResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.server.balancer import Balancer
-from raftd.shared.transport.service import Service
 
 
 class Proxy:

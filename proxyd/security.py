@@ -7,10 +7,10 @@ Without certificates, everything is plaintext and restricted to loopback by `pro
 from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.lineage import CLUSTER_METADATA
 from raftd.shared.metadata import PROXY_METADATA
-from raftd.shared.tls.access_control import Guard
-from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.tls.loader import Usage

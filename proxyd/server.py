@@ -20,19 +20,19 @@ from proxyd.services.usage import Reporter
 from proxyd.siblings.directory import Siblings
 from proxyd.siblings.spreading import keep_spread
 from proxyd.user_proxies import UserProxies
-from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.gateway.application import Gateway
-from raftd.shared.gateway.client_port import ClientPort
-from raftd.shared.gateway.routes import routes
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.events import any_of
+from raftd.serving.gateway.application import Gateway
+from raftd.serving.gateway.client_port import ClientPort
+from raftd.serving.gateway.routes import routes
+from raftd.serving.process import daemon
+from raftd.serving.process.http_server import serve_http
+from raftd.serving.transport.balancer import Balancer
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.usage.registry import Clients
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
-from raftd.shared.process import daemon
-from raftd.shared.process.http_server import serve_http
 from raftd.shared.settings.hosts import join_address, split_address
 from raftd.shared.tasks.containment import start_supervised
-from raftd.shared.tasks.events import any_of
-from raftd.shared.transport.server.balancer import Balancer
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.usage.registry import Clients
 
 SHUTDOWN_STREAMS_S: Final = 1.2
 """Time for the pending operations of relayed streams."""

@@ -22,14 +22,16 @@ from proxyd.proxy import Proxy
 from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.first_news import until_users_known
 from proxyd.user_proxy import UserProxy
+from raftd.serving.admission.admission import identify_again
+from raftd.serving.admission.shares import has_share
+from raftd.serving.frontend.leader_gate import LeaderGate
+from raftd.serving.frontend.watch_rules import METHOD as WATCH_METHOD
+from raftd.serving.frontend.watch_rules import refuse_watches
+from raftd.serving.token_format import TOKEN_METADATA, named_in, token_in
+from raftd.serving.transport.local_calls import invoke
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
-from raftd.shared.admission.admission import identify_again
-from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
-from raftd.shared.frontend.leader_gate import LeaderGate
-from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
-from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
 from raftd.shared.lineage import Lineage
@@ -39,9 +41,7 @@ from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.tasks.containment import Contained, start_supervised, supervise
 from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call, Start
-from raftd.shared.transport.local_calls import invoke
 from raftd.shared.transport.method import Method
-from raftd.shared.transport.service import Service
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
 _PUBLIC_SERVICES: Final = frozenset(
@@ -208,7 +208,7 @@ class UserProxies:
         return self._table.has_users == has_users
 
     def user_name(self, call: Call) -> str | None:
-        """See `raftd.shared.usage.registry.Clients.user_of`."""
+        """See `raftd.serving.usage.registry.Clients.user_of`."""
         user = self._known_user(call)
         if user is self._anonymous:
             return ""

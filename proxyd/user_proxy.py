@@ -26,12 +26,12 @@ from proxyd.services.usage import UsageService
 from proxyd.siblings.directory import Siblings
 from proxyd.watch.shared_watches import SharedWatches, WatchLimits
 from proxyd.watch.stream import Watch
-from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.kv import KV
-from raftd.shared.frontend.lease import Lease
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.frontend.kv import KV
+from raftd.serving.frontend.lease import Lease
+from raftd.serving.transport.service import Service
 from raftd.shared.tasks.containment import start_supervised
-from raftd.shared.transport.service import Service
 
 
 class SharedParts(NamedTuple):

@@ -13,8 +13,8 @@ from raftd.kv.schema.log_entry import NewerFormat
 from raftd.lifecycle import preflight, startup
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
+from raftd.serving.process import daemon
 from raftd.shared.etcd.version import ETCD_VERSION
-from raftd.shared.process import daemon
 from raftd.shared.settings.installed_version import installed_version
 from raftd.shared.tls.loader import NotValidYet
 from raftd.store import DirectoryReplaced, DiskFull, Fenced, StoreRefused

@@ -9,10 +9,10 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 
 from raftd.options import NodeConfiguration
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.daemon_certificates import DaemonCertificates
+from raftd.serving.tls.etcd_peers import PeerRules
 from raftd.shared.settings.configuration import problem_of
-from raftd.shared.tls.access_control import Guard
-from raftd.shared.tls.daemon_certificates import DaemonCertificates
-from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.tls.loader import Usage

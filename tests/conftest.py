@@ -17,7 +17,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftd.shared.process.daemon import GC_THRESHOLDS
+from raftd.serving.process.daemon import GC_THRESHOLDS
 from raftd.shared.tasks.containment import contained_errors
 from tests.harness.tiers import plugin as tiers
 from tests.harness.tiers.parts import Kind

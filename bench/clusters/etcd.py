@@ -10,7 +10,7 @@ from typing import Final
 from bench.clusters.certificates import client_tls, node_flags
 from bench.clusters.cluster_under_test import ClusterFailed
 from bench.clusters.records import ClusterRecord, NodeRecord
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 NODES = 3
 VERSION_TIMEOUT_S = 10.0

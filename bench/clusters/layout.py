@@ -14,7 +14,7 @@ from bench.clusters import programs
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, write_json
 from bench.clusters.sites import relay_ports, spread
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 
 class LayoutRefused(Exception):

@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.clusters import programs
 from bench.clusters.records import ClusterRecord, ProxyRecord
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.hosts import split_address
 
 DEFAULT_TIMERS_UP_TO_MS: Final = 75

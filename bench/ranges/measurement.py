@@ -28,7 +28,7 @@ from bench.ranges.loading import load
 from bench.ranges.reads import READS, Read
 from bench.signals import cancel_at_signal
 from raftd.shared.errors import Status
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.transport.client.channel import Channel, connect
 
 OURS, PEER = "raftd", "etcd"

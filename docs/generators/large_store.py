@@ -22,7 +22,7 @@ from bench.clusters.usage import memory
 from docs.generators.command_times import output_of
 from docs.generators.figures import LARGE_STORE, LINE_WIDTH, publish
 from docs.generators.markup import table
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.transport.client.channel import connect
 from tests.support import large_requests
 from tests.support.waiting import BOUND_S

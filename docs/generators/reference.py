@@ -51,7 +51,7 @@ METRIC_TYPES = {
 METRIC_SOURCES = {
     "Nodes": "raftd/monitoring",
     "Proxies": "proxyd",
-    "Nodes and proxies": "raftd/shared",
+    "Nodes and proxies": "raftd/serving",
     "Continuous backup": "clientctl",
 }
 

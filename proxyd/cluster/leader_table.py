@@ -23,7 +23,7 @@ from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView
 from proxyd.cluster.succession import ServedCluster, Sighting, Sightings, judge_foreign, sightings_after
-from raftd.shared.backlog import Backlog
+from raftd.serving.backlog import Backlog
 from raftd.shared.limits import LEADERLESS_TIMEOUTS, TABLE_HEARTBEAT_S
 from raftd.shared.lineage import Lineage
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate

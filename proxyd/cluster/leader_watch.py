@@ -19,6 +19,7 @@ from proxyd.cluster.dial import WATCH_TABLE, Channel, Dial, checked
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from proxyd.cluster.succession import ForeignCluster, Replaced
+from raftd.serving.transport.round_trips import measure_round_trips
 from raftd.shared import errors, log_events
 from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
@@ -30,7 +31,6 @@ from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, broken_paths, probe_path
-from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 REFUSED_PAUSE_S: Final = 5.0

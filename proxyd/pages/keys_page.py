@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from proxyd.pages.responses import html_page, json_page, redirect
 from proxyd.proxy import Proxy
 from proxyd.routing.first_news import until_users_known
-from raftd.shared.process.monitoring import Page
+from raftd.serving.process.monitoring import Page
 
 
 class KeysPage:

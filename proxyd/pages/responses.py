@@ -10,7 +10,7 @@ from http import HTTPStatus
 from importlib import resources
 from typing import Any, Final
 
-from raftd.shared.process.monitoring import Page
+from raftd.serving.process.monitoring import Page
 
 _NO_STORE: Final = (b"cache-control", b"no-store")
 

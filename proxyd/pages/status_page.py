@@ -13,9 +13,9 @@ import trio
 from proxyd.pages.member_reports import MemberReports
 from proxyd.pages.responses import html_page, json_page, redirect
 from proxyd.proxy import Proxy
+from raftd.serving.process.monitoring import Page
+from raftd.shared.histogram import Histogram
 from raftd.shared.pb.table_pb2 import ServerReport, TableMember
-from raftd.shared.process.histogram import Histogram
-from raftd.shared.process.monitoring import Page
 from raftd.shared.quorum import Reports, how_to_get_a_leader, judge_quorum
 from raftd.shared.settings.installed_version import version_in
 

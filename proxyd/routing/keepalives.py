@@ -1,7 +1,7 @@
 """Multiplexes all clients' keepalives onto one stream to the leader, and reopens it when the leader changes.
 
 Keepalives are idempotent, so unsent ones for the same lease are coalesced into one request.
-`raftd.shared.frontend.keepalive_stream` serves the clients' streams.
+`raftd.serving.frontend.keepalive_stream` serves the clients' streams.
 """
 
 from collections import deque
@@ -16,11 +16,11 @@ from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
+from raftd.serving.admission.shares import has_share, limit_reached
+from raftd.serving.frontend.backend import OnRenewed
 from raftd.shared import errors
-from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
-from raftd.shared.frontend.backend import OnRenewed
 from raftd.shared.metadata import TAKES_PENDING
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse

@@ -23,9 +23,9 @@ from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.failover import with_failover
 from proxyd.routing.read_counters import ReadCounters
 from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
+from raftd.serving.token_format import CALLER_METADATA
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
@@ -35,7 +35,7 @@ _RANGE, _TXN = _KV.methods_by_name["Range"], _KV.methods_by_name["Txn"]
 
 
 class LargeRanges:
-    """Memory is bounded where replies are sent (`raftd.shared.admission.unsent`), and by the nodes, which
+    """Memory is bounded where replies are sent (`raftd.serving.admission.unsent`), and by the nodes, which
     build large ones one at a time."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, counters: ReadCounters) -> None:

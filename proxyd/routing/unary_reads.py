@@ -1,4 +1,4 @@
-"""A proxy's side of `raftd.shared.frontend.unary_reads`: each batch becomes one message to a node."""
+"""A proxy's side of `raftd.serving.frontend.unary_reads`: each batch becomes one message to a node."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -10,9 +10,9 @@ from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import Reader, Reads
+from raftd.serving.admission.lanes import BUSY_CALLS
+from raftd.serving.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared import errors
-from raftd.shared.admission.lanes import BUSY_CALLS
-from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import WaitingRead
 from raftd.shared.tasks.containment import report

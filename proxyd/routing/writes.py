@@ -1,10 +1,10 @@
-"""A proxy's side of `raftd.shared.frontend.unary_writes`."""
+"""A proxy's side of `raftd.serving.frontend.unary_writes`."""
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
+from raftd.serving.frontend.unary_writes import UnaryWrites
 from raftd.shared import errors
-from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.pipeline import Pipeline
 

@@ -8,10 +8,10 @@ from google.protobuf.message import DecodeError
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
+from raftd.serving.transport.local_calls import own_call
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.transport.local_calls import own_call
 
 _ALARM: Final = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Alarm"]
 _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmType.items()}

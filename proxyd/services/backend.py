@@ -17,10 +17,10 @@ from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import SerializableReads, UnaryReads
 from proxyd.routing.writes import Writes
 from proxyd.services.latency import Latencies
+from raftd.serving.frontend.backend import Backend, OnRenewed
+from raftd.serving.frontend.parsing import is_slow_to_check
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.frontend.backend import Backend, OnRenewed
-from raftd.shared.frontend.parsing import is_slow_to_check
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind

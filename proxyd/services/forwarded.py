@@ -14,14 +14,14 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
+from raftd.serving.frontend.parsing import parse
+from raftd.serving.token_format import CALLER_METADATA
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import CALLER_METADATA
-from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
 from raftd.shared.pb.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
 
 _Forward = Callable[[MethodDescriptor, Any, Call], Awaitable[bytes | None]]

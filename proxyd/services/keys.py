@@ -7,15 +7,15 @@ from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
 from clientctl.keys import Duration, Keys
 from clientctl.undelete import Parts, Scope, Selection, take_back_part
+from raftd.serving.frontend.kv import KV
+from raftd.serving.transport.local_calls import invoke
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.kv import KV
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import keys_pb2
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.local_calls import invoke
-from raftd.shared.transport.service import Service
 
 _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]
 

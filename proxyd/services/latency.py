@@ -6,7 +6,7 @@ from functools import partial
 import trio
 
 from proxyd import config
-from raftd.shared.process.histogram import CALL_BOUNDS_S, Histogram
+from raftd.shared.histogram import CALL_BOUNDS_S, Histogram
 from raftd.shared.transport.call import Call
 
 

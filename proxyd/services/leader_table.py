@@ -15,20 +15,20 @@ from proxyd.cluster.leader_watch import LeaderWatch
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.node_view import NodeView
 from proxyd.siblings.directory import Siblings
+from raftd.serving.admission.admission import client_of
+from raftd.serving.admission.shares import has_share, limit_reached
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.frontend.leader_table import TableFrontend
+from raftd.serving.tls.daemon_certificates import DaemonCertificates
+from raftd.serving.transport.balancer import Balancer
 from raftd.shared import errors
-from raftd.shared.admission.admission import client_of
-from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.errors import Status
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.resources import nginx_cpu_s
-from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.path_probe import PROBE_S
-from raftd.shared.transport.server.balancer import Balancer
 
 _REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 

@@ -17,11 +17,12 @@ from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.reads import SERIALIZABLE_TAG, Reader, Reads
 from proxyd.services.latency import Latencies, StreamSample
+from raftd.serving.frontend.relayed_commands import RelayedCommands
+from raftd.serving.frontend.session_stream import SessionFrontend
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.frontend.relayed_commands import RelayedCommands
-from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.lineage import check_lineage
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.commands import Results
@@ -36,7 +37,6 @@ from raftd.shared.session.messages import (
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.reads import WaitingRead
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 IN_FLIGHT_PER_STREAM_MAX: Final = OPERATIONS // 8

@@ -8,17 +8,17 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.routing.unary_calls import Nodes
 from proxyd.siblings.directory import Siblings
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.transport.service import Service
+from raftd.serving.usage.registry import WINDOW_S
+from raftd.serving.usage.top import added_up
 from raftd.shared import errors
-from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
-from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import auth_pb2, usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
-from raftd.shared.usage.registry import WINDOW_S
-from raftd.shared.usage.top import added_up
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]

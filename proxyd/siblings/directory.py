@@ -13,15 +13,15 @@ from typing import Any, Final
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
+from raftd.serving.transport.descriptors import Priority
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import table_pb2, usage_pb2
 from raftd.shared.reasons import Reason
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.descriptors import Priority
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 
 SIBLINGS_MAX: Final = 64
 _SUFFIX: Final = ".sock"

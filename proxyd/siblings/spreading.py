@@ -12,7 +12,7 @@ import structlog
 import trio
 
 from proxyd.siblings.directory import Siblings
-from raftd.shared.transport.server.balancer import Balancer
+from raftd.serving.transport.balancer import Balancer
 
 ROUND_S: Final = 2.0
 QUIET_ROUNDS: Final = 15

@@ -16,9 +16,9 @@ from proxyd.cluster.permanent_errors import is_permanent
 from proxyd.watch.events import Fragments, is_whole
 from proxyd.watch.feed import ClientWatch, Feed
 from proxyd.watch.shared_watches import SharedWatches
+from raftd.serving.frontend.watch_rules import INVALID_WATCH_ID, refusal_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, refusal_of
 from raftd.shared.limits import POLL_S
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
+from raftd.serving.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.encoding.protobuf_wire import spans_of
-from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import WATCH_FRAGMENT_BYTES
 from raftd.shared.pb.kv_pb2 import Event

@@ -13,8 +13,8 @@ import trio
 
 from proxyd import config
 from proxyd.watch.events import EventBatch
+from raftd.serving.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.budgets import CACHE_BYTES
-from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 KeyRange = tuple[bytes, bytes]

@@ -17,15 +17,15 @@ from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.routing.reads import Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
+from raftd.serving.frontend.send_pacing import SendPacing
+from raftd.serving.frontend.watch_rules import METHOD, refusal_text
+from raftd.serving.transport.local_calls import log_unexpected
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.frontend.send_pacing import SendPacing
-from raftd.shared.frontend.watch_rules import METHOD, refusal_text
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, POLL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.tasks.containment import start_supervised
-from raftd.shared.transport.local_calls import log_unexpected
 
 _ANY_READ = b""
 """An empty transaction: every user may send it, and its reply's header has the revision."""

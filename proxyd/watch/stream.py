@@ -16,11 +16,12 @@ from proxyd.watch.catch_up import catch_up
 from proxyd.watch.events import encoded_header, events_responses
 from proxyd.watch.feed import ClientWatch, Feed, KeyRange
 from proxyd.watch.shared_watches import SharedWatches
+from raftd.serving.frontend.outbox import Outbox
+from raftd.serving.frontend.watch import WatchFrontend
+from raftd.serving.frontend.watch_rules import INVALID_WATCH_ID, control_response, event_options
+from raftd.serving.transport.service import Service
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.frontend.outbox import Outbox
-from raftd.shared.frontend.watch import WatchFrontend
-from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, control_response, event_options
 from raftd.shared.http2.chunks import joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.metadata import CLIENT_API_VERSION
@@ -29,7 +30,6 @@ from raftd.shared.pb.rpc_pb2 import WatchCreateRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.session.fast_codec import header_only
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 FEED_WATCHES: Final = 3

@@ -23,11 +23,11 @@ from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import timeout_error
 from proxyd.watch.events import Fragments, is_whole
 from proxyd.watch.feed import Feed
+from raftd.serving.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
 from raftd.shared import errors
 from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import API_VERSION
-from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
 from raftd.shared.limits import RETRY_S
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse

@@ -15,9 +15,9 @@ from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
+from raftd.serving.periods import next_period_at
 from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
-from raftd.shared.tasks.periods import next_period_at
 
 log = get_logger()
 

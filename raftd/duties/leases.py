@@ -30,8 +30,8 @@ from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
+from raftd.serving.frontend.backend import PENDING_TTL
 from raftd.shared.errors import OK, Status
-from raftd.shared.frontend.backend import PENDING_TTL
 from raftd.shared.limits import COMMANDS_AT_ONCE, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import session_pb2

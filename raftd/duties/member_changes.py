@@ -21,12 +21,12 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import execute
 from raftd.peers.links import PeerLinks
+from raftd.serving.events import any_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, POLL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
-from raftd.shared.tasks.events import any_of
 from raftd.shared.tasks.future import Future
 from raftd.store import ClusterIdentity, MemberRole
 from raftd.store.meta.membership import encode_membership

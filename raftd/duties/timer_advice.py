@@ -6,9 +6,9 @@ from typing import Final
 import trio
 
 from raftd.peers.links import PeerLinks
+from raftd.shared.histogram import Histogram
 from raftd.shared.limits import REMINDER_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
-from raftd.shared.process.histogram import Histogram
 
 log = get_logger()
 

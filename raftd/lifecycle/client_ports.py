@@ -17,17 +17,17 @@ from raftd.lifecycle.assembly.services import Services
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.security import Security
+from raftd.serving.gateway.application import Gateway
+from raftd.serving.gateway.client_port import ClientPort
+from raftd.serving.gateway.routes import routes
+from raftd.serving.process.monitoring import Monitoring
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared.errors import STOPPING, Status, stands_aside
-from raftd.shared.gateway.application import Gateway
-from raftd.shared.gateway.client_port import ClientPort
-from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
-from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import RECEIVE_BYTES
-from raftd.shared.transport.server.grpc_server import serve
 
 log = get_logger()
 

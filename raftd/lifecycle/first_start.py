@@ -14,11 +14,11 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
 from raftd.peers.joining import ask_to_join, check_removal
 from raftd.peers.links import PeerIdentity, PeerLinks
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import MemberChangeReply
 from raftd.shared.presence import is_present
-from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import ClusterIdentity, Member, Removed, Store, StoreRefused
 from raftd.store.errors import SplitOff

@@ -21,14 +21,14 @@ from raftd.options import NodeConfiguration
 from raftd.peers.links import FORKS_LEVEL
 from raftd.security import Security
 from raftd.services.peer import PeerService
+from raftd.serving.events import any_of
+from raftd.serving.process.daemon import Daemon
+from raftd.serving.process.monitoring import Monitoring
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.tasks.containment import start_supervised, task_owner
-from raftd.shared.tasks.events import any_of
 from raftd.store import Recovered, Store, is_fatal_store_error
 
 log = get_logger()

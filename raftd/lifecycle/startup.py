@@ -48,16 +48,16 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Introductions, address_of
 from raftd.security import Security
 from raftd.services.peer import PeerService
-from raftd.shared.admission.unsent import UnsentBytes
+from raftd.serving.admission.unsent import UnsentBytes
+from raftd.serving.periods import next_period_at
+from raftd.serving.process.allocator import release_memory
+from raftd.serving.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
+from raftd.serving.transport.descriptors import Priority
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.listener import check_free
 from raftd.shared.limits import BUMP_REVISION_AUTO, CHECK_S, LARGE_MESSAGE_BYTES_MAX, POLL_S
 from raftd.shared.log import get_logger
-from raftd.shared.process.allocator import release_memory
-from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.tasks.containment import spawn_supervised
-from raftd.shared.tasks.periods import next_period_at
-from raftd.shared.transport.server.descriptors import Priority
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.server.listener import check_free
 from raftd.store import (
     Damaged,
     DirectoryReplaced,

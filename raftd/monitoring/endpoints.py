@@ -11,9 +11,9 @@ from raftd.node.health import Ailment
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
+from raftd.serving.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.shared import errors
 from raftd.shared.limits import ATTEMPT_S
-from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.store import MemberRole, Store
 
 

@@ -19,9 +19,8 @@ from raftd.node.node import Node
 from raftd.node.slow_work import SlowWork
 from raftd.peers.links import PeerLinks
 from raftd.security import Security
-from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.etcd.version import API_VERSION
-from raftd.shared.process.metrics import (
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.process.metrics import (
     counter,
     counters,
     gauge,
@@ -31,7 +30,8 @@ from raftd.shared.process.metrics import (
     of_security,
     of_traffic,
 )
-from raftd.shared.transport.server.call_counters import Traffic
+from raftd.serving.transport.call_counters import Traffic
+from raftd.shared.etcd.version import API_VERSION
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.snapshots.sender import CopySender
 from raftd.store import Store

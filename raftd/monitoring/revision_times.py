@@ -9,8 +9,8 @@ from typing import Final
 import trio
 
 from raftd.node.node import Node
+from raftd.serving.periods import next_period_at
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S
-from raftd.shared.tasks.periods import next_period_at
 
 SAMPLES_MAX: Final = 2 * 24 * 3600
 """With this many samples, the older half is dropped. So they cover at least a day."""

@@ -42,8 +42,8 @@ from raftd.node.slow_work import SlowWork
 from raftd.node.transfers import Transfers
 from raftd.node.write_gates import WriteGates
 from raftd.node.writer_link import StartWriter, WriterLink
+from raftd.serving.admission.unsent import UnsentBytes
 from raftd.shared import log_events
-from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.tasks import containment

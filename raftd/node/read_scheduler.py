@@ -27,8 +27,8 @@ from raftd.node.read import Budget, Cost, Read, read_nothing
 from raftd.node.read_queue import ReadQueue
 from raftd.node.read_workers import ReadAnswer, ReadBatch, ReadWorkers, reply_bytes, run_one
 from raftd.node.slow_work import SlowWork
+from raftd.serving.admission.unsent import UnsentBytes
 from raftd.shared import errors
-from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.limits import RETRY_S
 from raftd.shared.session.limits import SERVER_LIMITS

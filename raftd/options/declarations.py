@@ -13,6 +13,9 @@ from raftd.kv.auth.policy import PASSWORD_BYTES_MAX
 from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
 from raftd.options.guide import GUIDE
+from raftd.serving.frontend.watch_options import notify_option
+from raftd.serving.usage.options import audit_log_option, slow_request_option
+from raftd.serving.usage.slow_log import APPLY_S
 from raftd.shared.settings.configuration import (
     boolean,
     choice,
@@ -27,7 +30,6 @@ from raftd.shared.settings.configuration import (
     text,
 )
 from raftd.shared.settings.units import format_duration, parse_duration, parse_size
-from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
     CertificateFiles,
     TlsConfiguration,
@@ -36,8 +38,6 @@ from raftd.shared.tls.options import (
     file_option,
     is_secure,
 )
-from raftd.shared.usage.options import audit_log_option, slow_request_option
-from raftd.shared.usage.slow_log import APPLY_S
 from raftd.store.limits import KEPT_ENTRIES, MAP_SIZE_BYTES
 
 PRIORITY_MAX: Final = 1_000

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from raftd import config
 from raftd.options.declarations import ELECTION_TIMEOUT_MAX_MS, PEER_TLS, NodeOptions
+from raftd.serving.usage.options import check_audit_log
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import problem_of
 from raftd.shared.settings.hosts import join_address, split_address
@@ -24,7 +25,6 @@ from raftd.shared.tls.options import (
     outside_url_problems,
     url_problems,
 )
-from raftd.shared.usage.options import check_audit_log
 
 _C = TypeVar("_C", bound=NodeOptions)
 

@@ -24,13 +24,14 @@ from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, PRUNING_FORMAT
 from raftd.peers.codec import MalformedMessage, decode, decode_vitals, encode
+from raftd.serving.transport.round_trips import measure_round_trips
 from raftd.shared import errors
 from raftd.shared.errors import NotConnected, Status
+from raftd.shared.histogram import ROUND_TRIP_BOUNDS_S, Histogram
 from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, table_pb2
-from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
 from raftd.shared.reasons import Reason
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tls.handshake_errors import is_refusal
@@ -38,7 +39,6 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.client.path_probe import broken_paths, probe_path
-from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded

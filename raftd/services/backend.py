@@ -21,12 +21,12 @@ from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
 from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
-from raftd.shared.admission.admission import client_of
+from raftd.serving.admission.admission import client_of
+from raftd.serving.frontend.backend import Backend, OnRenewed
+from raftd.serving.frontend.parsing import is_slow_to_check, parse
+from raftd.serving.token_format import CALLER_METADATA
 from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.etcd.token_format import CALLER_METADATA
-from raftd.shared.frontend.backend import Backend, OnRenewed
-from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, CHECK_S, COMMANDS_AT_ONCE, KIB
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS

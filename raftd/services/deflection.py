@@ -18,11 +18,11 @@ import trio
 
 from raftd.node.node import Node
 from raftd.services.watch import Watch
+from raftd.serving.frontend.parsing import is_slow_to_check, parse
+from raftd.serving.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.frontend.parsing import is_slow_to_check, parse
-from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.limits import ATTEMPT_S, REQUEST_TIMEOUT_S, RETRY_S
 from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS, PROXY_METADATA
 from raftd.shared.outcomes import Outcome

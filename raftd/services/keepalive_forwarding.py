@@ -14,8 +14,8 @@ import trio
 from raftd.duties.leases import Leases
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
+from raftd.serving.admission.shares import has_share, limit_reached
 from raftd.shared import errors
-from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, POLL_S

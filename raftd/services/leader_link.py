@@ -13,6 +13,7 @@ import trio
 from raftd import config
 from raftd.node.node import Node
 from raftd.peers.links import COMMANDS, PeerLinks
+from raftd.serving.transport.local_stream import LocalStream
 from raftd.shared import errors
 from raftd.shared.limits import RAISED_REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Reply
@@ -20,7 +21,6 @@ from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.pipeline import DriveResult, Pipeline, ReplyGate
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.method import Method
 
 OWN_SESSIONS: Final = "raftd-own-sessions"

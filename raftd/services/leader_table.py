@@ -8,12 +8,12 @@ from raftd.core.messages import Entry
 from raftd.kv.applied import Applied
 from raftd.node.membership import Membership
 from raftd.node.node import Node
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.leader_table import TableFrontend
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.frontend.leader_table import TableFrontend
+from raftd.serving.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.lineage import Lineage
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
-from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.store import Member, MemberRole
 

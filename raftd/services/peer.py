@@ -16,12 +16,12 @@ from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
 from raftd.services.session_stream import SessionStreams
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.snapshots.sender import CopySender
 
 _NON_MEMBER_ACTIONS = (peer_pb2.MemberChange.JOIN, peer_pb2.MemberChange.REPLACE)

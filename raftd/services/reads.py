@@ -10,10 +10,10 @@ from raftd.kv.requests.ranges import LargeReplyExpected, has_filter, is_by_key
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
+from raftd.serving.frontend.parsing import CHECKED_INLINE_BYTES_MAX
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
-from raftd.shared.frontend.parsing import CHECKED_INLINE_BYTES_MAX
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import MIB, REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2

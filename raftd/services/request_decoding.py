@@ -19,10 +19,10 @@ from raftd.kv.requests.validation import (
     check_txn,
 )
 from raftd.kv.schema.log_entry import Command, Group
+from raftd.serving.frontend.parsing import parse
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import has_put
-from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.reasons import Reason
 from raftd.shared.session.fast_codec import plain_get, plain_put

@@ -40,12 +40,13 @@ from raftd.services.request_decoding import (
 )
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
-from raftd.shared.admission.admission import client_of
+from raftd.serving.admission.admission import client_of
+from raftd.serving.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
+from raftd.serving.frontend.relayed_commands import RelayedCommands
+from raftd.serving.frontend.session_stream import SessionFrontend
+from raftd.serving.transport.service import Service
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, TOO_MANY_REQUESTS, Status
-from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
-from raftd.shared.frontend.relayed_commands import RelayedCommands
-from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.lineage import check_lineage
@@ -65,7 +66,6 @@ from raftd.shared.session.messages import (
 )
 from raftd.shared.session.messages import Read as ReadRequest
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 _OnAnswer = Callable[[GroupResults | Refusal], None]

@@ -1,4 +1,4 @@
-"""A node's side of `raftd.shared.frontend.unary_writes`: all writes travel on one `LeaderLink`."""
+"""A node's side of `raftd.serving.frontend.unary_writes`: all writes travel on one `LeaderLink`."""
 
 from functools import partial
 from typing import Final
@@ -12,10 +12,10 @@ from raftd.services.request_decoding import MEMBER_KINDS, check_command, has_new
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
+from raftd.serving.frontend.parsing import off_trio_if_large
+from raftd.serving.frontend.unary_writes import UnaryWrites
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.parsing import off_trio_if_large
-from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Kind, Outcome

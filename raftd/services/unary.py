@@ -14,11 +14,11 @@ from raftd.node.read import R, Read, run_read
 from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
-from raftd.shared.admission.admission import ticket_of
+from raftd.serving.admission.admission import ticket_of
+from raftd.serving.transport.local_calls import invoke, own_call
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.local_calls import invoke, own_call
 
 
 def _ignore(answer: Serialized | Exception) -> None:

@@ -1,4 +1,4 @@
-"""A node's side of `raftd.shared.frontend.unary_reads`: the gets of a batch share a ReadIndex round and a
+"""A node's side of `raftd.serving.frontend.unary_reads`: the gets of a batch share a ReadIndex round and a
 transaction."""
 
 from collections.abc import Callable, Sequence
@@ -10,8 +10,8 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read, Replies
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
+from raftd.serving.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.errors import PERMISSION_DENIED_ERROR
-from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.transport.call import Call
 
 

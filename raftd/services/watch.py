@@ -12,12 +12,13 @@ from raftd.kv.auth.policy import Access
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.services.response_header import Headers
+from raftd.serving.frontend.send_pacing import SendPacing
+from raftd.serving.frontend.watch import WatchFrontend
+from raftd.serving.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
+from raftd.serving.transport.service import Service
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
-from raftd.shared.frontend.send_pacing import SendPacing
-from raftd.shared.frontend.watch import WatchFrontend
-from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.lineage import check_lineage
@@ -25,7 +26,6 @@ from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher

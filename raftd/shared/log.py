@@ -1,4 +1,4 @@
-"""The servers' loggers. A daemon's logging is configured by `raftd.shared.process.logs`.
+"""The servers' loggers. A daemon's logging is configured by `raftd.serving.process.logs`.
 
 A server embedded in another program, such as a test, must not write into that program's output or use its
 structlog processors. It logs through `logging` instead, under the name raftd.

@@ -18,12 +18,12 @@ from clientctl.threads.trio_thread import TrioThread
 from raftd import config
 from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration
+from raftd.serving.process.daemon import Daemon
+from raftd.serving.transport.descriptors import raise_soft_limit
 from raftd.shared.errors import without_groups
 from raftd.shared.log import embedded_context
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.hosts import split_address
-from raftd.shared.transport.server.descriptors import raise_soft_limit
 from raftd.testing.steady_clock import SteadyClock
 
 if TYPE_CHECKING:

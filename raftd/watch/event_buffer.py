@@ -16,7 +16,7 @@ from raftd.kv.mvcc.events import Change, Compacted, EventFilter, changes_of, rea
 from raftd.kv.schema.log_entry import Kind, decode_payload
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
-from raftd.shared.frontend.watch_rules import METHOD
+from raftd.serving.frontend.watch_rules import METHOD
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.tasks.containment import report
 from raftd.store import FATAL_STORE_ERRORS, NeedsWorker

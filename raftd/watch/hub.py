@@ -16,9 +16,9 @@ from functools import partial
 from typing import Final
 
 from raftd.kv.mvcc.events import Change, EventFilter
-from raftd.shared.admission.unsent import Backlog
-from raftd.shared.frontend.outbox import Outbox
-from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
+from raftd.serving.admission.unsent import Backlog
+from raftd.serving.frontend.outbox import Outbox
+from raftd.serving.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.session.fast_codec import header_only
 from raftd.watch.messages import event_field, events_response

@@ -5,7 +5,7 @@ from functools import partialmethod
 
 from raftd.core.config import RaftConfig
 from raftd.kv.limits import LIMITS
-from raftd.shared.frontend import unary_writes
+from raftd.serving.frontend import unary_writes
 from raftd.store import Store
 from raftd.store.limits import BUFFER_LIMITS
 from raftd.watch import publisher

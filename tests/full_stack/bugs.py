@@ -76,7 +76,7 @@ BUGS = {
         "raftd.shared.session", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
-        "raftd.shared.frontend", "with_outcome(Outcome.UNKNOWN)", "with_outcome(Outcome.NOT_DONE)"
+        "raftd.serving.frontend", "with_outcome(Outcome.UNKNOWN)", "with_outcome(Outcome.NOT_DONE)"
     ),
     "proxy-stays-with-a-deposed-leader": Bug(
         "proxyd", "table.leader is None or self._route() == self._tried", "True"
@@ -149,7 +149,7 @@ BUGS = {
         "proxyd", "HEALTHY if follows_leader else", "HEALTHY if self.leader is not None else"
     ),
     "node-reports-health-without-asking-the-leader": Bug(
-        "raftd.shared.process", 'checks = self._checks["readyz"]', 'checks = self._checks["livez"]'
+        "raftd.serving.process", 'checks = self._checks["readyz"]', 'checks = self._checks["livez"]'
     ),
     "abandoned-lock-call-releases-its-retry": Bug(
         "raftd.shared", "compare=[is_oldest], failure=", "success="

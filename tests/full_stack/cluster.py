@@ -14,7 +14,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
-from raftd.shared.process.daemon import SHUTDOWN_S, Daemon
+from raftd.serving.process.daemon import SHUTDOWN_S, Daemon
 from raftd.store import ClusterIdentity, DiskFull, StoreRefused
 from tests.full_stack.addresses import NODE_NAMES, STRANGER, endpoint_of, host_of, peer_url_of
 from tests.full_stack.story import Story

@@ -12,10 +12,10 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
+from raftd.serving.gateway.routes import routes
 from raftd.shared import errors
 from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
-from raftd.shared.gateway.routes import routes
 from raftd.shared.transport.stream import StreamEnded
 from tests.full_stack.system.network import Socket
 

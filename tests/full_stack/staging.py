@@ -8,7 +8,7 @@ from clientctl.tools.backup.snapshot_file import AUTH_BUCKETS, SnapshotFile, wri
 from raftd.kv import StateMachine
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
-from raftd.shared.process.daemon import Daemon
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.transport.call import Call
 from tests.full_stack.addresses import STAGING, STRANGER, endpoint_of, host_of, name_of, peer_url_of
 from tests.full_stack.cluster import Cluster

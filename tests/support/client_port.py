@@ -10,8 +10,8 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
+from raftd.serving.process.daemon import Daemon
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from tests.support.nodes.serving import Process
 from tests.support.waiting import BOUND_S

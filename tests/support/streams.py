@@ -7,8 +7,8 @@ from typing import Any
 
 import trio
 
+from raftd.serving.transport.local_calls import AwaitedCall
 from raftd.shared.errors import Status, unexpected
-from raftd.shared.transport.local_calls import AwaitedCall
 from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.shared.transport.stream import StreamEnded
@@ -130,5 +130,5 @@ def admit(stream, admission, peer="ipv4:127.0.0.1:1"):
 
 def limit_unsent(monkeypatch, size_bytes):
     """Shrink the budget for replies that clients have not read."""
-    monkeypatch.setattr("raftd.shared.admission.unsent.BUFFER_BYTES", size_bytes)
-    monkeypatch.setattr("raftd.shared.admission.unsent.RELIEVED_BYTES", size_bytes // 2)
+    monkeypatch.setattr("raftd.serving.admission.unsent.BUFFER_BYTES", size_bytes)
+    monkeypatch.setattr("raftd.serving.admission.unsent.RELIEVED_BYTES", size_bytes // 2)

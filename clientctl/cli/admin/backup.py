@@ -195,8 +195,8 @@ def _run(
 async def _serve_metrics(address: str | None, status: "Status") -> None:
     import trio
 
+    from raftd.serving.process.monitoring import Monitoring
     from raftd.shared.errors import without_groups
-    from raftd.shared.process.monitoring import Monitoring
 
     if address is None:
         await trio.sleep_forever()

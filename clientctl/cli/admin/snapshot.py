@@ -200,7 +200,7 @@ def _restore(
     """
     import subprocess
 
-    from raftd.shared.process.exits import describe_exit
+    from raftd.shared.exits import describe_exit
 
     if bump_revision != BUMP_REVISION_AUTO and bool(bump_revision) != mark_compacted:
         raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")

@@ -15,7 +15,7 @@ from raftd.node.health import Ailment, Work
 from raftd.node.node import Node
 from raftd.node.transfers import PROGRESS_BYTES
 from raftd.peers.links import PeerLinks
-from raftd.shared.backlog import Backlog
+from raftd.serving.backlog import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.pb.peer_pb2 import LeadersView

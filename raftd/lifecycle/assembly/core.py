@@ -18,11 +18,11 @@ from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.security import Security
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.usage.registry import Clients
+from raftd.serving.usage.slow_log import milliseconds
 from raftd.shared import log_events
-from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.lineage import Lineage
-from raftd.shared.usage.registry import Clients
-from raftd.shared.usage.slow_log import milliseconds
 from raftd.store import ClusterIdentity, Recovered, Removed, Store
 
 REMOVED_TEXT = (

@@ -32,15 +32,15 @@ from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
 from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.frontend.health import Health
+from raftd.serving.frontend.kv import KV
+from raftd.serving.frontend.leader_gate import LeaderGate
+from raftd.serving.frontend.lease import Lease
+from raftd.serving.frontend.reflection import with_reflection
+from raftd.serving.frontend.send_pacing import SendPacing
+from raftd.serving.transport.service import Service
 from raftd.shared import limits
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.health import Health
-from raftd.shared.frontend.kv import KV
-from raftd.shared.frontend.leader_gate import LeaderGate
-from raftd.shared.frontend.lease import Lease
-from raftd.shared.frontend.reflection import with_reflection
-from raftd.shared.frontend.send_pacing import SendPacing
-from raftd.shared.transport.service import Service
 
 
 class Services(NamedTuple):

@@ -4,12 +4,12 @@ from raftd.duties.alarms import CLUSTER_WIDE, Alarms
 from raftd.node.membership import Membership
 from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
+from raftd.serving.tls.method_roles import admin_needed
 from raftd.shared import errors
 from raftd.shared.errors import NotConnected, Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tls.identity import ADMIN_ROLES
-from raftd.shared.tls.method_roles import admin_needed
 from raftd.shared.transport.call import Call
 
 Request = rpc_pb2.AlarmRequest

@@ -13,14 +13,14 @@ from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
+from raftd.serving.events import any_of
+from raftd.serving.transport.service import Service
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
-from raftd.shared.tasks.events import any_of
 from raftd.shared.tls.options import is_secure
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.store import ClusterIdentity, Member, MemberRole
 from raftd.store.files.environment import LOG
 from raftd.store.meta.membership import decode_membership

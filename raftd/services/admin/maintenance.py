@@ -15,12 +15,12 @@ from raftd.services.admin.snapshots import Snapshots
 from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
 from raftd.services.writes import Writes
+from raftd.serving.frontend.parsing import parse
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.etcd.version import ETCD_VERSION
-from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 from raftd.store import Store
 
 RECENT_HASHES: Final = 10

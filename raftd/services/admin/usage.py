@@ -8,16 +8,16 @@ from raftd.kv import StateMachine
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
 from raftd.services.unary import Unary
+from raftd.serving.admission.admission import FairAdmission, client_of
+from raftd.serving.frontend.backup_age import BackupAge
+from raftd.serving.frontend.parsing import parse
+from raftd.serving.transport.service import Handler, Service
+from raftd.serving.usage.client import address_of, host_of
+from raftd.serving.usage.registry import WINDOW_S
 from raftd.shared import errors
-from raftd.shared.admission.admission import FairAdmission, client_of
-from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, SizesRequest, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Handler, Service
-from raftd.shared.usage.client import address_of, host_of
-from raftd.shared.usage.registry import WINDOW_S
 
 MAX_PROXIES: Final = 128
 REPORT_BYTES: Final = 256 * 1024

@@ -27,13 +27,13 @@ from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import verified
 from raftd.services.replay_wait import until_replayed
 from raftd.services.unary import Unary
+from raftd.serving.admission.admission import client_of, identify_again
+from raftd.serving.frontend.watch_rules import METHOD as WATCH_METHOD
+from raftd.serving.frontend.watch_rules import refuse_watches
+from raftd.serving.token_format import token_in
 from raftd.shared import errors
-from raftd.shared.admission.admission import client_of, identify_again
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import token_in
-from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
-from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.outcomes import Outcome
@@ -167,7 +167,7 @@ class Authenticator:
         return start if need is Need.NOTHING else partial(self._check, rule)
 
     def user_name(self, call: Call) -> str | None:
-        """See `raftd.shared.usage.registry.Clients.user_of`."""
+        """See `raftd.serving.usage.registry.Clients.user_of`."""
         policy = self._node.policy
         if token := token_in(call.metadata):
             known = self._verified(policy, token) if policy.enabled else None

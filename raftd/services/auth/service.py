@@ -19,13 +19,13 @@ from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import token_of
 from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
+from raftd.serving.token_format import CALLER_METADATA
+from raftd.serving.transport.service import Handler, Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.pb import auth_pb2
 from raftd.shared.tls.identity import Role
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Handler, Service
 
 _ALL_KEYS: Final = Permission(auth_pb2.Permission.READWRITE, b"", b"\0")
 _UNVERIFIED: Final = errors.Error(

@@ -11,7 +11,7 @@ from typing import Final
 
 from raftd.kv.auth.policy import Policy
 from raftd.kv.auth.token_renewals import PERIOD_S, TOKEN_S
-from raftd.shared.etcd.token_format import encoded_name, named_in
+from raftd.serving.token_format import encoded_name, named_in
 
 KEY_BYTES: Final = 32
 EXPIRY_DIGITS_MAX: Final = 16

@@ -1,12 +1,12 @@
 """etcd's Election service: candidates form a queue of keys, and the first one is the leader."""
 
 from raftd.services.locks.wait_queue import KeyQueues, QueueEntry
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.lock_recipe import keys_of
 from raftd.shared.pb import election_pb2, kv_pb2, rpc_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 
 NOT_LEADER_TEXT = "election: not leader"
 EXPIRED_TEXT = "election: session is expired"

@@ -1,12 +1,12 @@
 """etcd's Lock service: a lock is a queue of keys, and the first caller in the queue holds it."""
 
 from raftd.services.locks.wait_queue import KeyQueues
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import lock_pb2, rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 
 EXPIRED_TEXT = "mutex: session is expired"
 

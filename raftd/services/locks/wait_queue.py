@@ -16,8 +16,9 @@ from raftd import config
 from raftd.kv import StateMachine
 from raftd.services.reads import range_read
 from raftd.services.unary import Unary
+from raftd.serving.admission.unsent import Backlog
+from raftd.serving.transport.local_calls import own_call
 from raftd.shared import errors
-from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.etcd import lock_recipe
 from raftd.shared.limits import ATTEMPT_S
@@ -25,7 +26,6 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.local_calls import own_call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range

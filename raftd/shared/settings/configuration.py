@@ -1,7 +1,7 @@
 """Loads a program's options from flags, the environment, a file and defaults into a frozen dataclass.
 
 The dataclass declares the options: each field is an `option`. Invalid input raises a `ConfigurationError`
-with one line for each problem, which names its source and says how to fix it. `raftd.shared.process.daemon`
+with one line for each problem, which names its source and says how to fix it. `raftd.serving.process.daemon`
 uses this module for both daemons.
 """
 

@@ -1,4 +1,4 @@
-"""Records the long steps of the event loop, for `raftd.shared.process.loop_monitor`.
+"""Records the long steps of the event loop, for `raftd.serving.process.loop_monitor`.
 
 A step is what the loop does without a break: a callback, or a task from one await to the next.
 """

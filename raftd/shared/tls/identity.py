@@ -24,7 +24,7 @@ USER_METADATA: Final = "raftd-user"
 
 
 class Role(StrEnum):
-    """`raftd.shared.tls.method_roles` says what each role may do."""
+    """`raftd.serving.tls.method_roles` says what each role may do."""
 
     NODE = "node"
     PROXY = "proxy"

@@ -75,7 +75,7 @@ class Call(StreamMessages):
     user: str = ""
     """The authenticated user, if authentication is enabled."""
     ticket: object = None
-    """For the use of the admission (`raftd.shared.transport.admission`)."""
+    """For the use of the admission (`raftd.serving.transport.admission`)."""
     is_root = False
     """True if the caller has all permissions. Set only for handlers that need it."""
     permissions_changed: Callable[[], None] | None = None

@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING
 import lmdb
 
 from raftd.kv.schema.tables import COUNTED
+from raftd.shared.histogram import Histogram
 from raftd.shared.limits import HOUSEKEEPING_S
-from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.files.address_space import map_size_within
 from raftd.store.files.directory import READERS_SUFFIX, refused_on_error, sync_data

@@ -12,8 +12,8 @@ import trio
 from google.protobuf.message import Message
 
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
+from raftd.serving.frontend.watch_rules import INVALID_WATCH_ID
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import (
     RangeResponse,

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 
 from bench.clusters import process
 from clientctl.tls import Tls
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.http import get
 from tests.support.tls.etcd_certificates import PEM, TOOLS
 from tests.support.waiting import BOUND_S

@@ -8,9 +8,9 @@ import trio
 
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
+from raftd.serving.process.daemon import Daemon
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from raftd.testing import Cluster
 from tests.e2e.kubernetes.api_server import ApiServer, WatchCache

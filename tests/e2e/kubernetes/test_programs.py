@@ -12,7 +12,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.certificates import CLIENT, client_tls
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.e2e.kubernetes import faults
 from tests.e2e.kubernetes.control_plane import PROGRAMS, ControlPlane
 from tests.e2e.kubernetes.trial import Trial

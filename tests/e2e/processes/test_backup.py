@@ -11,7 +11,7 @@ from clientctl.client import Client
 from clientctl.requests import delete_request, put_request
 from clientctl.tools.backup.lineage import current_header
 from raftd.shared.pb import auth_pb2
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.backup.uploading import Backup
 from tests.support.http import get
 from tests.support.methods import AUTH

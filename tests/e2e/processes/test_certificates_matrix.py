@@ -22,13 +22,13 @@ from google.protobuf.message_factory import GetMessageClass
 from bench.clusters.certificates import certificates_of
 from clientctl.tools.certificates.authority import Authority
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
+from raftd.serving.tls.method_roles import ALLOWED_ROLES
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.reasons import NOT_SENT_REASONS
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import IDENTITY_METADATA, Identity, Role
-from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
 from raftd.shared.transport.options import CLIENT_OPTIONS

@@ -5,8 +5,8 @@
 
 import pytest
 
+from raftd.serving.process.loop_monitor import STEP_MAX_S
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.loop_monitor import STEP_MAX_S
 from tests.support.large_requests import ALL, fill, in_grpc
 from tests.support.methods import KV
 from tests.support.processes.cluster import running_cluster

@@ -12,7 +12,7 @@ import trio
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy
 from clientctl.client import Client
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.processes.commands import patient_environment, run_python
 from tests.support.processes.load import Load
 from tests.support.waiting import BOUND_S, until

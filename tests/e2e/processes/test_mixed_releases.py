@@ -19,7 +19,7 @@ from clientctl.sync import Client
 from proto.rpc_pb2 import PutRequest
 from proto.rpc_pb2_grpc import KVStub
 from raftd.config import LARGE_REPLY_BYTES
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.processes.commands import patient_environment
 from tests.support.programs import RELEASES, unpack_release
 from tests.support.retries import overwrite_and_retry

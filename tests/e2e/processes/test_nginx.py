@@ -14,7 +14,7 @@ from clientctl.connection.link import KV, Link
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import PutRequest
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from tests.e2e.processes.nginx import KINDS, SHORT_DEFAULTS, Front, both, make_certificates, watching

@@ -11,7 +11,7 @@ import pytest
 
 from bench.clusters import process
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.processes.cluster import lasting_cluster
 from tests.support.processes.commands import run, run_python, until_text
 from tests.support.waiting import BOUND_S

@@ -25,10 +25,10 @@ import outcome
 import trio
 
 from raftd.node.page_cache import major_faults
+from raftd.serving.process.allocator import release_memory
+from raftd.serving.transport.listener import listen
 from raftd.shared.pb.table_pb2 import ServerResources
-from raftd.shared.process.allocator import release_memory
 from raftd.shared.settings.resources import own_resources
-from raftd.shared.transport.server.listener import listen
 from raftd.shared.transport.sockets import detach_socket
 from raftd.store.files.directory import sync_data
 from raftd.store.files.environment import Environment

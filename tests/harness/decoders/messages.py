@@ -6,8 +6,8 @@ from google.protobuf.message import DecodeError, Message
 
 from raftd.core import messages as raft
 from raftd.peers import codec
+from raftd.serving.gateway import encoding
 from raftd.shared.errors import Status
-from raftd.shared.gateway import encoding
 from raftd.shared.http2 import frames
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import Reply, Request

@@ -258,7 +258,7 @@ EDITS = (
     Edit(
         0,
         "a connection outlives its client's certificate",
-        "raftd/shared/transport/server/grpc_server.py",
+        "raftd/serving/transport/grpc_server.py",
         "if guard.expires_soon(served.certificate):",
         "if False:",
         "tests/unit/shared/tls/test_tls.py",
@@ -274,7 +274,7 @@ EDITS = (
     Edit(
         0,
         "a refusal does not name the role that is needed",
-        "raftd/shared/tls/access_control.py",
+        "raftd/serving/tls/access_control.py",
         "if Role.ADMIN in ALLOWED_ROLES.get(path, ()) else",
         "if False else",
         "tests/integration/cluster/test_client_port.py",
@@ -306,7 +306,7 @@ EDITS = (
     Edit(
         0,
         "pages answer under any host name",
-        "raftd/shared/process/monitoring.py",
+        "raftd/serving/process/monitoring.py",
         "exchange.check_host(hosts)",
         "pass",
         "tests/unit/shared/gateway/test_browsers.py",
@@ -314,7 +314,7 @@ EDITS = (
     Edit(
         0,
         "a reverse proxy that terminates TLS is refused",
-        "raftd/shared/gateway/origin_checks.py",
+        "raftd/serving/gateway/origin_checks.py",
         ' or (scheme == "https" and _hostname(origin) in allowed)',
         "",
         "tests/unit/shared/gateway/test_browsers.py",

@@ -58,6 +58,12 @@ CALLS_FOR = {
         "integration/cluster/test_client_port.py",
         "integration/node/services/test_locks.py",
     ),
+    "raftd/serving/": (
+        STORIES,
+        "unit/shared",
+        "integration/cluster/test_client_port.py",
+        "integration/node/services/test_locks.py",
+    ),
     "raftd/shared/http2/": ("unit/http2", "e2e/processes/conformance/test_http2_clients.py"),
     "raftd/store/": ("unit/store", "e2e/torture/test_torture.py", "e2e/processes/faults/test_durability.py"),
     "raftd/testing/": ("unit/testing",),

@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 import trio
 
+from raftd.serving.frontend.watch_rules import PERMISSION_DENIED_REASON
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.support.methods import WATCH
@@ -183,7 +183,7 @@ async def test_ghsa_6vch_q96h_7gc3_a_client_that_stalls_is_cut_off(tmp_path, mon
     async with serving(program, made) as port:
         host, number = port.address.split(":")
         bound = "grpc_server.SLOW_INTERVAL_S" if stalled == "handshake" else "http1.STALL_S"
-        monkeypatch.setattr(f"raftd.shared.transport.server.{bound}", 0.05)
+        monkeypatch.setattr(f"raftd.serving.transport.{bound}", 0.05)
         stream = await trio.open_tcp_stream(host, int(number))
         if stalled == "headers":
             stream = trio.SSLStream(

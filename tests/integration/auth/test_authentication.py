@@ -10,9 +10,9 @@ from clientctl import Client
 from clientctl.errors import InvalidRequest, OutcomeUnknown
 from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.services.auth.authentication import NEEDS
+from raftd.serving.frontend.watch_rules import PERMISSION_DENIED_REASON, refusal_text
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, refusal_text
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import election_pb2 as election
 from raftd.shared.pb import health_pb2, lock_pb2, session_pb2, table_pb2

@@ -9,9 +9,9 @@ import dns.rrset
 import pytest
 
 from raftd.security import Security
+from raftd.serving.tls.etcd_peers import PeerRules
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
-from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.loader import load_caller
 from raftd.shared.transport.client.channel import connect

@@ -10,9 +10,9 @@ import trio
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 
+from raftd.serving.gateway.routes import routes
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.gateway.routes import routes
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import (
     election_pb2,

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from raftd.shared.transport.server.listener import AddressInUse, CannotListen, listen
+from raftd.serving.transport.listener import AddressInUse, CannotListen, listen
 from raftd.store.files import fence
 from tests.support import http
 from tests.support.nodes.serving import proxy_of, serving
@@ -60,7 +60,7 @@ async def test_all_ipv4_addresses_include_ipv6(monkeypatch):
         bound.append((family, address[:2]))
         return Unbound()
 
-    monkeypatch.setattr("raftd.shared.transport.server.listener._bind", bind)
+    monkeypatch.setattr("raftd.serving.transport.listener._bind", bind)
     monkeypatch.setattr(trio, "SocketListener", lambda _: None)
     await listen("0.0.0.0:0")
     assert bound == [(socket.AF_INET, ("0.0.0.0", 0)), (socket.AF_INET6, ("::", 1234))]

@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from bench.clusters.certificates import ADMIN, CLIENT, client_tls, make_certificates, node_flags, proxy_flags
+from raftd.serving.process.daemon import Daemon
 from raftd.shared import errors
-from raftd.shared.process.daemon import Daemon
 from tests.support.client_port import serving_by_tls
 from tests.support.http import Answer, get
 

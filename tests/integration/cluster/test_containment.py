@@ -15,10 +15,10 @@ import trio.testing
 
 from clientctl.client import Client
 from clientctl.connection.link import WATCH
+from raftd.serving.process import daemon
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2, rpc_pb2, table_pb2
 from raftd.shared.pb.kv_pb2 import Event
-from raftd.shared.process import daemon
 from raftd.shared.tasks import containment
 from raftd.shared.tasks.containment import Contained, contained_errors, failing_tasks, supervise
 from raftd.shared.tls.loader import load_caller
@@ -43,7 +43,7 @@ FATAL = {
     # The main sequences, which only wait for the order to stop.
     "proxyd/server.py:run",
     "raftd/lifecycle/client_ports.py:ClientPorts.run",
-    "raftd/shared/tasks/events.py:any_of.<locals>.wait",
+    "raftd/serving/events.py:any_of.<locals>.wait",
 }
 ESSENTIAL = ("put", "get", "get here", "range", "watch", "lease", "session", "JSON")
 

@@ -20,9 +20,9 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.stream import ends_its_call
@@ -32,7 +32,7 @@ from tests.support.waiting import BOUND_S, until
 
 PACKAGES = {
     "raftd": (
-        "raftd.shared.frontend",
+        "raftd.serving.frontend",
         "raftd.services",
         "raftd.watch",
         "raftd.kv.requests.ranges",
@@ -40,7 +40,7 @@ PACKAGES = {
         "raftd.kv.mvcc.events",
     ),
     "proxyd": (
-        "raftd.shared.frontend",
+        "raftd.serving.frontend",
         "proxyd.services",
         "proxyd.routing",
         "proxyd.watch",
@@ -66,16 +66,16 @@ SERVES_ALL = {
     # These catch what goes wrong in the functions that they call.
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
-    "raftd.shared.frontend.unary_writes.UnaryWrites._on_result",
+    "raftd.serving.frontend.unary_writes.UnaryWrites._on_result",
     "proxyd.routing.reads.Reads._on_answered",
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
     "raftd.services.unary_gets.UnaryGets._execute_serializable",
     "raftd.services.unary_gets.UnaryGets._end_round",
-    "raftd.shared.frontend.unary_reads.ReadBatches._release",
-    "raftd.shared.frontend.unary_reads.ReadBatches._send",
+    "raftd.serving.frontend.unary_reads.ReadBatches._release",
+    "raftd.serving.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
-    "raftd.shared.frontend.keepalive_stream.KeepAliveStream._on_ended",
+    "raftd.serving.frontend.keepalive_stream.KeepAliveStream._on_ended",
     "proxyd.watch.shared_watches.SharedWatches.on_catch_up_ended",
     "proxyd.watch.shared_watches.SharedWatches.detach",
     "proxyd.watch.shared_watches.SharedWatches.leave",

@@ -6,9 +6,9 @@ import pytest
 
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.node.node import Node
+from raftd.serving.frontend import leader_gate
+from raftd.serving.frontend.leader_gate import LeaderGate
 from raftd.shared import errors
-from raftd.shared.frontend import leader_gate
-from raftd.shared.frontend.leader_gate import LeaderGate
 from raftd.shared.outcomes import Outcome
 from raftd.shared.transport.client.channel import connect
 from tests.support.nodes.every_call import CALLS, made

@@ -25,12 +25,12 @@ from raftd.kv import TABLES
 from raftd.kv.limits import LIMITS
 from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.services.keepalive_forwarding import _Pending
-from raftd.shared.backlog import Backlog
+from raftd.serving.backlog import Backlog
+from raftd.serving.usage.registry import Clients
 from raftd.shared.pb import lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.auth_pb2 import AuthenticateRequest
 from raftd.shared.transport.client.channel import Channel, connect
-from raftd.shared.usage.registry import Clients
 from raftd.store.tables.block_cache import Block
 from tests.support.http import get
 from tests.support.methods import AUTH, KV, LEASE, WATCH

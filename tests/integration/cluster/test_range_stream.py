@@ -5,13 +5,13 @@ from itertools import pairwise
 import pytest
 import trio
 
+from raftd.serving.frontend import range_stream
+from raftd.serving.frontend.range_stream import FIRST_PAGE_KEYS, PAGE_BYTES, SHRINK_ABOVE_BYTES
+from raftd.serving.transport.active_calls import Calls
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend import range_stream
-from raftd.shared.frontend.range_stream import FIRST_PAGE_KEYS, PAGE_BYTES, SHRINK_ABOVE_BYTES
 from raftd.shared.pb.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.active_calls import Calls
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.methods import KV
 from tests.support.nodes.serving import proxy_of, serving

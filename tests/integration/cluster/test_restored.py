@@ -12,10 +12,10 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
 from tests.support.methods import KV, WATCH

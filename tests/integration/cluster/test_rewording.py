@@ -22,7 +22,7 @@ from raftd.peers.bootstrap import ClusterExists, FormationRefused, address_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.reasons import Reason
 from raftd.store import form_cluster
 from tests.integration.node.lifecycle.former_members import JOINING, is_refused_with_its_data, lose_log

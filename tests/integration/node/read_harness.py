@@ -12,7 +12,7 @@ from raftd.node.apply_progress import ApplyProgress
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.slow_work import SlowWork
-from raftd.shared.admission.unsent import UnsentBytes
+from raftd.serving.admission.unsent import UnsentBytes
 from tests.support.kv.memory_transaction import MemoryTransaction
 
 

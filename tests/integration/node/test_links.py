@@ -23,11 +23,11 @@ from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
 from raftd.peers.links import PeerIdentity, PeerLinks, Plane
 from raftd.services.peer import MemberParts, PeerService
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.stream import StreamEnded
 from raftd.store import Member
 from tests.support.waiting import BOUND_S, until

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from raftd.serving.process.metrics import of_traffic
+from raftd.serving.process.monitoring import Monitoring
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.metrics import of_traffic
-from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.client.channel import connect
 from tests.support.http import get
 from tests.support.methods import KV

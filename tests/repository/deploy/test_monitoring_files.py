@@ -13,7 +13,7 @@ import trio
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy
 from clientctl.tools.backup.uploader.status import Status
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.repository.deploy.stack import DEPLOY
 from tests.support.http import get
 from tests.support.waiting import BOUND_S

@@ -18,13 +18,14 @@ PROGRAMS = ("proto", "raftd", "proxyd", "clientctl", "bench")
 # One worker parses the sources once.
 pytestmark = pytest.mark.xdist_group("architecture")
 
-SHARED = "raftd.shared"
+SHARED, SERVING = "raftd.shared", "raftd.serving"
 MAY_IMPORT = {
     SHARED: {SHARED},
+    SERVING: {SHARED, SERVING},
     "proto": {SHARED},
     "raftd": {"raftd"},
     "clientctl": {SHARED, "clientctl"},
-    "proxyd": {SHARED, "clientctl", "proxyd"},
+    "proxyd": {SHARED, SERVING, "clientctl", "proxyd"},
     "bench": {SHARED, "clientctl", "bench"},
 }
 
@@ -51,8 +52,9 @@ UPPER_LAYERS = (
 # The folders of raftd.shared, from the bottom up: none imports a later one, so no two import each other.
 SHARED_LAYERS = (
     *("pb", "encoding", "bolt", "etcd", "settings", "tasks", "tls"),
-    *("http2", "transport", "discovery", "session", "usage", "admission", "frontend", "gateway", "process"),
+    *("http2", "transport", "discovery", "session"),
 )
+SERVING_LAYERS = ("tls", "transport", "usage", "admission", "frontend", "gateway", "process")
 # The arguments, the connection, the library, the operator's tools and the command.
 CLIENTCTL_LAYERS = (
     ("arguments", "files", "config", "errors", "requests", "tls"),
@@ -159,9 +161,12 @@ def attributes_of(name: str, node: ast.AST) -> Iterator[str]:
 
 
 def test_imports_point_one_way() -> None:
-    """raftd.shared ← clientctl ← proxyd, bench. What tests of other projects use has client and server."""
+    """raftd.shared ← clientctl, raftd.serving ← proxyd. What tests of other projects use has client and
+    server."""
     for module, path in python_modules():
-        allowed = MAY_IMPORT[SHARED if within(module, {SHARED}) else module.split(".")[0]]
+        allowed = next(allowed for package, allowed in MAY_IMPORT.items() if within(module, {package}))
+        if module in ("clientctl.cli.admin.backup", "clientctl.tools.backup.uploader.status"):
+            allowed = allowed | {f"{SERVING}.process"}  # the uploader serves metrics
         if within(module, {"raftd.testing"}):
             allowed = allowed | {"clientctl"}
         if within(module, {"bench.micro"}):
@@ -184,13 +189,15 @@ def test_layers_of_raftd_point_inwards() -> None:
             assert not [name for name in imports(path) if within(name, above)], module
 
 
-def test_the_shared_code_has_layers():
-    folders = {path.parent.name for path in (ROOT / "raftd/shared").glob("*/__init__.py")}
-    assert folders == set(SHARED_LAYERS)
-    for module, path in python_modules(SHARED):
-        folder = path.relative_to(ROOT / "raftd/shared").parts[0]
-        position = SHARED_LAYERS.index(folder) if folder in folders else 0  # the root's modules use messages
-        above = {f"{SHARED}.{name}" for name in SHARED_LAYERS[position + 1 :]}
+@pytest.mark.parametrize(("package", "layers"), [(SHARED, SHARED_LAYERS), (SERVING, SERVING_LAYERS)])
+def test_the_shared_code_has_layers(package, layers):
+    root = ROOT / package.replace(".", "/")
+    folders = {path.parent.name for path in root.glob("*/__init__.py")}
+    assert folders == set(layers)
+    for module, path in python_modules(package):
+        folder = path.relative_to(root).parts[0]
+        position = layers.index(folder) if folder in folders else 0  # the root's modules use messages
+        above = {f"{package}.{name}" for name in layers[position + 1 :]}
         assert not [name for name in imports(path) if within(name, above)], module
 
 
@@ -201,7 +208,7 @@ def test_the_transport_knows_no_method_of_etcd():
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
     }
-    for module, path in python_modules(f"{SHARED}.transport"):
+    for module, path in (*python_modules(f"{SHARED}.transport"), *python_modules(f"{SERVING}.transport")):
         assert not {node.value for node in nodes(path) if isinstance(node, ast.Constant)} & methods, module
 
 
@@ -271,7 +278,12 @@ def test_only_certificates_know_the_time_of_day() -> None:
     """A clock may jump, on one machine or on all. Everything else measures by clocks that cannot (hazard
     83). The audit log and the times of revisions only write the time down, an automatic bump takes it for a
     revision, and a request to force a cluster has the time of its file."""
-    exempt = {"raftd.shared.tls", "raftd.shared.usage.audit_log", "raftd.backup.revision_bump"}
+    exempt = {
+        "raftd.shared.tls",
+        "raftd.serving.tls",
+        "raftd.serving.usage.audit_log",
+        "raftd.backup.revision_bump",
+    }
     exempt |= {"raftd.monitoring.revision_times", "raftd.lifecycle.force_new_cluster"}
     for program in ("raftd", "proxyd"):
         for module, path in python_modules(program):

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from raftd.serving.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
-from raftd.shared.tls.method_roles import ALLOWED_ROLES
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")

@@ -8,8 +8,8 @@ import trio
 
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
+from raftd.serving.process.daemon import Daemon
+from raftd.shared.ports import PortGuard
 from tests.support.http import get
 from tests.support.nodes.serving import serving
 from tests.support.waiting import until

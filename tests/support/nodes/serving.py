@@ -24,9 +24,9 @@ from raftd.lifecycle import startup
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.options import NodeConfiguration
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import StoreRefused

@@ -7,7 +7,7 @@ import trio
 
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
-from raftd.shared.process.daemon import Daemon
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from tests.support.nodes.serving import serving
 from tests.support.nodes.sickness import kept_behind

@@ -11,7 +11,7 @@ import pytest
 
 from bench.clusters import process
 from clientctl.tools.machines.raftd_python.nginx import SOURCE_NETWORK
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.waiting import BOUND_S, block_until
 
 CONFIGURATIONS = Path(__file__).parents[3] / "deploy" / "nginx"

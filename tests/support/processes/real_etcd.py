@@ -16,7 +16,7 @@ import pytest
 
 from clientctl.client import Client
 from clientctl.main import run
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.waiting import BOUND_S
 
 NEEDS_ETCD = pytest.mark.needs("etcd", "etcdctl")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from clientctl.tls import Tls
-from raftd.shared.process.daemon import Daemon
+from raftd.serving.process.daemon import Daemon
 from tests.support.client_port import serving_by_tls
 from tests.support.http import Answer, get
 from tests.support.tls.etcd_certificates import EtcdAuthority

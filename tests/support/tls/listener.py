@@ -7,15 +7,15 @@ from pathlib import Path
 import trio
 
 from clientctl.tools.certificates.authority import Authority
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.refusal_log import RefusalLog
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.tls.loader import Usage
-from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
 from tests.support.tls.certificates import (
     SERVING,
     Issued,

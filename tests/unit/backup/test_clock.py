@@ -5,7 +5,7 @@ import trio
 
 from clientctl.tools.backup.config import CLOCK_SETTLE_S
 from clientctl.tools.backup.uploader.clock import SteadyClock
-from raftd.shared.frontend.backup_age import BackupAge
+from raftd.serving.frontend.backup_age import BackupAge
 
 
 @pytest.mark.parametrize("step_s", [-3600, 90 * 86400])

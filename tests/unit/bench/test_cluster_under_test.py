@@ -9,7 +9,7 @@ from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 from bench.clusters.layout import open_layout, plan
 from bench.trials.trial import FailoverRun
 from raftd.shared.pb.rpc_pb2 import StatusResponse
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 
 async def test_nodes_that_do_not_answer_are_named(tmp_path: Path) -> None:

@@ -20,13 +20,13 @@ from bench.clusters import netns
 from bench.clusters.cluster_under_test import ClusterFailed
 from bench.main import main
 from bench.results.document import SCHEMA_VERSION
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from tests.support.waiting import BOUND_S
 from tests.unit.bench.commands import bench, refused
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from raftd.shared.process.ports import PortBusy, PortGuard
+from raftd.shared.ports import PortBusy, PortGuard
 
 
 def test_a_guarded_port_is_taken_for_others_and_free_for_a_server_of_ours() -> None:

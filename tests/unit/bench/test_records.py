@@ -9,7 +9,7 @@ import pytest
 
 from bench.clusters.layout import LayoutRefused, open_layout, plan
 from bench.clusters.records import read_record, record_path, replace_pid, write_record
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ from typing import Any
 
 import trio
 
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared.pb import rpc_pb2, session_pb2
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from tests.unit.clientctl.servers import Node
 
 

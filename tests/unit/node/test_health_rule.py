@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftd.duties.health.rule import judge
-from raftd.shared.backlog import MARKS_MAX, Backlog
+from raftd.serving.backlog import MARKS_MAX, Backlog
 from raftd.shared.pb.peer_pb2 import Vitals
 
 

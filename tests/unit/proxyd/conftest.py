@@ -15,11 +15,11 @@ import trio
 from trio.testing import MockClock
 
 from proxyd.proxy import Proxy
+from raftd.serving.transport.local_calls import invoke, own_call
+from raftd.serving.transport.service import Handler, in_task
 from raftd.shared.errors import Status
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
-from raftd.shared.transport.local_calls import invoke, own_call
-from raftd.shared.transport.service import Handler, in_task
 from tests.support.waiting import until
 from tests.unit.proxyd.fake_nodes import FakeCluster
 

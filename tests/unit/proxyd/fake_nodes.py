@@ -11,6 +11,7 @@ from typing import Any
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import session_pb2, table_pb2
@@ -39,7 +40,6 @@ from raftd.shared.session.messages import (
     encode_reply,
     failure_fields,
 )
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from tests.support.session_messages import asked
 from tests.support.streams import InMemoryStream, in_memory_pair

@@ -11,9 +11,9 @@ import trio
 
 from proxyd import server
 from proxyd.options import ProxyConfiguration
-from raftd.shared.process.daemon import Daemon
+from raftd.serving.process.daemon import Daemon
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared.settings.configuration import load
-from raftd.shared.transport.server.grpc_server import serve
 from tests.unit.proxyd.fake_nodes import FakeCluster
 
 

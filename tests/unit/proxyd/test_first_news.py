@@ -7,11 +7,11 @@ import trio
 from proxyd.pages.keys_page import KeysPage
 from proxyd.proxy import Proxy
 from proxyd.user_proxies import UserProxies
+from raftd.serving.transport.local_calls import AwaitedCall
 from raftd.shared import errors
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import RangeRequest
 from raftd.shared.tls.identity import Identity, Role
-from raftd.shared.transport.local_calls import AwaitedCall
 from tests.unit.proxyd.conftest import Setting
 
 

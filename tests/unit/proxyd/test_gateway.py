@@ -11,16 +11,16 @@ import trio.testing
 from trio.testing import MockClock
 
 from proxyd.monitoring import ProxyMonitoring
+from raftd.serving.gateway.application import Gateway
+from raftd.serving.gateway.encoding import parse, render
+from raftd.serving.gateway.exchange import BODY_BYTES
+from raftd.serving.gateway.routes import routes
+from raftd.serving.process.http_server import serve_http
+from raftd.serving.transport.listener import AddressInUse
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.gateway.application import Gateway
-from raftd.shared.gateway.encoding import parse, render
-from raftd.shared.gateway.exchange import BODY_BYTES
-from raftd.shared.gateway.routes import routes
 from raftd.shared.pb.rpc_pb2 import PutRequest, TxnRequest, WatchRequest
-from raftd.shared.process.http_server import serve_http
 from raftd.shared.tls.identity import Identity, Role
-from raftd.shared.transport.server.listener import AddressInUse
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import Setting
 

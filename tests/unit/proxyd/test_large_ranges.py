@@ -8,14 +8,14 @@ import pytest
 import trio
 
 from proxyd.routing import split_ranges
+from raftd.serving.token_format import CALLER_METADATA
+from raftd.serving.transport.local_calls import invoke
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.http2.chunks import Chunks
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
-from raftd.shared.transport.local_calls import invoke
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import caller
 

@@ -7,6 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from raftd.serving.transport.local_calls import AwaitedCall
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.http2.flow_control import Stream, detached_stream
@@ -18,7 +19,6 @@ from raftd.shared.pb.rpc_pb2 import (
     LeaseRevokeResponse,
 )
 from raftd.shared.session.messages import Kind
-from raftd.shared.transport.local_calls import AwaitedCall
 from raftd.shared.transport.options import STREAM_BYTES
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import Setting, caller, handler_of

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from proto import rpc_pb2_grpc
+from raftd.serving.transport.balancer import Balancer
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.settings.networks import parse_networks
-from raftd.shared.transport.server.balancer import Balancer
 from tests.support.nodes.via import a_server
 from tests.support.processes.nginx import BEHIND_NGINX
 from tests.support.waiting import BOUND_S, until

@@ -9,10 +9,10 @@ from proxyd.cluster.nearest import AUTO, EQUALLY_NEAR_S, FOLLOWERS, LEADER_NEARE
 from proxyd.cluster.node_view import NodeView
 from proxyd.pages.status_page import StatusPage
 from proxyd.watch.upstream import Sources
+from raftd.serving.transport.local_calls import invoke
 from raftd.shared import errors
 from raftd.shared.limits import INTERVAL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest
-from raftd.shared.transport.local_calls import invoke
 
 
 async def place(setting, *round_trips_ms):
@@ -24,8 +24,8 @@ async def place(setting, *round_trips_ms):
 
 @pytest.fixture(autouse=True)
 def short_memory(monkeypatch):
-    monkeypatch.setattr("raftd.shared.transport.client.round_trips.PINGS_KEPT", 1)
-    monkeypatch.setattr("raftd.shared.transport.client.round_trips.FIRST_PINGS", 1)
+    monkeypatch.setattr("raftd.serving.transport.round_trips.PINGS_KEPT", 1)
+    monkeypatch.setattr("raftd.serving.transport.round_trips.FIRST_PINGS", 1)
 
 
 async def readers(setting, **options):

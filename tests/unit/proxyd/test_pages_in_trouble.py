@@ -9,7 +9,7 @@ import trio
 from bench.clusters.certificates import CLIENT, client_tls, make_certificates, node_flags, proxy_flags
 from clientctl import Client
 from raftd.core.messages import AppendEntriesReply
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.browser import a_browser
 from tests.support.client_port import serving_by_tls
 from tests.support.nodes.serving import serving

@@ -8,6 +8,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd.routing.connection_state import ConnectionState, ConnectionStates
+from raftd.serving.transport.local_calls import AwaitedCall, invoke
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
@@ -22,7 +23,6 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.shared.session.batching import _PAUSE_MIN_S
 from raftd.shared.session.limits import READ_BATCH_MIN
-from raftd.shared.transport.local_calls import AwaitedCall, invoke
 from raftd.shared.transport.method import Method
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import Setting, caller
@@ -124,7 +124,7 @@ async def test_a_lagging_follower_is_left_out_and_taken_back(
 async def test_a_read_on_a_node_that_dies_is_answered_by_another(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftd.shared.frontend.unary_reads._BATCHES_IN_FLIGHT", 4)
+    monkeypatch.setattr("raftd.serving.frontend.unary_reads._BATCHES_IN_FLIGHT", 4)
     setting.cluster.nodes[2].deaf = setting.cluster.nodes[3].deaf = True
     gets = []
     for _ in range(4):  # those that come together go to one node

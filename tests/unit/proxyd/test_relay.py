@@ -270,7 +270,7 @@ async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
 ) -> None:
     """Hazard 95: in one batch or in many, it does not take all the capacity, nor hold up the others."""
     monkeypatch.setattr("proxyd.services.relay.IN_FLIGHT_PER_STREAM_MAX", 8)
-    monkeypatch.setattr("raftd.shared.frontend.session_stream.COMMANDS_AT_ONCE", 4)
+    monkeypatch.setattr("raftd.serving.frontend.session_stream.COMMANDS_AT_ONCE", 4)
     client = FakeClient(setting)  # a stream reads the limits when it opens
     session, node = await client.register(), client.setting.cluster.nodes[1]
     puts = [put(sequence) for sequence in range(1, 31)]

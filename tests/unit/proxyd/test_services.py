@@ -9,8 +9,8 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
+from raftd.serving.admission.shares import limit_reached
 from raftd.shared import errors
-from raftd.shared.admission.shares import limit_reached
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest

@@ -15,12 +15,12 @@ from clientctl.cli.admin.diagnosis import _silent_siblings
 from clientctl.tools.members.survey import survey
 from proxyd.siblings import spreading
 from proxyd.siblings.directory import Siblings
+from raftd.serving.transport.balancer import Balancer
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.networks import parse_networks
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.balancer import Balancer
 from tests.support import http
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.serving import serving

@@ -22,11 +22,11 @@ from proxyd.options import ProxyConfiguration
 from proxyd.pages.member_reports import ANSWER_S, ASK_AGAIN_S
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
 from raftd.shared.pb.table_pb2 import ReportReply, TableUpdate
-from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import connect
 from tests.support.http import get

@@ -5,9 +5,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from proxyd import config
+from raftd.serving.admission import unsent
+from raftd.serving.frontend import session_replies as replies
 from raftd.shared import errors
-from raftd.shared.admission import unsent
-from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb.rpc_pb2 import RangeRequest
 from raftd.shared.session.limits import PipelineLimits
 from raftd.shared.session.messages import (
@@ -28,7 +28,7 @@ def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def limit_each(monkeypatch, size_bytes):
-    monkeypatch.setattr("raftd.shared.frontend.session_replies.BACKLOG_BYTES_MAX", size_bytes)
+    monkeypatch.setattr("raftd.serving.frontend.session_replies.BACKLOG_BYTES_MAX", size_bytes)
 
 
 async def test_answers_are_not_kept_for_a_client_that_takes_none(

@@ -6,9 +6,9 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
 from proxyd.routing.reads import Reads
+from raftd.serving.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
 from raftd.shared import budgets, errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
 from raftd.shared.limits import ATTEMPT_S, REQUEST_BYTES_MAX
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse

@@ -8,9 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from raftd.serving.frontend import unary_writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend import unary_writes
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse

@@ -12,6 +12,8 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared.errors import NOT_FOUND, Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import kv_pb2, peer_pb2, rpc_pb2
@@ -19,8 +21,6 @@ from raftd.shared.pb.message_classes import POOL
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.client.connection import DialedStream
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.waiting import BOUND_S
 

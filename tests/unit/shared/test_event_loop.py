@@ -200,7 +200,7 @@ def test_a_loop_that_never_sleeps_cannot_starve_a_background_thread():
 DAEMON = """
 import sys, trio
 from raftd.options import NodeConfiguration
-from raftd.shared.process import daemon
+from raftd.serving.process import daemon
 
 async def main(configuration, process):
     return 0

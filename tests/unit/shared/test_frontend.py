@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from raftd.serving.frontend.leader_gate import LeaderGate
+from raftd.serving.frontend.session_replies import Replies
 from raftd.shared import errors
-from raftd.shared.frontend.leader_gate import LeaderGate
-from raftd.shared.frontend.session_replies import Replies
 from raftd.shared.limits import ATTEMPT_S, LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.session.messages import Result, results_of
 from tests.support.streams import in_memory_pair

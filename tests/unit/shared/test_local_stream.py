@@ -5,9 +5,9 @@ import structlog
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from raftd.serving.transport.local_stream import LocalStream
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import STREAM_BYTES
 

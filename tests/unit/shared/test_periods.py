@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from raftd.shared.tasks.periods import next_period_at
+from raftd.serving.periods import next_period_at
 
 
 @pytest.mark.parametrize("start_s", [0.0, 0.04, 0.06, 1000.27])

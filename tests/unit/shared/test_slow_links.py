@@ -6,14 +6,14 @@ import pytest
 import structlog
 import trio
 
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.round_trips import FIRST_PINGS, PINGS_KEPT, measure_round_trips
+from raftd.serving.transport.service import Service
 from raftd.shared.errors import Status
 from raftd.shared.http2.connection import CONNECTION_WINDOW
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport import options
 from raftd.shared.transport.client import addresses, channel
-from raftd.shared.transport.client.round_trips import FIRST_PINGS, PINGS_KEPT, measure_round_trips
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 
 PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from raftd.serving.frontend.watch_rules import refuse_watches
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import refuse_watches
 from tests.support.streams import in_memory_pair
 
 

@@ -18,7 +18,7 @@ from clientctl import schedule
 from clientctl.recipes import skipped_time
 from clientctl.sync import Client
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.testing import Cluster
 from raftd.testing.cluster import ELECTION_TIMEOUT_MS
 from raftd.testing.steady_clock import SteadyClock

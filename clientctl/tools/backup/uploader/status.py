@@ -9,8 +9,8 @@ from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import PAUSE_MAX_S, PAUSE_MIN_S
 from clientctl.tools.backup.errors import Lost, StorageError, is_lack_of_space
 from clientctl.tools.backup.objects import TimelineId
+from raftd.serving.process.metrics import counter, gauge
 from raftd.shared.pb.table_pb2 import BackupSpace
-from raftd.shared.process.metrics import counter, gauge
 
 
 class Status:

@@ -29,7 +29,7 @@ SIBLINGS_DIRECTORY: Final = "/run/raftd-proxyd"
 MEMORY_PER_PROXYD_MIB: Final = 128
 PROXYD_FILES: Final = 65536
 MEMORY_PER_CLIENT_BYTES: Final = 128 * 1024
-"""What bounds a proxyd's connections, as in its unit and in `raftd.shared.transport.server.descriptors`."""
+"""What bounds a proxyd's connections, as in its unit and in `raftd.serving.transport.descriptors`."""
 NGINX_FILES: Final = 1024 * 1024
 """The most that Linux allows by default."""
 BACKLOG: Final = 4096

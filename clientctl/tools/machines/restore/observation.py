@@ -22,7 +22,7 @@ from clientctl.tools.machines.ssh.connection import Connection, loader_of
 from clientctl.tools.machines.system_python import claim, restorer, session
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from raftd.shared.bolt.reader import NotBolt
-from raftd.shared.process.exits import describe_exit
+from raftd.shared.exits import describe_exit
 from raftd.shared.tls.identity import Role
 
 CLIENTCTL: Final = "/opt/raftd/venv/bin/clientctl"

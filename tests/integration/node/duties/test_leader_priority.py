@@ -16,8 +16,8 @@ from raftd.duties.leader_priority import (
     LeaderPriority,
 )
 from raftd.duties.timer_advice import TimerAdvice
+from raftd.shared.histogram import Histogram
 from raftd.shared.limits import CHECK_S
-from raftd.shared.process.histogram import Histogram
 from tests.support.nodes.serving import serving
 from tests.support.waiting import until
 

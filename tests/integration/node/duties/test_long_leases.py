@@ -9,7 +9,7 @@ import trio
 from raftd.duties.lease_countdown import RENEWAL_WINDOW_MS, LeaseCountdown
 from raftd.kv.schema.lease_rows import SHORT_TTL_MAX_S, Lease, LeaseChange
 from raftd.node.clocks import ClusterClock
-from raftd.shared.frontend.backend import PENDING_TTL
+from raftd.serving.frontend.backend import PENDING_TTL
 from tests.integration.node.duties.lease_cluster import cluster_of
 
 TTL_S = 1000

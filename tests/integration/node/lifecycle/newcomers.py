@@ -6,7 +6,7 @@ import trio
 
 from raftd.peers.bootstrap import Introductions
 from raftd.services.peer import PeerService
-from raftd.shared.transport.server.grpc_server import serve
+from raftd.serving.transport.grpc_server import serve
 from raftd.store import Member
 from tests.support.waiting import BOUND_S
 

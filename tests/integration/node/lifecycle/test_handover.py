@@ -5,7 +5,7 @@ import trio
 
 from raftd.core.messages import AppendEntriesReply, TimeoutNow
 from raftd.duties.leader_priority import LeaderPriority
-from raftd.shared.process.daemon import EXIT_OK
+from raftd.serving.process.daemon import EXIT_OK
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S, until
 

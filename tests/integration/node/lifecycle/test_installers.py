@@ -13,7 +13,7 @@ import trio
 from raftd.lifecycle.preflight import load_security
 from raftd.main import ABOUT
 from raftd.options import NodeConfiguration
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.units import parse_duration

@@ -10,10 +10,10 @@ import trio
 from clientctl import Client
 from clientctl.tls import Tls
 from raftd.lifecycle import startup
+from raftd.serving.transport.listener import listen
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.listener import listen
 from tests.support.http import ask, get, open_stream
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.options import configured

@@ -15,7 +15,7 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from raftd.store import MemberRole, Store, StoreRefused
 from tests.support.methods import CLUSTER, MAINTENANCE
 from tests.support.nodes.growing import add, growing, join

@@ -18,10 +18,10 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import Kind, encode_payload, single
 from raftd.node import clocks
 from raftd.node.log_replay import LogReplay
+from raftd.serving.process.daemon import Daemon
 from raftd.shared.errors import NO_LEADER, TIMEOUT_APPLIED_INDEX, Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.daemon import Daemon
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Read, encode_request
 from raftd.shared.transport.client.channel import connect

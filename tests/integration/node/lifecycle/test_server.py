@@ -20,11 +20,11 @@ from raftd.lifecycle import startup
 from raftd.node.node import void
 from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
+from raftd.serving.process import daemon as shell
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.listener import AddressInUse
 from raftd.shared.encoding.msgpack_packer import pack
-from raftd.shared.process import daemon as shell
-from raftd.shared.process.ports import PortGuard
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.server.listener import AddressInUse
+from raftd.shared.ports import PortGuard
 from raftd.store import DiskFull, Fenced, Store, StoreRefused
 from raftd.store.tables.row_encoding import encode_rows
 from tests.support.nodes.serving import Member, Process, configurations, serving

@@ -12,12 +12,12 @@ from raftd.core.messages import AppendEntriesReply
 from raftd.kv import StateMachine
 from raftd.kv.requests import validation
 from raftd.node.read import Read, run_read
+from raftd.serving.process.daemon import EXIT_OK
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2, table_pb2
-from raftd.shared.process.daemon import EXIT_OK
 from raftd.shared.session.messages import Batch, Command, Kind, encode_request
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.methods import CLUSTER, KV, MAINTENANCE
@@ -106,7 +106,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
 
     monkeypatch.setattr("raftd.services.request_decoding.check_txn", check_txn)
     monkeypatch.setattr("raftd.services.reads.check_txn", check_txn)
-    monkeypatch.setattr("raftd.shared.frontend.parsing.CHECKED_INLINE_BYTES_MAX", 512)
+    monkeypatch.setattr("raftd.serving.frontend.parsing.CHECKED_INLINE_BYTES_MAX", 512)
     reads = rpc_pb2.TxnRequest(
         success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")) for _ in range(128)]
     )
@@ -398,8 +398,8 @@ class Updates:
 
 
 async def test_an_idle_node_pauses_its_table_on_request_until_the_next_entry(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftd.shared.frontend.leader_table.IDLE_AFTER_HEARTBEATS", 1)
-    monkeypatch.setattr("raftd.shared.frontend.leader_table.IDLE_PAUSE_MS", 3_600_000)
+    monkeypatch.setattr("raftd.serving.frontend.leader_table.IDLE_AFTER_HEARTBEATS", 1)
+    monkeypatch.setattr("raftd.serving.frontend.leader_table.IDLE_PAUSE_MS", 3_600_000)
     async with serving(tmp_path, 1) as members:
         node = await members.leader()
         async with (

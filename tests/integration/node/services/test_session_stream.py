@@ -17,9 +17,9 @@ from raftd.node.node import Node
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.services.writes import Writes
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.frontend import session_replies as replies
 from raftd.shared import budgets, errors, limits
-from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.limits import SERVER_LIMITS, PipelineLimits
 from raftd.shared.session.messages import (
@@ -280,7 +280,7 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
     monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=len(value) // 2))
     monkeypatch.setattr(config, "GETS_PER_BATCH", 1)
-    monkeypatch.setattr("raftd.shared.frontend.session_replies.BACKLOG_BYTES_MAX", 5 * len(value))
+    monkeypatch.setattr("raftd.serving.frontend.session_replies.BACKLOG_BYTES_MAX", 5 * len(value))
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         leader = await nodes.leader()
         async with stream_to(leader) as client:
@@ -361,7 +361,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     writes = rpc_pb2.TxnRequest(success=[operation] * 127)
     writes.success.add(request_put=rpc_pb2.PutRequest(key=b"k"))
     writes.compare.add(key=b"a", range_end=b"b")  # or `check_txn` has nothing to check
-    monkeypatch.setattr("raftd.shared.frontend.parsing.CHECKED_INLINE_BYTES_MAX", 512)
+    monkeypatch.setattr("raftd.serving.frontend.parsing.CHECKED_INLINE_BYTES_MAX", 512)
     async with running_nodes(tmp_path, 1, threads=True) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()
         await client.send(session, 1, Command(1, Kind.TXN, writes.SerializeToString()))
@@ -422,7 +422,7 @@ async def test_a_client_that_takes_no_replies_waits(
     """Hazard 93: the memory held for it is bounded, however small each result is, and nothing is lost."""
     total, bound_bytes = 2_000, 10_000
     monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=1_000))
-    monkeypatch.setattr("raftd.shared.frontend.session_replies.BACKLOG_BYTES_MAX", bound_bytes)
+    monkeypatch.setattr("raftd.serving.frontend.session_replies.BACKLOG_BYTES_MAX", bound_bytes)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         async with trio.open_nursery() as nursery:
 
@@ -445,7 +445,7 @@ async def test_a_message_of_very_many_batches_lets_others_run(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Including heartbeats: a leader that handled such a message without yielding would be deposed."""
-    monkeypatch.setattr("raftd.shared.frontend.session_stream.COMMANDS_AT_ONCE", 640)
+    monkeypatch.setattr("raftd.serving.frontend.session_stream.COMMANDS_AT_ONCE", 640)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         at_turns: list[int] = []
         submit = client.served._submit

@@ -9,8 +9,8 @@ from raftd.kv.limits import LIMITS
 from raftd.services.leader_link import OWN_SESSIONS
 from raftd.services.request_decoding import MEMBER_KINDS, not_for_clients
 from raftd.services.writes import Writes
+from raftd.serving.frontend import unary_writes
 from raftd.shared import errors
-from raftd.shared.frontend import unary_writes
 from raftd.shared.metadata import RELAY_COMMANDS
 from raftd.shared.pb import auth_pb2, rpc_pb2
 from raftd.shared.session.driver import SESSION_STREAM

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from raftd.kv.mvcc.events import EventFilter
-from raftd.shared.admission.unsent import Backlog
-from raftd.shared.frontend.watch_rules import EventOptions
+from raftd.serving.admission.unsent import Backlog
+from raftd.serving.frontend.watch_rules import EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.watch.hub import Change, EventBatch, Hub, Limits, Watcher, WatchersOutbox
 from raftd.watch.range_index import key_range

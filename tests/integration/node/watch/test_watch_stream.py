@@ -15,12 +15,12 @@ from raftd.node.node import Node
 from raftd.node.proposals import Refusal
 from raftd.services.response_header import Headers
 from raftd.services.watch import Watch, WatchStream
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.admission.unsent import Backlog
+from raftd.serving.frontend.send_pacing import SendPacing, send_at_once
+from raftd.serving.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
 from raftd.shared import errors, limits
-from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
-from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
-from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.watch.event_buffer import EventBuffer
@@ -487,7 +487,7 @@ async def test_turns_let_the_other_side_catch_up() -> None:
 
 
 async def test_what_is_sent_at_once_is_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.shared.frontend.send_pacing.WATCH_SENDS_AT_ONCE", 2)
+    monkeypatch.setattr("raftd.serving.frontend.send_pacing.WATCH_SENDS_AT_ONCE", 2)
     pacing = SendPacing(1, trio.lowlevel.checkpoint)
     ours, theirs = in_memory_pair()
     async with trio.open_nursery() as nursery:

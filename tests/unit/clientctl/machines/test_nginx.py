@@ -7,7 +7,7 @@ import pytest
 
 from clientctl.tools.machines.raftd_python import nginx
 from clientctl.tools.machines.raftd_python.nginx import COUNTS, instance_settings
-from raftd.shared.transport.server.descriptors import MEMORY_PER_CONNECTION_BYTES
+from raftd.serving.transport.descriptors import MEMORY_PER_CONNECTION_BYTES
 from tests.support.processes.nginx import CONFIGURATIONS
 
 

@@ -8,17 +8,17 @@ from types import SimpleNamespace
 import pytest
 from trio.testing import wait_all_tasks_blocked
 
+from raftd.serving.admission.eviction import Candidate, choose_victims
+from raftd.serving.admission.lanes import Lanes, Ticket
+from raftd.serving.admission.shares import has_share
+from raftd.serving.usage.client import Client
+from raftd.serving.usage.samples import SAMPLES_MAX, PrefixSamples
+from raftd.serving.usage.slow_log import SlowLog
 from raftd.shared import budgets as memory
-from raftd.shared.admission.eviction import Candidate, choose_victims
-from raftd.shared.admission.lanes import Lanes, Ticket
-from raftd.shared.admission.shares import has_share
 from raftd.shared.budgets import LATENCY_GOAL_S
 from raftd.shared.limits import LOG_LINES, REQUEST_TIMEOUT_S, SLOW_INTERVAL_S
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest
-from raftd.shared.usage.client import Client
-from raftd.shared.usage.samples import SAMPLES_MAX, PrefixSamples
-from raftd.shared.usage.slow_log import SlowLog
 
 
 def test_a_lone_client_gets_the_whole_bound_and_each_later_one_half_of_the_rest():

@@ -14,9 +14,10 @@ import trio
 from clientctl import Client
 from clientctl.errors import NotDone
 from proxyd.watch.stream import FEED_WATCHES
+from raftd.serving.admission import lanes, unsent
+from raftd.serving.admission.admission import FairAdmission
+from raftd.serving.transport import listener
 from raftd.shared import budgets, errors
-from raftd.shared.admission import lanes, unsent
-from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.grpc import request_block
@@ -24,7 +25,6 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
-from raftd.shared.transport.server import listener
 from tests.support import http
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.via import a_server

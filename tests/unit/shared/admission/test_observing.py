@@ -13,6 +13,9 @@ from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError
 from clientctl.requests import compare, delete_request, put_request, range_request
 from raftd.kv.requests import sizes
+from raftd.serving.usage.audit_log import AuditLog, Caller
+from raftd.serving.usage.options import check_audit_log
+from raftd.serving.usage.top import _merge
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
@@ -22,9 +25,6 @@ from raftd.shared.pb.table_pb2 import ReportRequest
 from raftd.shared.pb.usage_pb2 import ClientUsage, TopResponse
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.usage.audit_log import AuditLog, Caller
-from raftd.shared.usage.options import check_audit_log
-from raftd.shared.usage.top import _merge
 from tests.support.methods import AUTH, KV, WATCH
 from tests.support.nodes.serving import serving
 from tests.support.nodes.users import with_users

@@ -13,18 +13,18 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from raftd.serving.admission.unsent import UnsentBytes
+from raftd.serving.gateway.application import Gateway
+from raftd.serving.gateway.routes import routes
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
-from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
-from raftd.shared.gateway.application import Gateway
-from raftd.shared.gateway.routes import routes
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport import options
 from raftd.shared.transport.client import connection as client_connection
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket
 from tests.support import http
 from tests.support.waiting import let_pass
@@ -203,7 +203,7 @@ async def test_a_stream_that_is_not_read_ends_alone(mock_clock):
 async def test_a_ping_may_wait_behind_an_upload(mock_clock, nursery, monkeypatch, evidence, limits):
     monkeypatch.setattr(client_connection, "time", SimpleNamespace(monotonic=trio.current_time))
     if evidence == "acknowledgements":  # etcd shows no others
-        monkeypatch.setattr("raftd.shared.transport.server.connection.CHECK_S", math.inf)
+        monkeypatch.setattr("raftd.serving.transport.connection.CHECK_S", math.inf)
     link, sizes = Link(mock_clock, buffers=evidence == "signs of life"), []
 
     async def upload(channel):

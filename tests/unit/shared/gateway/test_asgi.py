@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from raftd.serving.transport import asgi
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.transport.server import asgi
 
 
 @pytest.mark.parametrize("error", [Status(UNAVAILABLE, "the server is stopping"), ZeroDivisionError()])

@@ -4,8 +4,8 @@ from contextlib import nullcontext
 
 import pytest
 
+from raftd.serving.gateway.origin_checks import check_host, check_site
 from raftd.shared.errors import Status
-from raftd.shared.gateway.origin_checks import check_host, check_site
 from raftd.shared.settings.configuration import host_names
 from tests.support.http import get
 from tests.support.nodes.ports import node_and_proxy

@@ -14,8 +14,8 @@ import pytest
 import structlog.testing
 import trio
 
+from raftd.serving.transport import grpc_server
 from raftd.shared.transport import options
-from raftd.shared.transport.server import grpc_server
 from tests.support.waiting import BOUND_S
 
 LARGE = 3 << 20
@@ -148,7 +148,7 @@ async def test_a_client_that_leaves_a_page() -> None:
 
 async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients keep connections in a pool, and do not repeat a write. But a request has to come in time."""
-    monkeypatch.setattr("raftd.shared.transport.server.http1.STALL_S", 0.05)
+    monkeypatch.setattr("raftd.serving.transport.http1.STALL_S", 0.05)
     request = b"GET /a HTTP/1.1\r\nHost: x\r\nx-mine: 1\r\n\r\n"
     async with connected() as stream:
         for _ in range(3):

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftd.serving.gateway import encoding, rendering
 from raftd.shared.errors import REQUEST_TOO_LARGE, Status
-from raftd.shared.gateway import encoding, rendering
 from raftd.shared.http2.chunks import Chunks
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb import table_pb2

@@ -5,7 +5,7 @@ import sys
 
 PROGRAM = """
 import resource
-from raftd.shared.process.allocator import keep_freed_memory
+from raftd.serving.process.allocator import keep_freed_memory
 {prepare}
 def faults():
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt

@@ -17,7 +17,7 @@ import pytest
 import structlog
 import trio
 
-from raftd.shared.process.logs import set_level, set_up_logging
+from raftd.serving.process.logs import set_level, set_up_logging
 from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[4]
@@ -26,13 +26,13 @@ pytestmark = pytest.mark.processes
 
 PROGRAM = """
 import sys
-from raftd.shared.process import daemon
+from raftd.serving.process import daemon
 
 import structlog
 import trio
 from dataclasses import dataclass
 from raftd.shared.settings.configuration import Configuration, choice, option
-from raftd.shared.transport.server.listener import listen
+from raftd.serving.transport.listener import listen
 
 DEEDS = "serve return fail refuse group bug stick shield drain linger ail listen".split()
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import structlog
 
-from raftd.shared.process.journald import JournalLogger, datagram, entry, writes_to_journal
+from raftd.serving.process.journald import JournalLogger, datagram, entry, writes_to_journal
 
 
 def parsed(sent: bytes) -> dict[str, str]:

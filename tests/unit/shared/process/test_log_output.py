@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
-from raftd.shared.process import log_output
-from raftd.shared.process.log_output import LogOutput
+from raftd.serving.process import log_output
+from raftd.serving.process.log_output import LogOutput
 from tests.support.waiting import BOUND_S
 
 

@@ -6,7 +6,7 @@ import pytest
 import structlog
 import trio
 
-from raftd.shared.process import loop_monitor
+from raftd.serving.process import loop_monitor
 from raftd.shared.tasks import polling
 from raftd.shared.tasks.steps import long_steps
 

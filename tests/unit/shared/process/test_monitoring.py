@@ -9,11 +9,11 @@ import trio
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as open_metrics
 from prometheus_client.parser import text_string_to_metric_families as classic
 
+from raftd.serving.process.metrics import counter, counters, gauge, histogram
+from raftd.serving.process.monitoring import Check, Monitoring, Page
+from raftd.serving.transport.listener import AddressInUse
 from raftd.shared import errors
-from raftd.shared.process.histogram import Histogram
-from raftd.shared.process.metrics import counter, counters, gauge, histogram
-from raftd.shared.process.monitoring import Check, Monitoring, Page
-from raftd.shared.transport.server.listener import AddressInUse
+from raftd.shared.histogram import Histogram
 from tests.support.http import get
 from tests.support.waiting import BOUND_S
 
@@ -87,7 +87,7 @@ async def test_health_matches_etcd() -> None:
 
 
 async def test_a_check_that_does_not_end_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.shared.process.monitoring.CHECK_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("raftd.serving.process.monitoring.CHECK_TIMEOUT_S", 0.01)
     async with serving({"one": slow}, {}) as address:
         answer = await get(address, "/livez")
         assert (answer.status, answer.text) == (503, "[-]one failed: no answer within 0.01 s\n")
@@ -117,7 +117,7 @@ async def test_only_probes_and_metrics_are_served_beyond_loopback(monkeypatch, i
     async def body() -> bytes:
         return b"a key"
 
-    monkeypatch.setattr("raftd.shared.process.monitoring.is_loopback", lambda host: is_local)
+    monkeypatch.setattr("raftd.serving.process.monitoring.is_loopback", lambda host: is_local)
     monitoring = Monitoring({"one": good}, {"one": good}, tuple, pages={"/status": Page("text/plain", body)})
     async with trio.open_nursery() as nursery:
         (address,) = await nursery.start(monitoring.serve, ["http://127.0.0.1:0"])
@@ -128,7 +128,7 @@ async def test_only_probes_and_metrics_are_served_beyond_loopback(monkeypatch, i
 
 
 async def test_too_many_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.shared.process.monitoring.MAX_MONITORING_REQUESTS", 0)
+    monkeypatch.setattr("raftd.serving.process.monitoring.MAX_MONITORING_REQUESTS", 0)
     async with serving({}, {}) as address:
         assert (await get(address, "/metrics")).status == 503
 

@@ -6,12 +6,12 @@ import sys
 import pytest
 import trio
 
+from raftd.serving.process import scheduling
 from raftd.shared.limits import CHECK_S
-from raftd.shared.process import scheduling
 
 PROGRAM = """
 import os
-from raftd.shared.process.scheduling import SHORT_SLICE_NS, set_time_slices
+from raftd.serving.process.scheduling import SHORT_SLICE_NS, set_time_slices
 
 os.sched_setscheduler(0, os.{policy}, os.sched_param(0))
 before = os.nice(3)

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from raftd.shared.process.ports import PortGuard
+from raftd.shared.ports import PortGuard
 from tests.support.waiting import BOUND_S
 
 NO_SERVER = "--endpoints={refusing} --dial-timeout=50ms --timeout=50ms"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import trio
 
-from raftd.shared.process.systemd import ServiceManager
+from raftd.serving.process.systemd import ServiceManager
 from tests.support.waiting import BOUND_S
 
 

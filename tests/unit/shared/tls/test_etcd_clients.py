@@ -10,9 +10,10 @@ import pytest
 import structlog
 from cryptography import x509
 
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.refusal_log import RefusalLog
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.identity import (
     CLIENT_ROLES,
@@ -24,7 +25,6 @@ from raftd.shared.tls.identity import (
 )
 from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles
-from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
 from tests.support.tls.certificates import SERVING
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority

@@ -11,6 +11,10 @@ import structlog
 import trio
 
 from clientctl.tools.certificates.authority import Authority
+from raftd.serving.tls import access_control as guard
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.method_roles import ALLOWED_ROLES
+from raftd.serving.tls.refusal_log import RefusalLog
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.client import ClientConnection
@@ -31,15 +35,11 @@ from raftd.shared.pb import (
     usage_pb2,
 )
 from raftd.shared.reasons import Reason
-from raftd.shared.tls import access_control as guard
 from raftd.shared.tls import steady_clock
-from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
 from raftd.shared.tls.loader import is_still_trusted
-from raftd.shared.tls.method_roles import ALLOWED_ROLES
-from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
 from raftd.shared.transport.sockets import detach_socket, handshake
@@ -144,7 +144,7 @@ async def test_a_revoked_client_keeps_no_connection(
     listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its address is in the log, even if it never calls anything."""
-    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.PING_INTERVAL_S", 0.01)
+    monkeypatch.setattr("raftd.serving.transport.grpc_server.PING_INTERVAL_S", 0.01)
     revoked = issue(listener.callers)
     assert listener.files.revoked is not None
     listener.files.revoked.write_bytes(list_pem(listener.callers, revoked))
@@ -363,7 +363,7 @@ async def test_open_streams_end_with_their_certificate(
                         listener.files.revoked.write_bytes(list_pem(listener.callers, alice))
                         await listener.certificates.reload()
                     else:
-                        monkeypatch.setattr("raftd.shared.tls.access_control.datetime", LaterClock)
+                        monkeypatch.setattr("raftd.serving.tls.access_control.datetime", LaterClock)
                         later = SimpleNamespace(now=lambda: LaterClock.now(UTC), follow=lambda: None)
                         monkeypatch.setattr(listener.certificates, "steady_time", later)
                         listener.certificates.changed.set()
@@ -459,7 +459,7 @@ def test_every_method_has_a_row() -> None:
 
 def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1000.0
-    monkeypatch.setattr("raftd.shared.tls.refusal_log.time.monotonic", lambda: now)
+    monkeypatch.setattr("raftd.serving.tls.refusal_log.time.monotonic", lambda: now)
     refusals = RefusalLog()
     with structlog.testing.capture_logs() as logs:
         for number in range(LOG_LINES + 5):

@@ -8,6 +8,8 @@ import pytest
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared.errors import NOT_FOUND, Status
 from raftd.shared.http2.connection import STREAM_WINDOW
 from raftd.shared.pb import peer_pb2, rpc_pb2
@@ -15,8 +17,6 @@ from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import STREAM_BYTES, STREAM_MESSAGES
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.waiting import BOUND_S, until

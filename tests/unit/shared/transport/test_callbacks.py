@@ -10,13 +10,13 @@ import pytest
 import trio
 import trio.testing
 
+from raftd.serving.transport.service import Service
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
-from raftd.shared.transport.service import Service
 from tests.support.waiting import BOUND_S
 from tests.unit.shared import service
 from tests.unit.shared.service import KV, REFUSAL, UNARY, Bug, Host

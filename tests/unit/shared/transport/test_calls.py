@@ -12,6 +12,9 @@ import trio
 import trio.testing
 from google.protobuf.descriptor import MethodDescriptor
 
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.listener import AddressInUse, CannotListen
+from raftd.serving.transport.service import Service
 from raftd.shared.errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
@@ -25,9 +28,6 @@ from raftd.shared.pb import kv_pb2, peer_pb2, rpc_pb2
 from raftd.shared.reasons import Reason
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.server.listener import AddressInUse, CannotListen
-from raftd.shared.transport.service import Service
 from tests.support.waiting import BOUND_S
 from tests.unit.shared.service import (
     BIDIRECTIONAL,

@@ -15,14 +15,14 @@ import trio
 import trio.testing
 from google.protobuf.descriptor import MethodDescriptor
 
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import Server, connect
 from raftd.shared.transport.options import LINK_OPTIONS
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from tests.support.waiting import BOUND_S, until
 from tests.unit.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call, hosting
 
@@ -143,7 +143,7 @@ async def test_a_client_that_does_not_read_cannot_keep_a_server_from_stopping() 
 
 async def test_a_client_that_says_nothing_cannot_keep_a_server_from_stopping(monkeypatch) -> None:
     """Browsers connect before they have anything to ask."""
-    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.SLOW_INTERVAL_S", math.inf)
+    monkeypatch.setattr("raftd.serving.transport.grpc_server.SLOW_INTERVAL_S", math.inf)
     async with hosting() as host, await trio.open_tcp_stream("127.0.0.1", host.port) as silent:
         async with connect(host.address, isolated=True) as channel:
             await call(channel, UNARY, b"do")  # so the first connection has been accepted, too
@@ -191,7 +191,7 @@ async def test_a_cancelled_start_leaves_no_server_behind() -> None:
 LEAVING = """
 import signal, sys, trio
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared.transport.client.connection import DialedConnection
 from tests.unit.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call
 
@@ -256,7 +256,7 @@ def test_a_process_leaves_quietly_whatever_is_open(how: str, status: int) -> Non
 UNFINISHED = """
 import trio
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
+from raftd.serving.transport.grpc_server import serve
 from tests.unit.shared.service import BIDIRECTIONAL, Host, batch
 
 contexts = []

@@ -6,9 +6,9 @@ import socket
 import pytest
 from structlog.testing import capture_logs
 
+from raftd.serving.transport import listener as listeners
+from raftd.serving.transport.descriptors import Priority, first_reserved, raise_soft_limit
 from raftd.shared import budgets as memory
-from raftd.shared.transport.server import listener as listeners
-from raftd.shared.transport.server.descriptors import Priority, first_reserved, raise_soft_limit
 
 UNLIMITED = resource.RLIM_INFINITY
 

@@ -8,14 +8,14 @@ import pytest
 import structlog.testing
 import trio
 
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.refusal_log import RefusalLog
+from raftd.serving.transport import grpc_server
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.outcomes import Outcome
-from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.identity import Role
-from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server import grpc_server
 from tests.support.http import get
 from tests.support.tls.certificates import issue, period
 from tests.support.tls.listener import Listener
@@ -93,7 +93,7 @@ async def test_a_page_that_is_no_http():
 
 async def test_a_silent_client_is_cut_off(monkeypatch):
     """Likewise a client that sends its first bytes too slowly, or only some of them."""
-    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.SLOW_INTERVAL_S", 0.05)
+    monkeypatch.setattr("raftd.serving.transport.grpc_server.SLOW_INTERVAL_S", 0.05)
     async with hosting() as host:
         for said in (b"", b"P", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GE"):
             stream = await trio.open_tcp_stream("127.0.0.1", host.port)

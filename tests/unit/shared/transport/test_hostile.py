@@ -110,7 +110,7 @@ async def test_a_client_process_that_is_killed_in_mid_call_cancels_its_handlers(
 SERVER = """
 import trio
 from tests.unit.shared.service import Host
-from raftd.shared.transport.server.grpc_server import serve
+from raftd.serving.transport.grpc_server import serve
 
 async def main():
     async with trio.open_nursery() as nursery:

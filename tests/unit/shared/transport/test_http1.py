@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 import trio
 
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared.http2.chunks import Chunks
-from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.sockets import Socket
 from tests.support.waiting import BOUND_S
 

@@ -5,7 +5,9 @@ import weakref
 
 import trio
 
-from raftd.shared.admission.unsent import UnsentBytes
+from raftd.serving.admission.unsent import UnsentBytes
+from raftd.serving.transport.grpc_server import serve
+from raftd.serving.transport.service import Service
 from raftd.shared.http2.chunks import Chunks
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.connection import FRAME_BYTES
@@ -15,8 +17,6 @@ from raftd.shared.http2.server import ServerConnection
 from raftd.shared.transport import write_coalescing
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
-from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service
 from tests.support.waiting import BOUND_S
 from tests.unit.http2.wire import split
 from tests.unit.shared.service import KV

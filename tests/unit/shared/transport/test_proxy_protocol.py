@@ -9,12 +9,12 @@ import pytest
 import trio
 import trio.testing
 
+from raftd.serving.tls.access_control import Guard
+from raftd.serving.tls.refusal_log import RefusalLog
+from raftd.serving.transport import grpc_server
+from raftd.serving.transport.balancer import Balancer
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.settings.networks import parse_networks
-from raftd.shared.tls.access_control import Guard
-from raftd.shared.tls.refusal_log import RefusalLog
-from raftd.shared.transport.server import grpc_server
-from raftd.shared.transport.server.balancer import Balancer
 from tests.support import http
 from tests.support.waiting import BOUND_S
 

@@ -7,11 +7,11 @@ from functools import partial
 import pytest
 import trio
 
+from raftd.serving.transport import connection
+from raftd.serving.transport.grpc_server import serve
 from raftd.shared.budgets import STALL_S
 from raftd.shared.http2 import frames
 from raftd.shared.http2.grpc import request_block
-from raftd.shared.transport.server import connection
-from raftd.shared.transport.server.grpc_server import serve
 from tests.support.waiting import let_pass
 from tests.unit.http2.wire import SETTINGS, data, headers, message, split
 from tests.unit.shared.service import Host

@@ -11,8 +11,8 @@ import trio
 from trio.testing import assert_checkpoints, assert_no_checkpoints
 
 from clientctl.tools.certificates.authority import Authority
+from raftd.serving.transport.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.tls.contexts import client_context, server_context
-from raftd.shared.transport.server.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.transport.sockets import Socket, handshake
 from raftd.shared.transport.tls import TlsSession
 from tests.support.tls.certificates import issue, period

@@ -6,9 +6,9 @@ import pytest
 import trio
 import trio.testing
 
-from raftd.shared.admission.unsent import Backlog
+from raftd.serving.admission.unsent import Backlog
+from raftd.serving.frontend.outbox import Outbox
 from raftd.shared.errors import Status
-from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.limits import WATCH_SEND_BYTES
 from raftd.shared.outcomes import Outcome
 from raftd.shared.transport.stream import MessageStream, StreamEnded

@@ -1,0 +1,1 @@
+"""What nodes and proxies both run, and no client needs."""

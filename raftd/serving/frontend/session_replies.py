@@ -1,0 +1,163 @@
+"""The server side of a session stream: batches results and sends them to one client."""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from raftd.serving.admission.batches import StreamMeter
+from raftd.serving.admission.unsent import Backlog, Holder
+from raftd.shared import budgets
+from raftd.shared.errors import Status
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.shared.pb.session_pb2 import NotLeader, Reply
+from raftd.shared.session.limits import SERVER_LIMITS
+from raftd.shared.session.messages import ReadResult, Result, Written, encode_reply
+from raftd.shared.transport.stream import MessageStream, StreamEnded
+
+RESULT_OVERHEAD_BYTES: Final = 64
+"""The memory overhead of a result, beyond its body and text."""
+
+
+_Contents = tuple[list[Result], list[ReadResult], NotLeader | None, list[Written]]
+"""The contents of one message, in the order of the arguments of `encode_reply`."""
+BACKLOG_BYTES_MAX: Final = budgets.CACHE_BYTES // 4
+"""The replies that may wait for one session stream. Like every queue, it shrinks with the server's memory."""
+
+
+class Replies:
+    """The unsent results of one stream. They are batched into messages, and count for `holder` until they are
+    sent. `meter` is told of each.
+
+    The owner runs `run` as a task, and calls `send_now` or `send_soon` after adding results. `on_sent` is
+    called after each message is sent.
+    """
+
+    def __init__(
+        self,
+        stream: MessageStream,
+        holder: Holder | None,
+        meter: StreamMeter | None,
+        on_sent: Callable[[], None],
+    ) -> None:
+        self.backlog = Backlog(holder, BACKLOG_BYTES_MAX)
+        self.meter = meter
+        self.complete: Callable[[Reply], None] | None = None
+        """Adds further fields to each message, just before it is sent."""
+        self._stream = stream
+        self._on_sent = on_sent
+        self._results: list[Result] = []
+        self._written: list[Written] = []
+        self._read_results: list[ReadResult] = []
+        self._not_leader: NotLeader | None = None
+        self._open_bytes = 0
+        """The size of the message that is being built."""
+        self._full: deque[tuple[_Contents, int]] = deque()
+        """Completed messages and their sizes."""
+        self._due = trio.Event()
+
+    @property
+    def is_due(self) -> bool:
+        """True if a send by `run` is already scheduled."""
+        return self._due.is_set()
+
+    def add_results(self, results: Sequence[Result], header_bytes: int = 0) -> None:
+        """Add results of commands; `header_bytes` of each body are shared by all of them."""
+        if self.meter is not None:
+            self.meter.on_results(results)
+        self._results += results
+        overhead_bytes = RESULT_OVERHEAD_BYTES - header_bytes
+        self._on_added(sum([overhead_bytes + len(body) + len(text) for _, _, _, text, body, _ in results]))
+
+    def add_written(self, written: Written) -> None:
+        if self.meter is not None:
+            self.meter.on_written(written)
+        self._written.append(written)
+        self._on_added(RESULT_OVERHEAD_BYTES + written.size_bytes)
+
+    def add_read_results(self, results: Sequence[ReadResult]) -> None:
+        if self.meter is not None:
+            self.meter.on_read_results(results)
+        sizes = [RESULT_OVERHEAD_BYTES + len(body) + len(text) for _, _, text, body in results]
+        if sum(sizes) <= SERVER_LIMITS.message_bytes_max:
+            self._read_results += results
+            self._on_added(sum(sizes))
+            return
+        for result, size_bytes in zip(results, sizes, strict=True):
+            self._read_results.append(result)
+            self._on_added(size_bytes)
+
+    def set_not_leader(self, not_leader: NotLeader) -> None:
+        """Notify the client that this node is not the leader, and that it should resend its commands."""
+        if self.meter is not None:
+            self.meter.drop_commands()
+        self._not_leader = not_leader
+        self._on_added(RESULT_OVERHEAD_BYTES)
+
+    def send_now(self) -> None:
+        """Send the buffered results now. If earlier messages are queued or the stream is busy, leave it to
+        `run`."""
+        if self._full or not self._open_bytes or not self._stream.is_writable():
+            self._due.set()
+            return
+        self._close_message()
+        contents, size_bytes = self._full.popleft()
+        with suppress(StreamEnded, Status):  # the receiving task gets the same error
+            self._stream.offer(self._encode(contents))
+        self._release(size_bytes)
+
+    def send_soon(self) -> None:
+        """Schedule `run` to send whatever is buffered when it next runs."""
+        self._due.set()
+
+    async def run(self) -> None:
+        """Send what `send_now` could not, until cancelled."""
+        while True:
+            await self._due.wait()
+            self._due = trio.Event()
+            while self._full or self._open_bytes:
+                if not self._full:
+                    self._close_message()
+                contents, size_bytes = self._full[0]  # it stays there, or `send_now` could overtake it
+                reply = self._encode(contents)
+                if size_bytes > LARGE_MESSAGE_BYTES_MAX:
+                    await trio.lowlevel.checkpoint()  # packing and sending each copy it twice
+                await self._stream.send(reply)
+                self._full.popleft()
+                del contents, reply  # it may be large, and the client slow
+                await self._stream.idle()
+                self._release(size_bytes)
+
+    def drop(self) -> None:
+        """Release the unsent results and the batches in flight after the stream has ended."""
+        self.backlog.close()
+        if self.meter is not None:
+            self.meter.close()
+            self.meter = None
+
+    def _encode(self, contents: _Contents) -> Reply:
+        reply = encode_reply(*contents)
+        if self.complete is not None:
+            self.complete(reply)
+        return reply
+
+    def _on_added(self, size_bytes: int) -> None:
+        self._open_bytes += size_bytes
+        self.backlog.add(size_bytes)
+        if (
+            self._open_bytes > SERVER_LIMITS.message_bytes_max
+            or len(self._results) + len(self._read_results) >= SERVER_LIMITS.message_operations_max
+        ):
+            self._close_message()
+
+    def _close_message(self) -> None:
+        contents = self._results, self._read_results, self._not_leader, self._written
+        self._full.append((contents, self._open_bytes))
+        self._results, self._read_results, self._not_leader, self._written = [], [], None, []
+        self._open_bytes = 0
+
+    def _release(self, size_bytes: int) -> None:
+        self.backlog.add(-size_bytes)
+        self._on_sent()

@@ -1,0 +1,307 @@
+"""Certificate-based access control for one listener, checked once per call or stream before its handler runs.
+
+The caller is identified by the connection's certificate, never by metadata or an address. Only a proxy may
+name a client on whose behalf it calls, and that client is checked as well. Every refusal is logged with its
+reason. If the listener's own certificate has no identity, clients need none either, as with etcd.
+
+A server certificate that accidentally lacks an identity thus admits all clients of its authority, and the log
+says so. Revocation is checked here and not in the handshake, so that the client learns the reason, and an
+overdue list locks nobody out. Clients do not notice a revoked server.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import lru_cache, partial
+from typing import Final, Self
+
+from raftd.serving.tls.etcd_peers import PeerRules
+from raftd.serving.tls.method_roles import ALLOWED_ROLES, admin_needed
+from raftd.serving.tls.refusal_log import RefusalLog
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.limits import CACHE_ENTRIES
+from raftd.shared.log import get_logger
+from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import Reason
+from raftd.shared.settings.networks import Networks, allows
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import (
+    CLIENT_ROLES,
+    IDENTITY_METADATA,
+    USER_METADATA,
+    Identity,
+    NoIdentity,
+    Role,
+    claimed_client,
+)
+from raftd.shared.tls.limits import RECONNECT_BEFORE_EXPIRY_S
+from raftd.shared.tls.loader import (
+    PARSE_ERRORS,
+    Serial,
+    common_name_of,
+    identity_of,
+    is_still_trusted,
+    parse_certificate,
+    serial_of,
+    validity_error,
+)
+from raftd.shared.tls.reloader import Certificates
+
+log = get_logger()
+
+Metadata = Sequence[tuple[str, str | bytes]]
+
+_LONG_AGO: Final = datetime.fromtimestamp(0, UTC)
+_ANY_CLIENT: Final = Identity("", Role.ETCD_CLIENT, "")
+
+
+_UNTRUSTED: Final = "its authority may no longer be trusted; reconnect"
+
+
+class VerifiedCertificate(bytes):
+    """A client's certificate in PEM, with the `authorities` that its connection's handshake has trusted."""
+
+    authorities: bytes | None
+
+    def __new__(cls, pem: bytes, authorities: bytes | None) -> Self:
+        certificate = super().__new__(cls, pem)
+        certificate.authorities = authorities
+        return certificate
+
+
+@dataclass(frozen=True, slots=True)
+class _Certificate:
+    """A parsed certificate. If `identity` is None, `problem` says why."""
+
+    identity: Identity | None
+    problem: str
+    serial: Serial
+    not_before: datetime
+    not_after: datetime
+
+
+class Guard:
+    """The access control of one listener. `roles` are the roles that it admits, and `listener` is its name in
+    the log. `certificates` is None for plaintext, where callers are anonymous and may call everything. If
+    there are plaintext `networks`, such a listener admits connections only from them and from loopback.
+
+    The other arguments apply if the listener's own certificate has no identity: `cluster` is the cluster that
+    callers' identities must name, if known, and with `names_users` the common name is a user name. With
+    `peer_rules`, a caller without an identity is a member, if it passes them, instead of a client.
+    """
+
+    def __init__(
+        self,
+        listener: str,
+        certificates: Certificates | None,
+        roles: Iterable[Role],
+        refusals: RefusalLog,
+        *,
+        cluster: str = "",
+        names_users: bool = False,
+        peer_rules: PeerRules | None = None,
+        networks: Networks = (),
+    ) -> None:
+        self.certificates = certificates
+        own = None if certificates is None else certificates.material
+        self._needs_identity = own is not None and own.identity is not None
+        self._needs_certificates = own is not None and own.credentials.authorities is not None
+        names_users = names_users or self._needs_identity
+        self._peer_rules = None if self._needs_identity else peer_rules
+        unnamed = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
+        read = partial(
+            _read,
+            needs_identity=self._needs_identity,
+            # An authority that writes URIs may not restrict common names.
+            needs_uri=own is not None and own.has_identity_uri,
+            names_users=names_users,
+            unnamed=unnamed,
+        )
+        self._read = lru_cache(CACHE_ENTRIES)(read)
+        self._cluster = cluster
+        self._networks = networks if certificates is None else ()
+        self._listener = listener
+        self._roles = frozenset(roles)
+        self._refusals = refusals
+
+    def warn_if_unrestricted(self) -> None:
+        """Log a warning if clients have full access without an administrator's certificate."""
+        if self.certificates is None or self._needs_identity:
+            return
+        who = "all with a certificate of --trusted-ca-file" if self._needs_certificates else "all"
+        log.warning("clients may do everything while authentication is off", clients=who)
+
+    def admits_address(self, host: str, *, is_balanced: bool = False) -> bool:
+        """True if a TCP connection from this IP address may be served. Logs a refusal."""
+        # Without networks, a plaintext port is on loopback, which other machines reach only by a balancer.
+        is_restricted = self._networks or (is_balanced and self.certificates is None)
+        if not is_restricted or allows(self._networks, host):
+            return True
+        self.refused_connection("it is not in --plaintext-networks", host)
+        return False
+
+    def admit(self, path: str, certificate: bytes, metadata: Metadata) -> Identity | None:
+        """Check a call, and return the identity that it is made for; None in plaintext and for a member
+        without one. `certificate` is the caller's, in PEM. Raises Status."""
+        claimed, user = None, ""
+        for key, value in metadata:  # a generator would take a microsecond longer
+            if key == IDENTITY_METADATA:
+                claimed = value
+            elif key == USER_METADATA:
+                user = str(value)
+        if self.certificates is None:
+            if claimed is not None:
+                raise self._refuse(path, "an identity is claimed without a certificate", claimed=claimed)
+            return None
+        subject = _ANY_CLIENT
+        # Without client certificates, a proxy cannot identify itself either, and is an ordinary client.
+        if self._needs_certificates:
+            caller = self._verified_identity(path, certificate, self.certificates)
+            subject = caller if claimed is None else self._forwarded_identity(path, caller, claimed, user)
+        if subject.role not in ALLOWED_ROLES.get(path, ()):
+            refusal = self._refuse(path, "the role may not call this method", subject)
+            raise admin_needed(subject.role) if Role.ADMIN in ALLOWED_ROLES.get(path, ()) else refusal
+        # The common name of an ordinary peer certificate need not be its member's name.
+        return None if subject.role is Role.NODE and not subject.cluster else subject
+
+    async def peer_objection(self, certificate: bytes, host: str) -> str:
+        """Return why a new connection from `host` breaks the `peer_rules`; empty if it does not."""
+        if self._peer_rules is None:
+            return ""
+        return self._read(certificate).problem or await self._peer_rules.objection(certificate, host)
+
+    def why_not(self, certificate: bytes) -> str:
+        """Return why a certificate that was admitted is no longer valid; empty if it still is."""
+        if self.certificates is None or not self._needs_certificates:
+            return ""
+        return self._objection(certificate, self._read(certificate), self.certificates)
+
+    def verified(self, certificate: bytes, credentials: TlsCredentials) -> bytes:
+        """Return what stands for a connection's certificate in the other methods, after a handshake with
+        these credentials."""
+        return VerifiedCertificate(certificate, credentials.authorities)
+
+    def has_lost_trust(self, certificate: bytes) -> bool:
+        """True if an authority that may have vouched for this certificate has been removed since."""
+        if self.certificates is None or not isinstance(certificate, VerifiedCertificate):
+            return False
+        former, present = certificate.authorities, self.certificates.material.credentials.authorities
+        return former != present and not _is_still_trusted(certificate, former or b"", present or b"")
+
+    def identity_in(self, certificate: bytes) -> Identity | None:
+        """Return the identity in a certificate that TLS has verified, whether or not it is admitted."""
+        return self._read(certificate).identity if certificate else None
+
+    def expires_soon(self, certificate: bytes) -> bool:
+        """True if an admitted certificate is still valid, but only for a few more seconds."""
+        if self.certificates is None or not self._needs_certificates:
+            return False
+        now = min(datetime.now(UTC), self.certificates.steady_time.now())
+        return 0 <= (self._read(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
+
+    def _objection(self, certificate: bytes, held: _Certificate, own: Certificates) -> str:
+        reason = held.problem or validity_error(held.not_before, held.not_after, datetime.now(UTC))
+        if reason and not held.problem:
+            reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
+        if not reason and _is_revoked(held, own):
+            return "it is revoked"
+        return reason or (_UNTRUSTED if self.has_lost_trust(certificate) else "")
+
+    def expelled(self, path: str, certificate: bytes, reason: str) -> Status:
+        """Log the refusal of a stream's certificate, which was valid earlier, and return the status to end it
+        with."""
+        status = self._refuse_certificate(path, reason, certificate)
+        # A client may retry what is unavailable, so it must not take a write in flight for undone.
+        return status.with_outcome(None) if status.code == errors.UNAVAILABLE else status
+
+    def refused_connection(self, reason: str, peer: str) -> None:
+        """Count and log a connection from `peer` that cannot be served."""
+        self._refusals.report("connection refused", listener=self._listener, peer=peer, reason=reason)
+
+    def on_handshake_failed(self, reason: str, peer: str) -> None:
+        """Count and log a client at `peer` whose certificate or TLS handshake was rejected."""
+        self._refusals.report("TLS handshake failed", listener=self._listener, peer=peer, reason=reason)
+
+    def _verified_identity(self, path: str, certificate: bytes, own: Certificates) -> Identity:
+        held = self._read(certificate)
+        identity = held.identity
+        if reason := self._objection(certificate, held, own):
+            raise self._refuse_certificate(path, reason, certificate)
+        assert identity is not None, "or it has a problem"
+        me = own.material.identity
+        cluster = self._cluster if me is None else me.cluster
+        if identity.cluster != cluster and cluster and identity.cluster:
+            raise self._refuse_certificate(path, f"it is for another cluster, not {cluster}", certificate)
+        if identity.role not in self._roles:
+            wanted = ", ".join(sorted(self._roles))
+            raise self._refuse_certificate(path, f"wrong role, allowed here: {wanted}", certificate)
+        return identity
+
+    def _forwarded_identity(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
+        if caller.role is not Role.PROXY:
+            raise self._refuse(path, "only a proxy may forward a client's identity", caller, claimed=claimed)
+        try:
+            identity = claimed_client(claimed if isinstance(claimed, str) else repr(claimed), user)
+        except ValueError as error:
+            raise self._refuse(path, str(error), caller, claimed=claimed) from None
+        is_ours = identity.cluster == caller.cluster or identity.role is Role.ETCD_CLIENT
+        if not is_ours or identity.role not in CLIENT_ROLES:
+            raise self._refuse(path, "a proxy calls for clients of its cluster", caller, claimed=claimed)
+        return identity
+
+    def _refuse(self, path: str, reason: str, identity: Identity | None = None, **more: object) -> Status:
+        self._report(path, reason, identity, **more)
+        return errors.PERMISSION_DENIED_ERROR.not_done()
+
+    def _refuse_certificate(self, path: str, objection: str, certificate: bytes) -> Status:
+        held = self._read(certificate)
+        self._report(path, f"certificate: {objection}", held.identity)
+        if self.has_lost_trust(certificate):  # a new handshake decides, so clients should retry
+            return Status(errors.UNAVAILABLE, f"the certificate: {objection}", Outcome.NOT_DONE)
+        is_revoked = self.certificates is not None and _is_revoked(held, self.certificates)
+        reason = Reason.CERTIFICATE_REVOKED if is_revoked else Reason.CERTIFICATE_REFUSED
+        return Status(
+            errors.UNAUTHENTICATED, f"the certificate: {objection}", Outcome.NOT_DONE, reason=reason
+        )
+
+    def _report(self, path: str, reason: str, identity: Identity | None, **more: object) -> None:
+        fields = {**more, "listener": self._listener, "method": path, "reason": reason}
+        if identity is not None:
+            fields["identity"] = str(identity)
+        self._refusals.report("call refused", **fields)
+
+
+_is_still_trusted: Final = lru_cache(CACHE_ENTRIES)(is_still_trusted)
+
+
+def _is_revoked(held: _Certificate, own: Certificates) -> bool:
+    return held.serial in own.material.revocations.serials
+
+
+def _read(
+    pem: bytes, *, needs_identity: bool, needs_uri: bool, names_users: bool, unnamed: Role
+) -> _Certificate:
+    try:
+        certificate = parse_certificate(pem)
+        _ = certificate.subject, certificate.issuer, certificate.extensions
+    except PARSE_ERRORS as error:  # OpenSSL has accepted it, but is more lenient
+        return _Certificate(None, f"it is malformed ({error}); reissue it", (b"", 0), _LONG_AGO, _LONG_AGO)
+    identity, problem = None, ""
+    try:
+        identity = identity_of(certificate, needs_uri=needs_uri)
+    except ValueError as error:
+        if needs_identity or not isinstance(error, NoIdentity):
+            problem = str(error)
+        else:
+            identity = Identity("", unnamed, common_name_of(certificate))
+    # A proxy or a node is never a user, whatever its common name.
+    if identity is not None and identity.role in CLIENT_ROLES and names_users:
+        identity = replace(identity, user=common_name_of(certificate))
+    return _Certificate(
+        identity,
+        problem,
+        serial_of(certificate),
+        certificate.not_valid_before_utc,
+        certificate.not_valid_after_utc,
+    )

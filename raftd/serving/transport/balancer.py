@@ -1,0 +1,49 @@
+"""The load balancer in front of a port, and the clients that have come through it.
+
+A connection's source decides whether it has a PROXY header: NGINX connects from 127.0.79.0/24 when it sends
+one. So a proxyd serves both configurations during an upgrade, and never takes a client's header for NGINX's.
+"""
+
+import trio
+
+from raftd.serving.transport.connection import ServedConnection
+from raftd.serving.transport.http1 import Http1Connection
+from raftd.shared.settings.networks import Networks, contains
+
+
+class Balancer:
+    """Each connection from `networks` must begin with a PROXY header, and no other may. If the header were
+    optional, the clients of a balancer that sends none could send their own."""
+
+    def __init__(self, networks: Networks = ()) -> None:
+        self.networks = networks
+        self._opened_at: dict[ServedConnection | Http1Connection, float] = {}
+
+    @property
+    def connections(self) -> int:
+        """How many are open, apart from those whose clients have been asked to move."""
+        return len(self._opened_at)
+
+    def is_at(self, host: str) -> bool:
+        return bool(self.networks) and contains(self.networks, host)
+
+    def on_opened(self, connection: ServedConnection | Http1Connection) -> None:
+        self._opened_at[connection] = trio.current_time()
+
+    def on_closed(self, connection: ServedConnection | Http1Connection) -> None:
+        self._opened_at.pop(connection, None)
+
+    def hand_back(self, count: int, opened_before: float) -> set[str]:
+        """Ask the clients of up to `count` connections to make their next calls on new ones, for which the
+        balancer chooses a server again. No call ends for that. Returns their peers."""
+        movable = [
+            connection
+            for connection, opened_at in self._opened_at.items()
+            if opened_at < opened_before and connection.can_move
+        ]
+        # Evenly spaced, because neighbours tend to be of one program, and equally busy.
+        chosen = movable[:: max(1, len(movable) // count)][:count]
+        for connection in chosen:
+            self.on_closed(connection)
+            connection.ask_to_move()
+        return {connection.peer for connection in chosen}
