@@ -52,6 +52,7 @@ from clientctl.handles.suspensions import Moment
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
+from clientctl.recipes.due_times import Times
 from clientctl.recipes.held_keys import HeldKeys
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.queue.dispatcher import JobDispatchers
@@ -77,7 +78,7 @@ from clientctl.requests import (
     txn_request,
     watch_request,
 )
-from clientctl.schedule import Schedule, Times
+from clientctl.schedule import Schedule
 from clientctl.semaphore import Semaphore
 from clientctl.tls import Tls
 from clientctl.watch import Watch

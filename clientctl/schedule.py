@@ -22,7 +22,7 @@ from clientctl.handles.program_code import log
 from clientctl.handles.waits import Reader
 from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.due_times import Times as Times
+from clientctl.recipes.due_times import Times
 from clientctl.requests import compare, put_request
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.lineage import differ

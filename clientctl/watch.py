@@ -9,9 +9,7 @@ import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.config import WatchLimits
-from clientctl.connection.subscription import WATCH_CLOSED, Subscription
-from clientctl.connection.subscription import Stage as Stage
-from clientctl.connection.subscription import WatchStream as WatchStream
+from clientctl.connection.subscription import WATCH_CLOSED, Stage, Subscription, WatchStream
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.handles.blocks import OpenBlocks
 from clientctl.handles.dropping import close_when_dropped

@@ -3,9 +3,10 @@
 It uses etcd's API with the caller's credentials, so it can read and change only what the caller may.
 """
 
+from clientctl.arguments.durations import Duration
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
-from clientctl.keys import Duration, Keys
+from clientctl.keys import Keys
 from clientctl.undelete import Parts, Scope, Selection, take_back_part
 from raftd.serving.frontend.kv import KV
 from raftd.serving.transport.local_calls import invoke

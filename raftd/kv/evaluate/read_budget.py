@@ -9,7 +9,7 @@ import math
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from raftd.kv.evaluate.operations import Compare, Operation
 from raftd.kv.limits import Limits
@@ -21,6 +21,8 @@ from raftd.shared.bulk import give_way
 from raftd.shared.errors import TOO_MUCH_TO_READ
 from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
+
+_ALL_VALUES: Final = math.inf
 
 
 class ReadBudget:
@@ -41,7 +43,8 @@ class ReadBudget:
         """The size of key and value for each key that the transaction has put."""
         self._put_in_order: list[bytes] = []
         self._put_bytes = 0
-        self._deleted = 0.0
+        self._deleted_keys = 0
+        self._has_deleted_range = False
 
     def compare(self, compare: Compare) -> None:
         self._charge_scan(compare.key, compare.range_end)
@@ -50,7 +53,9 @@ class ReadBudget:
         """Charge for a range whose revision is known to be readable."""
         values = values_read(request)
         self._charge_puts(interval(request.key, request.range_end), request.key, values)
-        self._charge_scan(request.key, request.range_end, request.revision, values and values + self._deleted)
+        if values:
+            values = _ALL_VALUES if self._has_deleted_range else values + self._deleted_keys
+        self._charge_scan(request.key, request.range_end, request.revision, values)
 
     def put(self, request: Operation) -> None:
         if request.prev_kv or request.ignore_value or request.ignore_lease:
@@ -63,19 +68,22 @@ class ReadBudget:
     def delete_range(self, request: Operation) -> None:
         """Charge for a delete's reply, and for a second range delete, which may scan the same rows again. The
         rows that it removes are free, because each is removed only once."""
-        if request.prev_kv or (request.range_end and self._deleted == math.inf):
-            values = math.inf if request.prev_kv else 0
+        if request.prev_kv or (request.range_end and self._has_deleted_range):
+            values = _ALL_VALUES if request.prev_kv else 0
             self._charge_scan(
                 request.key, request.range_end, values=values, row_bytes=self._limits.read_row_bytes
             )
-        self._deleted += math.inf if request.range_end else 1
+        if request.range_end:
+            self._has_deleted_range = True
+        else:
+            self._deleted_keys += 1
 
     def _charge_scan(
         self,
         key: bytes,
         range_end: bytes,
         revision: int = 0,
-        values: float = math.inf,
+        values: float = _ALL_VALUES,
         row_bytes: int | None = None,
     ) -> None:
         row_bytes = row_bytes or self._row_bytes

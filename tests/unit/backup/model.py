@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import google_crc32c
 import trio
 
+from clientctl.connection.subscription import Stage
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.tools.backup.config import Policy
 from clientctl.tools.backup.errors import Damaged
@@ -17,7 +18,6 @@ from clientctl.tools.backup.snapshot_file import lease_rows, rows_of, write_snap
 from clientctl.tools.backup.uploader import Uploader
 from clientctl.tools.backup.uploader.context import FAILURES
 from clientctl.tools.backup.uploader.status import Status
-from clientctl.watch import Stage
 from raftd.shared import errors
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
 from raftd.shared.pb import auth_pb2, rpc_pb2

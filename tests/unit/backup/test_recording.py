@@ -6,13 +6,13 @@ from itertools import pairwise
 import pytest
 import trio
 
+from clientctl.connection.subscription import Stage
 from clientctl.errors import HistoryForked, InvalidRequest, NotDone
 from clientctl.tools.backup import config
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.errors import OtherCluster, StorageError, VolumeFull
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, Segment, TimelineId
 from clientctl.tools.backup.uploader.chain import Chain
-from clientctl.watch import Stage
 from raftd.shared import errors
 from tests.support.backup.uploading import problems
 from tests.unit.backup.model import SETTLED_S, ModelBackup, ModelCluster

@@ -12,10 +12,10 @@ import pytest
 
 from clientctl import etcd3
 from clientctl.config import WatchLimits
+from clientctl.connection.subscription import Stage
 from clientctl.etcd3.events import DeleteEvent, PutEvent
 from clientctl.etcd3.exceptions import ConnectionFailedError, RevisionCompactedError, WatchTimedOut
 from clientctl.etcd3.watch import WatchResponse
-from clientctl.watch import Stage
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S
 

@@ -14,7 +14,7 @@ import trio
 from clientctl import aio, schedule, sync
 from clientctl.client import Client
 from clientctl.errors import NotDone, OutcomeUnknown
-from clientctl.schedule import Times
+from clientctl.recipes.due_times import Times
 from raftd.testing import Cluster
 from tests.support.interruptions import at_line
 from tests.support.waiting import BOUND_S

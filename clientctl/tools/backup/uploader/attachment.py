@@ -1,6 +1,7 @@
 """Finds the timeline that a cluster continues: gathers the evidence, lets `choose` decide, and acts."""
 
 from dataclasses import dataclass
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
@@ -156,18 +157,9 @@ class Attachment:
         namesakes = [timeline for timeline in timelines if timeline.id.cluster_id == source.cluster_id]
         known = self.timeline if source is self._source else None
         is_starting = self.timeline is None
-
-        def preference(timeline: Timeline) -> tuple[object, ...]:
-            # All uploaders of a cluster prefer the same live timeline.
-            return timeline.is_live * timeline.id.number, timeline.id == known, timeline.recency
-
-        def is_ours(mark: Mark) -> bool:
-            # The timeline of an idle clone is a prefix of ours, but it never catches up.
-            is_current = is_starting or mark.revision >= revision
-            return is_current and mark.members in ("", context.presence.members)
-
+        is_ours = partial(self._may_be_own, revision)
         is_in_doubt, clone = False, None
-        for timeline in sorted(namesakes, key=preference, reverse=True):
+        for timeline in sorted(namesakes, key=partial(_preference, known), reverse=True):
             if timeline.reached <= revision:
                 is_certain = timeline.id == known or bool(source.lineage and timeline.origin)
                 found = await self._examine(source, timeline, is_certain)
@@ -185,6 +177,12 @@ class Attachment:
                 if await is_of_clone(context, timeline.id, lambda mark: False):
                     return Evidence(clone=timeline)
         return Evidence(is_in_doubt=is_in_doubt, clone=clone)
+
+    def _may_be_own(self, revision: int, mark: Mark) -> bool:
+        """True if this may be the mark of another uploader of our cluster, which is at `revision`."""
+        # The timeline of an idle clone is a prefix of ours, but it never catches up.
+        is_current = self.timeline is None or mark.revision >= revision
+        return is_current and mark.members in ("", self._context.presence.members)
 
     async def _examine(self, source: Source, timeline: Timeline, is_certain: bool) -> Evidence:
         """With `is_certain`, the timeline is the cluster's unless it is proven not to be."""
@@ -246,6 +244,12 @@ def twins_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
     """Return the later live timelines with the same cluster id. Two uploaders may each have begun one."""
     live = {mark.timeline for mark in marks if mark.is_live}
     return {other for other in live if other.cluster_id == timeline.cluster_id and other > timeline}
+
+
+def _preference(known: TimelineId | None, timeline: Timeline) -> tuple[object, ...]:
+    """All uploaders of a cluster prefer the same live timeline, then the one that they know, then the
+    newest."""
+    return timeline.is_live * timeline.id.number, timeline.id == known, timeline.recency
 
 
 def _read_tip(repository: Repository, timeline: Timeline) -> Tip:

@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from typing import Self
 
 from clientctl.client import Client
+from clientctl.connection.subscription import Stage
 from clientctl.tools.backup.errors import Diverged, Replaced
 from clientctl.tools.backup.lineage import current_header, read_cluster
-from clientctl.watch import Stage, Watch
+from clientctl.watch import Watch
 from raftd.shared.lineage import Lineage
 from raftd.shared.pb.rpc_pb2 import ResponseHeader
 

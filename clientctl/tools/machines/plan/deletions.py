@@ -16,12 +16,18 @@ class _Bound(NamedTuple):
     """How much a setting keeps. Without a `unit`, the amount compares with any other."""
 
     text: str
-    amount: float = math.inf
+    amount: float
     unit: str = ""
 
     def is_below(self, other: "_Bound") -> bool:
         """True if it keeps less, or may."""
         return self.amount < other.amount or len({self.unit, other.unit} - {""}) > 1
+
+
+_NO_LIMIT: Final = _Bound("none", math.inf)
+_EVERYTHING: Final = _Bound("everything", math.inf)
+_AS_MUCH_AS_FITS: Final = _Bound("as much as fits", 2**64)
+"""More than any retention, and less than everything."""
 
 
 def deletions(seen: Observation, name: str) -> Iterator[str]:
@@ -64,7 +70,7 @@ def _size_limit(settings: Settings) -> _Bound:
         return _Bound(text, parse_max_size(text))
     if default := settings.get(DEFAULT_LIMIT):
         return _Bound(f"its default of {format_size(int(default))}", int(default))
-    return _Bound("none")
+    return _NO_LIMIT
 
 
 def _keep(settings: Settings) -> _Bound:
@@ -80,20 +86,20 @@ def _count(flag: str, default: int, settings: Settings) -> _Bound:
 def _history(settings: Settings) -> _Bound:
     text = settings.get("auto-compaction-retention")
     if text is None:
-        return _Bound("as much as fits", 2**64)  # more than any retention, and less than everything
+        return _AS_MUCH_AS_FITS
     if settings.get("auto-compaction-mode") == "revision":
         bound = _Bound(f"{text} revisions", int(text), "revisions")
     else:
         hours = parse_duration(text, "h")
         bound = _Bound(format_duration(hours * 3600) if text[-1].isdigit() else text, hours, "hours")
-    return bound if bound.amount else _Bound("everything")
+    return bound if bound.amount else _EVERYTHING
 
 
 def _quota(settings: Settings) -> _Bound:
     """Only a node without a retention compacts to stay within its quota."""
     text = settings.get("quota-backend-bytes", "0")
     is_in_force = "auto-compaction-retention" not in settings and parse_size(text) > 0
-    return _Bound(text, parse_size(text)) if is_in_force else _Bound("none")
+    return _Bound(text, parse_size(text)) if is_in_force else _NO_LIMIT
 
 
 _BOUNDS: Final[dict[str, dict[str, Callable[[Settings], _Bound]]]] = {
