@@ -93,6 +93,9 @@ S3_READ_TIMEOUT_S: Final = 30
 S3_LIST_TIMEOUT_S: Final = 300
 """In a versioned bucket, S3 may scan a million delete markers for one page."""
 S3_PAGE_OBJECTS: Final = 1000
+S3_PARALLEL_READS: Final = 32
+READ_AHEAD_BYTES_MAX: Final = 16 << 20
+"""The most compressed bytes that are fetched before their turn."""
 
 BUMP_MARGIN: Final = 1_000_000_000
 """Added to the revision bump that is suggested for etcd, for writes that the backup has not seen."""

@@ -89,9 +89,10 @@ class Replay:
         if reached != self.base.revision:
             raise Damaged(self.base.name, f"is misnamed: it holds revision {reached}")
         before, recorded_ms = self._ttls, self.base.end_ms
-        for count, entry in enumerate(self._segments):
+        records = self._repository.get_records(self._segments, Segment)
+        for count, (entry, read) in enumerate(zip(self._segments, records, strict=True)):
             self._repository.progress("Replaying the changes", count, len(self._segments))
-            segment = self._repository.get_record(entry, Segment)
+            segment = read()
             after = {lease: ttl_s for lease, ttl_s in segment.leases.items() if ttl_s}
             self._ttls, before = before | after, after
             # A longer silence was an outage of the uploader, which then saw the changes late.

@@ -4,8 +4,11 @@ import gzip
 import hashlib
 import io
 import tempfile
+import threading
 import zlib
-from collections.abc import Callable, Iterable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,7 +18,7 @@ from typing import IO, Final, TypeVar
 import msgspec
 
 from clientctl.tools.backup.catalog import Timeline, timelines_of
-from clientctl.tools.backup.config import CHUNK_BYTES, COMPRESSION_LEVEL
+from clientctl.tools.backup.config import CHUNK_BYTES, COMPRESSION_LEVEL, READ_AHEAD_BYTES_MAX
 from clientctl.tools.backup.errors import Damaged, StorageError
 from clientctl.tools.backup.objects import DIGEST_DIGITS, MARKS, Check, Entry, Mark, Segment
 from clientctl.tools.backup.storage import Storage
@@ -74,12 +77,29 @@ class Repository:
             return self._put(entry, packed)
 
     def get_record(self, entry: Entry, kind: type[_Record]) -> _Record:
+        return _decoded(entry, kind, partial(self._fetch, entry))
+
+    def get_records(self, entries: Sequence[Entry], kind: type[_Record]) -> Iterator[Callable[[], _Record]]:
+        """Yield a function for each entry, which returns its record or raises as `get_record` does. The next
+        objects are fetched meanwhile."""
+        ahead, ahead_bytes = deque[tuple[Entry, Callable[[], bytes]]](), 0
+        for entry in entries:
+            while ahead and (
+                len(ahead) == self.storage.parallel_reads
+                or ahead_bytes + entry.size_bytes > READ_AHEAD_BYTES_MAX
+            ):
+                due, fetched = ahead.popleft()
+                ahead_bytes -= due.size_bytes
+                yield partial(_decoded, due, kind, fetched)
+            fetch = partial(self._fetch, entry)
+            ahead.append((entry, _started(fetch) if self.storage.parallel_reads > 1 else fetch))
+            ahead_bytes += entry.size_bytes
+        yield from (partial(_decoded, due, kind, fetched) for due, fetched in ahead)
+
+    def _fetch(self, entry: Entry) -> bytes:
         packed = io.BytesIO()
         self.check(entry, packed.write)
-        try:
-            return msgspec.msgpack.decode(gzip.decompress(packed.getvalue()), type=kind)
-        except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.DecodeError) as error:
-            raise Damaged(entry.name, f"is not in a format that this release reads ({error})") from None
+        return packed.getvalue()
 
     def get_file(self, entry: Entry, path: Path) -> None:
         """Unpack an object as it arrives, so that it needs no second file."""
@@ -121,6 +141,32 @@ class Repository:
                 self.storage.delete(entry.name)
             raise StorageError(f"an upload has failed: {damaged}") from None
         return entry
+
+
+def _started(fetch: Callable[[], bytes]) -> Callable[[], bytes]:
+    """Start `fetch` in a thread, and return a function that waits for its result."""
+    fetched = Future[bytes]()
+
+    def run() -> None:
+        try:
+            fetched.set_result(fetch())
+        except Exception as error:
+            fetched.set_exception(error)
+
+    try:
+        # Python would wait for an executor's threads at its exit, so a hung storage would delay Ctrl-C.
+        threading.Thread(target=run, name="backup reader", daemon=True).start()
+    except RuntimeError:  # the system has no thread to spare
+        return fetch
+    return fetched.result
+
+
+def _decoded(entry: Entry, kind: type[_Record], fetch: Callable[[], bytes]) -> _Record:
+    packed = fetch()
+    try:
+        return msgspec.msgpack.decode(gzip.decompress(packed), type=kind)
+    except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.DecodeError) as error:
+        raise Damaged(entry.name, f"is not in a format that this release reads ({error})") from None
 
 
 def _digest(chunks: Iterable[bytes], receive: Callable[[bytes], object] = len) -> str:

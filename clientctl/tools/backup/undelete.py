@@ -192,13 +192,15 @@ def _batches(
 ) -> Iterator[tuple[int, list[Event]] | Damaged]:
     """Yield each event up to the revision `shared` once, in batches with the time at which they were seen,
     and the errors of the damaged segments for which no other stands in."""
-    reached, segments = 0, timeline.segments
-    for count, entry in enumerate(segments):
+    reached = 0
+    segments = [entry for entry in timeline.segments if entry.after < min(entry.revision, shared)]
+    records = repository.get_records(segments, Segment)
+    for count, (entry, read) in enumerate(zip(segments, records, strict=True)):
         repository.progress("Searching for deletions", count, len(segments))
-        if max(entry.after, reached) >= min(entry.revision, shared):
+        if reached >= min(entry.revision, shared):
             continue
         try:
-            batches: list[RecordedEvents] = repository.get_record(entry, Segment).batches
+            batches: list[RecordedEvents] = read().batches
         except Damaged as damaged:
             timeline = timeline.without({entry.name})
             if not timeline.covers(entry.after, entry.revision):

@@ -80,13 +80,14 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
     that has the cluster's HashKV. Raises StorageError."""
     links: list[tuple[Entry, str]] = []
     checks: dict[str, tuple[int, Check]] = {}
+    segments = repository.get_records([entry for entry in timeline.entries if entry.kind == SEGMENT], Segment)
     for count, entry in enumerate(timeline.entries):
         repository.progress("Reading the objects", count, len(timeline.entries))
         try:
             if entry.kind == SNAPSHOT:
                 repository.check(entry)
             elif entry.kind == SEGMENT:
-                links.append((entry, repository.get_record(entry, Segment).previous))
+                links.append((entry, next(segments)().previous))
             elif entry.kind in (VERIFIED, FAILED):
                 check = repository.get_record(entry, Check)
                 checks[check.snapshot] = entry.revision, check

@@ -188,6 +188,8 @@ class ModelCluster:
 class Memory:
     """A storage. `faults` has the error that a method raises, and `unreadable` the one for an object."""
 
+    parallel_reads = 1
+
     def __init__(self):
         self.objects, self.faults, self.unreadable = {}, {}, {}
 

@@ -16,6 +16,9 @@ _REMOTE: Final = re.compile(r"[^/]*:|s3//|\\\\|\s|$|.*://", re.IGNORECASE)
 class Storage(Protocol):
     """All methods block, and may raise StorageError. A name has the form FOLDER/FILE."""
 
+    parallel_reads: int
+    """How many objects are worth reading at once, each in a thread."""
+
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         """Yield the name and size of each object, or of those in one folder. Names that sort before `start`
         may be left out."""

@@ -25,6 +25,8 @@ class Directory:
     """The directory is created at the first write, but its parent is not. It is refused while a volume that
     /etc/fstab names for it, or that it has been on, is not mounted: the backup would go to the wrong disk."""
 
+    parallel_reads = 1
+
     def __init__(self, path: Path) -> None:
         self.path = path
         self._volumes: set[Path] = set()

@@ -23,6 +23,8 @@ _CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_v
 
 
 class Bucket:
+    parallel_reads = config.S3_PARALLEL_READS
+
     def __init__(self, url: str, endpoint: str | None) -> None:
         self._url = url
         self._bucket, _, prefix = url.removeprefix("s3://").partition("/")
@@ -97,5 +99,10 @@ class Bucket:
 
 def _connect(session: Any, endpoint: str | None, **options: object) -> Any:
     retries = {"mode": "standard", "total_max_attempts": config.S3_ATTEMPTS}
-    settings = Config(retries=retries, connect_timeout=config.S3_CONNECT_TIMEOUT_S, **options)
+    settings = Config(
+        retries=retries,
+        connect_timeout=config.S3_CONNECT_TIMEOUT_S,
+        max_pool_connections=config.S3_PARALLEL_READS,
+        **options,
+    )
     return session.client("s3", endpoint_url=endpoint, config=settings)
