@@ -7,10 +7,10 @@
 History reaches back to the last compaction.
 """
 
-import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import trio
 
@@ -58,8 +58,11 @@ _PROGRESS_S = 0.5
 QUIET_S = 0.25
 """How long to wait for more events if the server may report progress too early. etcd sends past events every
 0.1 s."""
-_EARLY_PROGRESS_VERSIONS = (((3, 4, 0), (3, 4, 25)), ((3, 5, 0), (3, 5, 8)))
-"""The etcd versions that report progress too early, as half-open ranges."""
+_FIRST_SPAN_MIN = 64
+_SPAN_GROWTH = 4
+"""`history` reads backwards in spans of revisions, each this many times as long as the last."""
+
+_Follow = Callable[[int, int, Callable[[Event], None]], Awaitable[None]]
 
 _NESTED_OPERATIONS = TXN_OPERATIONS // 2
 """Operations per nested transaction. Servers add a nested transaction's operations to its parent's when they
@@ -107,22 +110,29 @@ async def history(
     `deletions_only`, return only deletions. `timeout` applies to each response. Raises `NotDone`."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     timeout = seconds_of(timeout)
-    changes = deque[Change](maxlen=limit)
+    replay = Replay(client, (start, end), timeout, deletions_only=deletions_only)
+    events = deque[Event]()
 
-    async def begin(oldest: int) -> None:
-        changes.clear()
-        if oldest > 1 and not deletions_only:
+    async def read(oldest: int, latest: int, follow: _Follow) -> None:
+        events.clear()
+        until, span = latest, max(limit, _FIRST_SPAN_MIN)
+        while until > oldest and len(events) < limit:
+            # A server scans from a watch's start to the present, so a short remainder is not worth a watch.
+            after = until - span if until - oldest > _SPAN_GROWTH * span else oldest
+            newest = deque[Event](maxlen=limit - len(events))
+            await follow(after + 1, until, newest.append)
+            events.extendleft(reversed(newest))
+            until, span = after, span * _SPAN_GROWTH
+        if oldest > 1 and not deletions_only and (missing := limit - len(events)):
             # The versions current at the compaction are all that remains of earlier history.
             left = await client.get(
-                *(start, end), revision=oldest, sort_by="mod", order="descend", limit=limit, timeout=timeout
+                *(start, end), revision=oldest, sort_by="mod", order="descend", limit=missing, timeout=timeout
             )
-            changes.extend(_put(pair) for pair in reversed(left.kvs))
+            events.extendleft(Event(kv=pair) for pair in left.kvs)
 
-    def on_event(event: Event) -> None:
-        changes.append(_deleted(event) if event.type == Event.DELETE else _put(event.kv))
-
-    replay = Replay(client, (start, end), timeout, deletions_only=deletions_only)
-    return History(changes, *await replay.run(begin, on_event))
+    revisions = await replay.run_with(read)
+    changes = [_deleted(event) if event.type == Event.DELETE else _put(event.kv) for event in events]
+    return History(changes, *revisions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,21 +150,42 @@ class Replay:
     ) -> tuple[int, int]:
         """Call `begin` with the oldest revision, and `on_event` with each event after it; both again if a
         compaction overtakes them. Return the latest revision and the oldest. Raises `NotDone`."""
-        present = await self.client.get(*self.keys, count_only=True, timeout=self.timeout)
-        revision, oldest = present.header.revision, 1
-        quiet_s = QUIET_S if await _reports_progress_early(self.client, self.timeout) else 0
+
+        async def read(oldest: int, latest: int, follow: _Follow) -> None:
+            await begin(oldest)
+            await follow(oldest + 1, latest, on_event)
+
+        return await self.run_with(read)
+
+    async def run_with(self, read: Callable[[int, int, _Follow], Awaitable[None]]) -> tuple[int, int]:
+        """Like `run`, but `read` chooses the events. It gets the oldest revision, the latest, and a function
+        that passes on the events from one revision through another."""
+        latest, oldest = await self._check_retained(0), 1
+        quiet_s = QUIET_S if await self.client.reports_progress_early(self.timeout) else 0
+        follow = partial(self._follow, quiet_s=quiet_s)
         for _ in range(_COMPACTIONS_MAX):
             try:
-                await begin(oldest)
-                await self._follow(oldest + 1 if oldest > 1 else 1, revision, on_event, quiet_s)
+                try:
+                    await self._check_retained(oldest)
+                    await read(oldest, latest, follow)
+                except InvalidRequest as refused:
+                    if not isinstance(refused, Compacted) and errors.COMPACTED.matches(refused):
+                        await follow(oldest, max(oldest, latest), lambda event: None)  # it names the revision
+                    raise
             except Compacted as compacted:
                 oldest = compacted.compact_revision
             except InvalidRequest as refused:
                 if not errors.COMPACTED.matches(refused):
                     raise
             else:
-                return revision, oldest
+                return latest, oldest
         raise NotDone(errors.UNAVAILABLE, "the history is being compacted faster than it can be read")
+
+    async def _check_retained(self, revision: int) -> int:
+        """Return the latest revision. Raises `InvalidRequest` if `revision` is compacted."""
+        # One key, because a server counts all keys of a range.
+        reply = await self.client.get(self.keys[0], revision=revision, count_only=True, timeout=self.timeout)
+        return reply.header.revision
 
     async def _follow(
         self, since: int, until: int, on_event: Callable[[Event], None], quiet_s: float
@@ -189,17 +220,6 @@ class Replay:
                     if response.header.revision >= until and received_at >= event_at + quiet_s:
                         return
         raise NotDone(errors.DEADLINE_EXCEEDED, f"no answer within {self.timeout:g} s")
-
-
-async def _reports_progress_early(client: Client, timeout: float) -> bool:
-    """True if the server may send a progress notification before the events that it covers."""
-    try:
-        endpoint, *_ = await client.race.live_first(client.endpoints)
-        version = (await client.status(endpoint, timeout=timeout)).version
-    except NotDone:
-        return True  # the version is unknown
-    numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:3])
-    return any(first <= numbers < end for first, end in _EARLY_PROGRESS_VERSIONS)
 
 
 def _put(pair: KeyValue) -> Change:

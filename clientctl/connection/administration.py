@@ -2,6 +2,7 @@
 
 import hashlib
 import math
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -25,6 +26,7 @@ from clientctl.connection.leader_check import find_leader, leader_known_at, need
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import (
     KeyValueError,
+    NotDone,
     error_of_unary_write,
     names_no_leader,
     never_sent,
@@ -82,6 +84,8 @@ _Reply = TypeVar("_Reply")
 _Value = TypeVar("_Value")
 _DIGEST_BYTES = 32
 """A snapshot ends with its SHA-256."""
+_EARLY_PROGRESS_VERSIONS = (((3, 4, 0), (3, 4, 25)), ((3, 5, 0), (3, 5, 8)))
+"""The etcd versions that report progress too early, as half-open ranges."""
 _USAGE = usage_pb2.DESCRIPTOR.services_by_name["Usage"].methods_by_name
 
 
@@ -123,6 +127,19 @@ class Administration:
         reply = await self._call(endpoint, links.MAINTENANCE["Status"], StatusRequest(), timeout)
         assert isinstance(reply, StatusResponse)
         return reply
+
+    async def reports_progress_early(self, timeout: Duration | None = None) -> bool:
+        """True if the server may send a progress notification before the events that it covers.
+
+        :meta private:
+        """
+        try:
+            endpoint, *_ = await self.race.live_first(self.endpoints)
+            version = (await self.status(endpoint, timeout=timeout)).version
+        except NotDone:
+            return True  # the version is unknown
+        numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:3])
+        return any(first <= numbers < end for first, end in _EARLY_PROGRESS_VERSIONS)
 
     async def counters(self, endpoint: str, *, timeout: Duration | None = None) -> dict[str, int]:
         """Return the counters of the server at `endpoint` since it started, by name.

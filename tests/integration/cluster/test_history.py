@@ -67,6 +67,31 @@ async def test_the_changes_of_keys(tmp_path, via):
         assert not (await history(client, "a/2")).changes
 
 
+@pytest.mark.sample("node")
+@each_path
+async def test_the_newest_changes_cost_no_replay_of_the_others(tmp_path, monkeypatch, via):
+    monkeypatch.setattr("clientctl.history._FIRST_SPAN_MIN", 1)
+    async with a_client(tmp_path, via) as client:
+        changes, starts, watch = [], [], client.watch
+        for number in range(120):
+            key = b"b" if number % 3 else b"a/%d" % number
+            revision = (await client.put(key, "v")).header.revision
+            changes += [] if number % 3 else [Change(revision, key, b"v", 1)]
+
+        def recorded(*keys, start_revision, **options):
+            starts.append(start_revision)
+            return watch(*keys, start_revision=start_revision, **options)
+
+        monkeypatch.setattr(client, "watch", recorded)
+        assert (await history(client, "a/", prefix=True, limit=2)).changes == changes[-2:]
+        assert min(starts) > revision - 20
+        for oldest in (1, 60):
+            await client.compact(oldest)
+            for limit in (1, 7, 30, 100):
+                found = await history(client, "a/", prefix=True, limit=limit)
+                assert (found.changes, found.oldest_revision) == (changes[-limit:], oldest)
+
+
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("version", "waits"),

@@ -26,6 +26,7 @@ ONLY_ON_TRIO = {
     *("begin_reads", "begin_writes", "continue_session", "keep_lease", "report_backup_age", "watch_request"),
     *(
         "has_sessions",
+        "reports_progress_early",
         "lease_with_txn",
         "first",
         "holding",
