@@ -12,18 +12,20 @@ from typing import Final, Self, TypeVar, overload
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import CACHE_RETRY_S
+from clientctl.config import CACHE_PROGRESS_REQUESTS, CACHE_RETRY_S
 from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
 from clientctl.handles.blocks import OpenBlocks
 from clientctl.handles.dropping import close_when_dropped
 from clientctl.handles.failures import Attempts, FailureLog
 from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.frozen_map import FrozenMap
 from clientctl.recipes.outages import is_outage
 from clientctl.requests import Data, to_bytes
+from clientctl.watch import Watch
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.lineage import differ
-from raftd.shared.pb.rpc_pb2 import WatchResponse
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchResponse
 
 __all__ = ["Cache", "Snapshot"]
 
@@ -56,10 +58,10 @@ class Snapshot(_ByKey):
     """An immutable view of the keys and values at one `revision` of the lineage `cluster_id`. Keys may be
     looked up as bytes or str."""
 
-    def __init__(self, values: dict[bytes, bytes], revision: int, cluster_id: int = 0) -> None:
+    def __init__(self, values: Mapping[bytes, bytes], revision: int, cluster_id: int = 0) -> None:
         self.revision = revision
         self.cluster_id = cluster_id
-        self._values = values
+        self._values = values if isinstance(values, FrozenMap) else FrozenMap().updated(values)
 
     def __getitem__(self, key: Data) -> bytes:
         return self._values[to_bytes(key)]
@@ -71,7 +73,7 @@ class Snapshot(_ByKey):
         return len(self._values)
 
     def __repr__(self) -> str:
-        return f"Snapshot({self._values!r}, revision={self.revision})"
+        return f"Snapshot({dict(self._values)!r}, revision={self.revision})"
 
     def after(self, responses: Sequence[WatchResponse]) -> "Snapshot":
         """Return a snapshot with these events applied, skipping those that this one already reflects.
@@ -86,13 +88,8 @@ class Snapshot(_ByKey):
         ]
         if not events:
             return self
-        values = self._values.copy()
-        for event in events:
-            if event.type == event.DELETE:
-                values.pop(event.kv.key, None)
-            else:
-                values[event.kv.key] = event.kv.value
-        return Snapshot(values, events[-1].kv.mod_revision, self.cluster_id)
+        changes = {event.kv.key: None if event.type == event.DELETE else event.kv.value for event in events}
+        return Snapshot(self._values.updated(changes), events[-1].kv.mod_revision, self.cluster_id)
 
     def at(self, revision: int) -> "Snapshot":
         """Return the same keys and values, labelled with a later revision.
@@ -222,6 +219,9 @@ class _Follower:
         self._changed = trio.Event()
         self._running = trio.CancelScope()
         self._watching = trio.CancelScope()
+        self._open_watch: Watch | None = None
+        self._trusts_progress = False
+        """True once the server is known to send no progress notification ahead of its events."""
         name = f"the cache {quoted(prefix)}"
         refusals = FailureLog(f"{name} is no longer updated", f"{name} is updated again")
         self._follow_attempts, self._confirm_attempts = Attempts(refusals), Attempts(refusals)
@@ -322,11 +322,23 @@ class _Follower:
         watch.position.cluster_id = cluster_id
         async with watch:
             self._follow_attempts.succeeded()
-            while True:
-                responses = await watch.receive_all()
-                if differ(cluster_id, responses[-1].header.cluster_id):
-                    return
-                self._publish(self.snapshot().after(responses))
+            self._open_watch = watch
+            try:
+                while True:
+                    responses = await watch.receive_all()
+                    if differ(cluster_id, responses[-1].header.cluster_id):
+                        return
+                    self._apply(responses)
+            finally:
+                self._open_watch = None
+
+    def _apply(self, responses: Sequence[WatchResponse]) -> None:
+        snapshot = self.snapshot().after(responses)
+        progress = max((response.header.revision for response in responses if not response.events), default=0)
+        if self._trusts_progress and progress > snapshot.revision:
+            snapshot = snapshot.at(progress)
+        if snapshot is not self._snapshot:
+            self._publish(snapshot)
 
     async def _confirm_through_outages(self) -> None:
         with self._client.outages.retries() as retries:
@@ -337,30 +349,63 @@ class _Follower:
                 await self._confirm()
 
     async def _confirm(self) -> None:
-        """Check with a linearizable read whether the prefix has changed since the snapshot. If not, advance
-        the snapshot to the server's revision; otherwise the watch will deliver the change."""
-        requested_at, snapshot = self._now(), self.snapshot()
+        """Find out whether the snapshot has missed a change. If not, advance it to the cluster's revision;
+        otherwise the watch will deliver the change."""
         try:
-            changed = await self._client.get(
-                self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
-            )
+            if not await self._confirm_by_progress():
+                await self._confirm_by_scan()
         except KeyValueError as error:
             self.error = error
             if not is_outage(error):  # that is logged once for the whole client
                 self._confirm_attempts.failed(error.text)
-            return
-        self._confirm_attempts.succeeded()
-        self.error, revision = None, changed.header.revision
-        if snapshot.cluster_id != self.snapshot().cluster_id:
-            return  # it has been reloaded meanwhile
-        if revision < snapshot.revision or snapshot.cluster_id != changed.header.cluster_id:
-            self._watching.cancel()
-            return
+        else:
+            self._confirm_attempts.succeeded()
+            self.error = None
+
+    async def _confirm_by_progress(self) -> bool:
+        """Read the cluster's revision, and return True if the watch soon reaches it."""
+        if self._open_watch is None:
+            return False
+        requested_at, snapshot = self._now(), self.snapshot()
+        header = (await self._client.get(self._prefix or b"\0", keys_only=True)).header
+        if not self._expect(header, snapshot, requested_at):
+            return True
+        if self.snapshot().revision < header.revision and not self._trusts_progress:
+            self._trusts_progress = not await self._client.reports_progress_early()
+        for _ in range(CACHE_PROGRESS_REQUESTS):
+            if self.snapshot().revision >= header.revision or not (
+                self._trusts_progress and self._open_watch
+            ):
+                break
+            self._open_watch.subscription.request_own_progress()
+            with trio.move_on_after(CACHE_RETRY_S):
+                while self.snapshot().revision < header.revision:
+                    await self._changed.wait()
+        return self.snapshot().revision >= header.revision
+
+    async def _confirm_by_scan(self) -> None:
+        """Let the server compare every key of the prefix with the snapshot's revision."""
+        requested_at, snapshot = self._now(), self.snapshot()
+        changed = await self._client.get(
+            self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
+        )
         # `count` ignores the filter, so it reveals deletions.
         is_unchanged = not changed.kvs and changed.count == len(snapshot)
-        self._pending_confirmation = revision, requested_at
-        current = self.snapshot()
-        self._publish(snapshot.at(revision) if is_unchanged and current.revision < revision else current)
+        is_valid = self._expect(changed.header, snapshot, requested_at)
+        if is_valid and is_unchanged and self.snapshot().revision < changed.header.revision:
+            self._publish(snapshot.at(changed.header.revision))
+
+    def _expect(self, header: ResponseHeader, snapshot: Snapshot, requested_at: float) -> bool:
+        """Note the revision of a linearizable read that began at `snapshot`. Return False if the cluster's
+        history does not continue that snapshot."""
+        if snapshot.cluster_id != self.snapshot().cluster_id:
+            return False  # it has been reloaded meanwhile
+        if header.revision < snapshot.revision or snapshot.cluster_id != header.cluster_id:
+            self._watching.cancel()
+            return False
+        self._pending_confirmation = header.revision, requested_at
+        self._publish(self.snapshot())
+        return True
 
     def _publish(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

@@ -329,5 +329,8 @@ STALE_AFTER_S: Final = 10.0
 CACHE_RETRY_S: Final = 0.1
 """How long a cache waits after a failure, and between checks of whether its watch has caught up."""
 
+CACHE_PROGRESS_REQUESTS: Final = 3
+"""How often a cache asks whether its watch has caught up, before it has the server scan its prefix."""
+
 SCHEDULE_CHECK_S: Final = 60.0
 """A waiting scheduler rereads the clock and the last run at least this often: either may have been reset."""

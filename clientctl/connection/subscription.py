@@ -49,8 +49,9 @@ class WatchStream(Protocol):
     def give_up(self, watch: "Subscription") -> None:
         """Fail the watch, because no server created it in time."""
 
-    def ask_progress(self) -> None:
-        """Request a progress notification. The request is not retried if the stream is lost."""
+    def ask_progress(self, *, for_all: bool = True) -> None:
+        """Request a progress notification, for all watches or only for those that have asked for their own.
+        The request is not retried if the stream is lost."""
 
 
 class Subscription:
@@ -73,6 +74,7 @@ class Subscription:
         self.created_revision = 0
         # How many times a server has created it.
         self.creations = 0
+        self.wants_all_progress = False
         self.error: Exception | None = None
         self._stream = stream
         self._limits = limits
@@ -119,6 +121,11 @@ class Subscription:
     def request_progress(self) -> None:
         self.start()
         self._stream.ask_progress()
+
+    def request_own_progress(self) -> None:
+        """Like `request_progress`, but the program's other watches do not see the notification."""
+        self.wants_all_progress = True
+        self._stream.ask_progress(for_all=False)
 
     def close(self) -> None:
         """Cancel the watch and discard unread responses."""

@@ -58,6 +58,9 @@ class WatchStreams:
         self._moved: set[Subscription] = set()
         self._last_id = 0
         self._progress_wanted = False
+        self._is_progress_for_all = False
+        # The unanswered progress requests, and how many answers are still to go to all watches.
+        self._unanswered_progress = self._progress_for_all = 0
         self._closed = False
         self._work = trio.Event()
 
@@ -142,7 +145,8 @@ class WatchStreams:
         timeout = Status(errors.UNAVAILABLE, "the watch could not be opened in time")
         self._end(watch, not_done_error(timeout.because(self._why_not_created())))
 
-    def ask_progress(self) -> None:
+    def ask_progress(self, *, for_all: bool = True) -> None:
+        self._is_progress_for_all |= for_all
         self._progress_wanted = True
         self._work.set()
 
@@ -180,7 +184,10 @@ class WatchStreams:
             return self._requests.popleft()
         if self._progress_wanted and not self._to_create and not self._creating:
             # The server reports progress only for existing watches, so pending creations go first.
-            self._progress_wanted = False
+            self._unanswered_progress += 1
+            if self._is_progress_for_all:
+                self._progress_for_all = self._unanswered_progress
+            self._progress_wanted = self._is_progress_for_all = False
             return WatchRequest(progress_request=WatchProgressRequest())
         if not self._to_create or len(self._creating) >= self._limits.creations_max:
             return None
@@ -214,8 +221,7 @@ class WatchStreams:
         if response.created or (response.canceled and response.watch_id == ALL_WATCHES):
             self._created(response)
         elif response.watch_id == ALL_WATCHES:
-            for watch in list(self._live.values()):
-                self._deliver(watch, response)
+            self._deliver_progress(response)
         elif (live := self._live.get(response.watch_id)) is None:
             # A late response for a watch that was already cancelled.
             return
@@ -223,6 +229,14 @@ class WatchStreams:
             self._canceled(live, response)
         else:
             self._deliver(live, response)
+
+    def _deliver_progress(self, response: WatchResponse) -> None:
+        is_for_all = self._progress_for_all or not self._unanswered_progress
+        self._unanswered_progress = max(0, self._unanswered_progress - 1)
+        self._progress_for_all = max(0, self._progress_for_all - 1)
+        for watch in list(self._live.values()):
+            if is_for_all or watch.wants_all_progress:
+                self._deliver(watch, response)
 
     def _deliver(self, watch: Subscription, response: WatchResponse) -> None:
         if not watch.take(response):
@@ -317,7 +331,8 @@ class WatchStreams:
     def _on_stream_lost(self) -> None:
         """After the stream is lost, queue the watches to be recreated."""
         self._requests.clear()
-        self._progress_wanted = False
+        self._progress_wanted = self._is_progress_for_all = False
+        self._unanswered_progress = self._progress_for_all = 0
         self._creating.clear()
         self._live.clear()
         self._to_create.clear()

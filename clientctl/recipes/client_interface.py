@@ -33,6 +33,8 @@ class RecipeClient(Protocol):
 
     def has_sessions(self) -> bool: ...
 
+    async def reports_progress_early(self) -> bool: ...
+
     async def get(
         self,
         key: bytes,

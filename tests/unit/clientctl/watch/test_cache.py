@@ -1,6 +1,7 @@
 """`Client.cache`, at a raftd and at an etcd."""
 
 import asyncio
+from random import Random
 
 import pytest
 import trio
@@ -9,8 +10,11 @@ from clientctl import aio, sync
 from clientctl.client import Client
 from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, WaitTimeout
+from clientctl.recipes.frozen_map import FrozenMap
 from clientctl.requests import delete_request, put_request
+from raftd.shared.pb.rpc_pb2 import StatusResponse, WatchResponse
 from raftd.testing import Cluster
+from tests.support.nodes.via import a_server
 from tests.support.waiting import BOUND_S
 
 
@@ -95,7 +99,7 @@ async def test_a_confirmation_undoes_no_event_that_has_overtaken_it(endpoint_of_
             return reply
 
         monkeypatch.setattr(client, "get", overtaken_get)
-        await cache._follower._confirm()
+        await cache._follower._confirm_by_scan()
         assert cache == {b"c/a": b"1"}
 
 
@@ -108,6 +112,56 @@ async def test_it_is_not_trusted_once_its_client_has_seen_another_lineage(endpoi
         assert cache.is_stale
         with pytest.raises(WaitTimeout):
             await cache.wait(snapshot.revision, timeout=0)
+
+
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_it_is_confirmed_without_a_scan_and_unseen_by_other_watches(tmp_path, monkeypatch, via):
+    monkeypatch.setattr("clientctl.cache.CACHE_RETRY_S", BOUND_S)
+    async with (
+        a_server(tmp_path, via) as (address, _),
+        Client([address], timeout=BOUND_S) as client,
+        client.watch("w") as watch,
+        client.cache("c/", stale_after=10 * BOUND_S) as cache,
+    ):
+        await cache.wait((await client.put("c/a", "1")).header.revision)
+        monkeypatch.delattr(type(cache._follower), "_confirm_by_scan")
+        for _ in range(2):
+            revision = (await client.put("other", "1")).header.revision
+            await cache._follower._confirm()
+            assert (cache.revision, cache, cache.error) == (revision, {b"c/a": b"1"}, None)
+            await client.put("w", "1")
+            assert (await watch.receive()).events
+            watch.request_progress()
+            assert not (await watch.receive()).events
+
+
+async def test_progress_that_may_be_early_is_not_trusted(monkeypatch):
+    with Cluster() as cluster:
+        async with Client(cluster.endpoints) as client, client.cache("c/", stale_after=BOUND_S) as cache:
+
+            async def status(endpoint, *, timeout):
+                return StatusResponse(version="3.5.7")
+
+            monkeypatch.setattr(client, "status", status)
+            revision = (await client.put("other", "1")).header.revision
+            await cache.wait(revision, timeout=BOUND_S)
+            cache._follower._apply([WatchResponse(header={"revision": revision + 1})])
+            assert cache.revision == revision
+
+
+def test_changed_copies_of_a_frozen_map_share_their_chunks(monkeypatch):
+    monkeypatch.setattr("clientctl.recipes.frozen_map.CHUNK_KEYS", 2)
+    random, versions = Random(1), [(FrozenMap(), {})]
+    for number in range(300):
+        (frozen, model), value = versions[-1], b"%d" % number
+        keys = [b"%d" % random.randrange(60) for _ in range(random.choice((1, 3, 80)))]
+        changes = {key: random.choice((None, value if number % 5 else None)) for key in keys}
+        changed = frozen.updated(changes)
+        assert len({*map(id, frozen._chunks)} - {*map(id, changed._chunks)}) <= len(changes)
+        assert max(map(len, changed._chunks)) < 4
+        versions.append((changed, {key: value for key, value in (model | changes).items() if value}))
+    for frozen, model in versions:
+        assert (len(frozen), list(frozen.items())) == (len(model), sorted(model.items()))
 
 
 def test_asyncio(endpoint_of_either, writer):
