@@ -28,6 +28,8 @@ ENABLED = "enabled"
 ROOT = "root"
 TOKEN_S = 23 * 3600
 """A token lasts at least so long in cluster time."""
+RENEWAL_CHECK_S = 0.5
+"""After so long, a lagging member renews a lease by the permissions that it knows."""
 AREAS = ("A..Z", "a..c", "c..z")
 REFUSALS = (errors.PERMISSION_DENIED_ERROR, errors.USER_EMPTY, errors.INVALID_AUTH_TOKEN, errors.AUTH_FAILED)
 
@@ -123,7 +125,12 @@ def _sign_in_problem(history: History, call: Call) -> str | None:
 def _checked_since(history: History, call: Call) -> float:
     """Return the earliest time whose users and roles may have decided a call."""
     is_serializable = getattr(call.request, "serializable", False)
-    return history.policy_since(call, needs_quorum=False) if is_serializable else call.begun
+    is_slow_renewal = (
+        isinstance(call.response, rpc.LeaseKeepAliveResponse) and call.ended - call.begun >= RENEWAL_CHECK_S
+    )
+    return (
+        history.policy_since(call, needs_quorum=False) if is_serializable or is_slow_renewal else call.begun
+    )
 
 
 def _success_problem(history: History, call: Call, keys_of_lease: Iterable[bytes]) -> str | None:

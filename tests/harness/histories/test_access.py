@@ -11,7 +11,17 @@ from tests.harness.histories.access import ENABLED
 from tests.harness.histories.check import check
 from tests.harness.histories.examples import A1, A_GONE, HELD, LEASED, answered, get, put, renew, request_for
 from tests.harness.histories.facts import Change
-from tests.harness.histories.records import Call, Credentials, Delivery, History, Hold, Jump, Outcome, Watch
+from tests.harness.histories.records import (
+    Call,
+    Credentials,
+    Delivery,
+    History,
+    Hold,
+    Jump,
+    Lag,
+    Outcome,
+    Watch,
+)
 
 ANN = Credentials("ann", "old", "token", issued_by=0)
 ACCESS, PASSWORD, ROLE = ("access", "ann", "a..c"), ("password", "ann"), ("role", "ann")
@@ -51,7 +61,13 @@ def test_only_a_serializable_read_may_go_by_old_permissions():
 def test_a_renewal_needs_the_keys_of_its_lease():
     calls, events = [*HELD, renew(6)], [LEASED]
     assert verdict(calls, events, {}) == []
-    assert verdict(calls, events, {ACCESS: Change("read", 4, 5)}) == ["a forbidden call succeeds"]
+    assert verdict(calls, events, {ACCESS: Change("read", 4, 5)}, lags=[]) == ["a forbidden call succeeds"]
+
+
+@pytest.mark.parametrize(("took_s", "problems"), [(0.4, ["a forbidden call succeeds"]), (0.5, [])])
+def test_a_lagging_member_renews_by_old_permissions_only_after_it_has_waited(took_s, problems):
+    calls, lags = [*HELD, replace(renew(6), ended=6 + took_s)], [Lag(4, 8, 3, has_quorum=True)]
+    assert verdict(calls, [LEASED], {ACCESS: Change("read", 4, 5)}, lags=lags) == problems
 
 
 def test_a_refusal_needs_a_cause():
