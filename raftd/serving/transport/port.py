@@ -11,7 +11,6 @@ from raftd.serving.transport.asgi import Application
 from raftd.serving.transport.call_counters import Route, Traffic
 from raftd.serving.transport.service import Service
 from raftd.shared import budgets
-from raftd.shared.settings.hosts import split_address
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.transport.call import LogFailure
 
@@ -73,14 +72,15 @@ class Port:
 
     def scope_of(self, peer: str, certificate: bytes) -> Mapping[str, Any]:
         """Return the ASGI scope of a connection. Its `admit` runs the guard's check for this client."""
-        client = split_address(peer.partition(":")[2])
+        # At a Unix socket, the connection's number stands for the port, and has no upper bound.
+        host, _, number = peer.partition(":")[2].rpartition(":")
 
         def admit(path: str) -> Identity | None:
             return None if self.guard is None else self.guard.admit(path, certificate, ())
 
         is_tls = self.guard is not None and self.guard.certificates is not None
         scheme = "https" if is_tls else "http"
-        return {"client": client, "admit": admit, "scheme": scheme}
+        return {"client": (host.strip("[]"), int(number)), "admit": admit, "scheme": scheme}
 
     def on_refused(self, reason: str, peer: str) -> None:
         """Log a connection that cannot be served."""

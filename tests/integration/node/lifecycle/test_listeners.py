@@ -1,8 +1,10 @@
 """A node listens where etcd's flags tell it to."""
 
+import itertools
 import socket
 import ssl
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -10,6 +12,7 @@ import trio
 from clientctl import Client
 from clientctl.tls import Tls
 from raftd.lifecycle import startup
+from raftd.serving.transport import grpc_server
 from raftd.serving.transport.listener import listen
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.ports import PortGuard
@@ -50,6 +53,17 @@ async def test_a_lone_member_may_advertise_port_zero(tmp_path, monkeypatch):
     flags = ("--listen-client-urls=unix://socket", "--advertise-client-urls=http://127.0.0.1:0")
     async with lone_node(tmp_path, *flags), Client(["unix://socket"], timeout=BOUND_S) as client:
         assert (await client.put("k", "v")).header.revision == 2
+
+
+async def test_a_unix_socket_serves_more_connections_than_there_are_ports(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(grpc_server, "itertools", SimpleNamespace(count=lambda _: itertools.count(65_536)))
+    flags = ("--listen-client-urls=unix://socket", "--advertise-client-urls=http://127.0.0.1:0")
+    async with lone_node(tmp_path, *flags), Client(["unix://socket"], timeout=BOUND_S) as client:
+        await client.put("k", "v")
+        async with await trio.open_unix_socket("socket") as stream:
+            await stream.send_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
 
 
 def test_metrics_may_be_served_to_other_machines():
