@@ -1,5 +1,6 @@
 """The `export` command."""
 
+import select
 from base64 import b64encode
 from collections.abc import Iterable
 from contextlib import suppress
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 _LINE_END: Final = "}\n"
 _INCOMPLETE: Final = '{"error": "the export has failed here, so it is incomplete"}\n'
+_ATOMIC_WRITE_BYTES: Final = getattr(select, "PIPE_BUF", 4096)
 
 
 def add_commands(group: click.Group) -> None:
@@ -55,7 +57,7 @@ def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
             left_out += len(page.kvs) - len(lines)
             await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # so that one page waits at most
             if lines:
-                write((held_back + _LINE_END.join(lines)).encode())
+                _write_unfinished((held_back + _LINE_END.join(lines)).encode())
                 held_back = _LINE_END
 
     try:
@@ -69,6 +71,18 @@ def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
         reason = "their leases have ended" if leased else "they have a lease; --leased includes them"
         say(f"Keys left out: {left_out:,}, because {reason}.")
     return DONE
+
+
+def _write_unfinished(data: bytes) -> None:
+    """Write in pieces that end within a line, and that a pipe takes whole or not at all. Otherwise a full
+    pipe could hold only complete lines when this program is killed."""
+    start = 0
+    while start < len(data):
+        end = start + _ATOMIC_WRITE_BYTES
+        if (line_end := data.find(_LINE_END.encode(), end - len(_LINE_END), end + 1)) >= 0:
+            end = line_end
+        write(data[start:end])
+        start = end
 
 
 def _line(pair: "KeyValue", ttl_s: int) -> str:

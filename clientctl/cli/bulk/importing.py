@@ -56,6 +56,8 @@ def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite
     from clientctl.errors import KeyValueError
     from raftd.shared.bolt.scratch_map import scratch_map
 
+    if file == "-" and sys.stdin is None:
+        raise click.UsageError("standard input is closed")
     password_of(settings)  # on standard input, it comes first
     try:
         with scratch_map() as scratch, click.open_file(file, "rb") as stream:

@@ -4,7 +4,7 @@ import codecs
 import json
 import re
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import IO, Annotated, Final, NamedTuple
 
 import msgspec
@@ -68,6 +68,8 @@ def records_in(file: IO[bytes], format: str) -> Iterator[Record]:
         if line.removeprefix(codecs.BOM_UTF8).strip():
             break
     start, has_read = start.removeprefix(codecs.BOM_UTF8), False
+    if start.strip() == b"{":  # the file is indented, as by jq, so the next lines show its kind
+        start += b"".join(islice(lines, 2))
     if b"\0" in start:
         raise BadFile(f"the file {NOT_UTF_8}")
     likely = next((name for name, pattern in _BEGINNINGS.items() if pattern.match(start)), None)

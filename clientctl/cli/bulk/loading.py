@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import trio
 
@@ -19,6 +19,7 @@ from clientctl.config import IMPORT_ATTEMPTS_MAX, IMPORT_RETRY_S, ROUND_PAUSE_S
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone
 from clientctl.requests import compare, put_request, range_request, txn_request
 from raftd.shared import errors
+from raftd.shared.pb.rpc_pb2 import Compare
 
 _Value = TypeVar("_Value")
 Batch = Sequence[Record]
@@ -35,6 +36,14 @@ class State(StrEnum):
     NEW = "new"
     DIFFERENT = "different"
     EQUAL = "equal"
+
+
+class _Found(NamedTuple):
+    """The states of a batch's records, which include all changes up to `revision`."""
+
+    states: list[State]
+    revision: int
+    is_one_range: bool
 
 
 class Refused(NotDone):
@@ -59,7 +68,7 @@ class Loader:
 
     async def states_of(self, batch: Batch) -> list[State]:
         """Compare records with the cluster."""
-        return (await self._read(batch))[0]
+        return (await self._read(batch)).states
 
     async def check(self, batch: Batch) -> Batch:
         """Return the records that have to be written, once it is clear that their keys may be."""
@@ -77,47 +86,47 @@ class Loader:
 
     async def write(self, batch: Batch) -> Counter[State]:
         """Give the keys their values, and return the states in which they were found."""
-        states, revision = await self._read(batch)
-        await self._write(batch, states, revision, IMPORT_ATTEMPTS_MAX)
-        return Counter(states)
+        found = await self._read(batch)
+        await self._write(batch, found, IMPORT_ATTEMPTS_MAX)
+        return Counter(found.states)
 
-    async def _read(self, batch: Batch) -> tuple[list[State], int]:
-        """Return the records' states, and a revision up to which they include all changes."""
+    async def _read(self, batch: Batch) -> _Found:
         request = range_request(*_span(batch), limit=2 * len(batch))
         reply = await self._call_for(batch, partial(self._client.execute_range, request))
         if reply is None or reply.more:
-            (first, revision), (second, _) = [await self._read(half) for half in _halves(batch)]
-            return first + second, revision
+            first, second = [await self._read(half) for half in _halves(batch)]
+            return _Found(first.states + second.states, first.revision, is_one_range=False)
         values = {pair.key: pair.value for pair in reply.kvs}
         states = [
             State.NEW if key not in values else State.EQUAL if values[key] == value else State.DIFFERENT
             for key, value, _, _ in batch
         ]
-        return states, reply.header.revision
+        return _Found(states, reply.header.revision, is_one_range=True)
 
     def _due(self, batch: Batch, states: list[State]) -> Batch:
         if State.DIFFERENT in states and not self._overwrites:
             raise _refusal(batch[states.index(State.DIFFERENT)], errors.ABORTED, _DIFFERS)
         return [record for record, state in zip(batch, states, strict=True) if state is not State.EQUAL]
 
-    async def _write(self, batch: Batch, states: list[State], revision: int, attempts_left: int) -> None:
-        if not (due := self._due(batch, states)):
+    async def _write(self, batch: Batch, found: _Found, attempts_left: int) -> None:
+        if not (due := self._due(batch, found.states)):
             return
         if not attempts_left:
             raise _refusal(due[0], errors.ABORTED, "another program keeps writing it")
         leases = {0: 0}
         for ttl in {record.ttl for record in due if record.ttl}:
             leases[ttl] = (await self._call(partial(self._client.lease_grant, ttl))).ID
-        # This also makes the retry harmless, if a first attempt has succeeded unnoticed.
-        is_untouched = compare(due[0].key, "mod", "<", revision + 1)
-        is_untouched.range_end = _span(due)[1] or b""
+        # A server reads all keys in a condition's range, while other writes wait.
+        parts = [due] if found.is_one_range else [[record] for record in due]
+        # These also make the retry harmless, if a first attempt has succeeded unnoticed.
+        conditions = [_is_untouched(part, found.revision) for part in parts]
         puts = [put_request(record.key, record.value, lease=leases[record.ttl or 0]) for record in due]
         reply = await self._call_for(
-            due, partial(self._client.execute_txn, txn_request([is_untouched], puts, []))
+            due, partial(self._client.execute_txn, txn_request(conditions, puts, []))
         )
         if reply is None or not reply.succeeded:
             for half in _halves(due):
-                await self._write(half, *await self._read(half), attempts_left - 1)
+                await self._write(half, await self._read(half), attempts_left - 1)
 
     async def _call_for(self, batch: Batch, call: Callable[[], Awaitable[_Value]]) -> _Value | None:
         """Make a call about these records. Return None if it is refused, but may work for fewer."""
@@ -149,6 +158,12 @@ class Loader:
 
 def _span(batch: Batch) -> tuple[bytes, bytes | None]:
     return batch[0].key, batch[-1].key + b"\0" if len(batch) > 1 else None
+
+
+def _is_untouched(batch: Batch, revision: int) -> Compare:
+    condition = compare(batch[0].key, "mod", "<", revision + 1)
+    condition.range_end = _span(batch)[1] or b""
+    return condition
 
 
 def _halves(batch: Batch) -> list[Batch]:

@@ -1,13 +1,15 @@
 """`export` and `import`, against a node in memory."""
 
 import codecs
+import itertools
 import json
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from clientctl.cli.bulk import loading
+from clientctl.cli.bulk import export, loading
+from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -102,6 +104,17 @@ def test_nothing_is_imported_from_a_failed_or_killed_export(clientctl, monkeypat
     assert not pairs(clientctl)
 
 
+def test_no_write_of_an_export_but_the_last_leaves_complete_lines(clientctl, monkeypatch):
+    clientctl("import", "-", stdin=lines(**{f"k{number:03}": "}" * number for number in range(150)}))
+    whole, writes = clientctl("export", "")[1], []
+    monkeypatch.setattr(export, "write", writes.append)
+    monkeypatch.setattr(export, "_ATOMIC_WRITE_BYTES", 16, raising=False)
+    clientctl("export", "")
+    assert (b"".join(writes), max(map(len, writes))) == (whole, 16)
+    for end in itertools.accumulate(map(len, writes[:-1])):
+        assert b"\n" not in whole[end - 1 : end + 1]
+
+
 FILES = {
     "jsonl": '{"key": "a", "value": "é"}\n\n  {"value": "[1.10, null]", "key_base64": "Yg=="}',
     "object": '{\n  "a": "é",\n  "b": [\n    1.10,\n    null\n  ]\n}\n',
@@ -129,6 +142,14 @@ def test_each_format_as_people_save_it(clientctl, tmp_path, format, saved):
 def test_a_file_of_another_kind_names_its_flag(clientctl, given, right):
     assert clientctl("import", "-", f"--format={given}", stdin=FILES[right].encode()) == (2, b"")
     assert f"--format {right}" in clientctl.stderr
+
+
+@pytest.mark.parametrize("given", ["jsonl", "object"])
+def test_the_output_of_etcdctl_is_recognized_when_it_is_indented(clientctl, given):
+    indented = json.dumps(json.loads(FILES["etcdctl"]), indent=2).encode()
+    assert clientctl("import", "-", f"--format={given}", stdin=indented) == (2, b"")
+    assert "--format etcdctl" in clientctl.stderr
+    assert clientctl("import", "-", "--format=etcdctl", stdin=indented)[0] == 0
 
 
 @pytest.mark.parametrize(
@@ -162,6 +183,12 @@ def test_a_bad_file_changes_nothing(clientctl, format, content, complaint):
     assert clientctl.node.dialled == 0
 
 
+def test_a_closed_input_is_a_usage_error(clientctl, monkeypatch):
+    monkeypatch.setattr("sys.stdin", None)
+    assert run(["import", "-"]) == 2
+    assert clientctl.node.dialled == 0
+
+
 @pytest.mark.parametrize("trouble", ["forbidden", "oversized", "different"])
 def test_what_the_cluster_would_refuse_is_found_before_the_first_write(clientctl, monkeypatch, trouble):
     def judge(puts, _):
@@ -191,6 +218,20 @@ def test_equal_keys_keep_their_revisions_and_others_stay(clientctl):
     assert {key for key in after if after[key] != before.get(key)} == {b"c", b"z"}
     assert clientctl("import", "-", stdin=file) == (0, b"0 created, 0 replaced, 3 unchanged\n")
     assert (clientctl("import", "-", "--dry-run", stdin=file), pairs(clientctl)) == ((0, b""), after)
+
+
+def test_no_condition_covers_the_many_keys_between_two_of_the_file(clientctl, monkeypatch):
+    clientctl("import", "-", stdin=lines(**many(20)))
+    unary, compared = clientctl.node.unary, set()
+
+    def recording(method, request):
+        if method == "Txn":
+            compared.update((condition.key, condition.range_end) for condition in request.compare)
+        return unary(method, request)
+
+    monkeypatch.setattr(clientctl.node, "unary", recording)
+    assert clientctl("import", "-", stdin=lines(a="1", z="2")) == (0, b"2 created, 0 replaced, 0 unchanged\n")
+    assert compared == {(b"a", b""), (b"z", b"")}
 
 
 @pytest.mark.parametrize(
