@@ -92,6 +92,7 @@ def test_a_local_name_with_a_colon_can_be_given(volume, monkeypatch):
         b"# a comment\r\n\r\n; another\r\n BACKUP_URL = /mnt/b \r\nAWS_SECRET_ACCESS_KEY=a#b\r\n",
         b'BACKUP_URL="/mnt/b"\nBACKUP_FLAGS=--keep 7d \\\n  --keep-daily 3\n',
         b"BACKUP_FLAGS='--keep 7d\n--user root:a #1'\nBACKUP_URL='/mnt/b'\nAWS_PROFILE=\n",
+        b"BACKUP_URL='/mnt'\"/b\"\nAWS_SECRET_ACCESS_KEY='it'\"'\"'s'\n",
     ],
 )
 def test_an_environment_file_is_read(tmp_path, content):

@@ -13,7 +13,8 @@ _STATE: Final = "initial-cluster-state"
 _LISTS: Final = ("initial-cluster", "endpoints", _STATE)
 """The settings that say where a server's cluster is. The folder's replace a machine's own."""
 _VARIABLE: Final = re.compile(
-    r"""^[ \t]*(\w+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*')?((?:\\.|[^\n])*)\n?""", re.MULTILINE | re.DOTALL
+    r"""^[ \t]*(\w+)[ \t]*=((?:[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*'))*)((?:\\.|[^\n])*)\n?""",
+    re.MULTILINE | re.DOTALL,
 )
 
 
@@ -40,7 +41,7 @@ def environment_of(text: str) -> dict[str, str]:
 
 
 def _value_of(assignment: re.Match[str]) -> str:
-    name, quoted, rest = assignment[1], assignment[2] or "", assignment[3].replace("\\\n", "").strip()
+    name, quoted, rest = assignment[1], assignment[2], assignment[3].replace("\\\n", "").strip()
     if rest.startswith(("'", '"')) or (rest.endswith("\\") and not rest.endswith("\\\\")):
         raise ValueError("ends within a value: close its quote, or remove the last backslash")
     if re.search(r"(^|\s)#", rest):
