@@ -111,11 +111,12 @@ def _is_local(found: "Survey") -> bool:
 def _survey_over_ssh(directory: Path) -> "Survey":
     from clientctl.cli.admin.broken_paths import survey_with_paths
     from clientctl.tools.certificates.authority import CertificatesRefused
+    from clientctl.tools.machines.system_python.host import Refused
     from clientctl.tools.machines.verify.doctor import examine
 
     try:
         return examine(directory, survey_with_paths, say)
-    except (CertificatesRefused, OSError, ValueError) as error:
+    except (CertificatesRefused, Refused, OSError, ValueError) as error:
         raise click.UsageError(str(error)) from None
 
 

@@ -304,12 +304,13 @@ def run_in_directory(
     status."""
     from clientctl.tools.certificates.authority import CertificatesRefused
     from clientctl.tools.certificates.issuing import CertificateDirectory
+    from clientctl.tools.machines.system_python.host import Refused
 
     try:
         certificates = CertificateDirectory(directory)
         with certificates.alone() if changes else nullcontext():
             operate(certificates)
-    except CertificatesRefused as refused:
+    except (CertificatesRefused, Refused) as refused:
         say_error(str(refused))
         return NOT_DONE
     except OSError as error:

@@ -43,7 +43,7 @@ def examine(
     directory: Path, survey: Callable[[Administration], Awaitable[Survey]], progress: Callable[[str], None]
 ) -> Survey:
     """Call `survey` for the cluster of a directory over SSH, with the problems of its machines. Raises
-    CertificatesRefused, OSError, or ValueError for an invalid key."""
+    CertificatesRefused, Refused, OSError, or ValueError for an invalid key."""
     certificates, description = CertificateDirectory(directory), DescriptionFile(directory).description()
     folders = MachineFolders(certificates, description, description.certificate_days)
     refresh_operator(certificates)

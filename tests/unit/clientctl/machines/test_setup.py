@@ -105,6 +105,14 @@ def is_revoked(directory, issued, kind="client"):
     return listed.get_revoked_certificate_by_serial_number(issued.serial_number) is not None
 
 
+@pytest.mark.parametrize("name", ["n1/operator/client.key", "n1/operator/server-ca.crt", "n1/n1.toml"])
+def test_a_file_in_a_wide_encoding_gets_one_line(made, capfd, name):
+    (made / name).write_text((made / name).read_text(), "utf-16")
+    capfd.readouterr()
+    assert setup(made) == 3
+    assert capfd.readouterr().err == f"Error: {made / name} is not UTF-8 text; save it as UTF-8\n"
+
+
 @pytest.mark.parametrize("flags", [(), NODES])
 def test_another_run_changes_nothing(made, flags):
     before = contents(made)
@@ -153,7 +161,7 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
         ("[nodes]", "[node]", "'node' is unknown"),
         pytest.param("[nodes]", f"x = {'[' * 5000}\n[nodes]", "is not valid TOML", id="nested"),
         ("[nodes]", "[nodes", "is not valid TOML"),
-        ("[nodes]", "[nodes]\u00a0", "has a no-break space"),
+        ("[nodes]", "[nodes]\u00a0", ", column 8)"),
         ('n1 = "10.0.0.1"', "n1 = 1", 'write "n1" = "HOST"'),
         ('n1 = "10.0.0.1"', 'n1.a = "10.0.0.1"', 'write "n1" = "HOST"'),
         ('n1 = "10.0.0.1"', 'n1 = { hosts = "10.0.0.1", ssh = "a b" }', "is no SSH destination"),
