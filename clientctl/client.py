@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from clientctl import lock as locks
 from clientctl.arguments.configured_client import arguments_of
-from clientctl.arguments.durations import Duration, timeout_of, ttl_of, whole_seconds_of
+from clientctl.arguments.durations import Duration, timeout_of, ttl_of
 from clientctl.arguments.endpoints import parse_endpoints
 from clientctl.cache import Cache
 from clientctl.config import (
@@ -43,6 +43,7 @@ from clientctl.connection.lifetime import CLOSED, AsyncOnly, Lifetime
 from clientctl.connection.operations import CallbackRequest, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
+from clientctl.connection.store_calls import StoreCalls
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election, Leadership
 from clientctl.errors import NotDone, OutcomeUnknown
@@ -68,10 +69,8 @@ from clientctl.requests import (
     SortOrder,
     SortTarget,
     WatchFilter,
-    check_nesting,
     delete_request,
     id_of,
-    is_read_only,
     put_request,
     range_request,
     to_bytes,
@@ -84,21 +83,11 @@ from clientctl.tls import Tls
 from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import (
-    CompactionRequest,
-    CompactionResponse,
     Compare,
-    DeleteRangeRequest,
     DeleteRangeResponse,
     LeaseGrantRequest,
     LeaseGrantResponse,
     LeaseKeepAliveResponse,
-    LeaseLeasesRequest,
-    LeaseLeasesResponse,
-    LeaseRevokeRequest,
-    LeaseRevokeResponse,
-    LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
-    PutRequest,
     PutResponse,
     RangeRequest,
     RangeResponse,
@@ -116,7 +105,7 @@ _Reply = TypeVar("_Reply", bound=Message)
 _Value = TypeVar("_Value")
 
 
-class Client(Administration, Keys, AsyncOnly):
+class Client(Administration, StoreCalls, Keys, AsyncOnly):
     """A Trio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number of
     tasks.
 
@@ -506,32 +495,7 @@ class Client(Administration, Keys, AsyncOnly):
         """
         return Cache(self, self._open_nursery(), to_bytes(prefix), stale_after, self._seen)
 
-    async def compact(
-        self, revision: int, *, physical: bool = False, timeout: Duration | None = None
-    ) -> CompactionResponse:
-        """Compact the history before `revision`. With `physical`, etcd waits until it is erased."""
-        request = CompactionRequest(revision=revision, physical=physical)
-        return await self._write(Kind.COMPACT, request, CompactionResponse(), timeout)
-
     # Leases
-
-    async def lease_grant(
-        self, ttl: Duration, *, lease_id: int = 0, timeout: Duration | None = None
-    ) -> LeaseGrantResponse:
-        """Grant a lease of `ttl` seconds, to which keys can be attached.
-
-        A fraction is rounded up, and the server may grant a longer TTL. It chooses the id if `lease_id` is 0.
-        """
-        request = LeaseGrantRequest(TTL=whole_seconds_of(ttl), ID=lease_id)
-        return await self._write(Kind.LEASE_GRANT, request, LeaseGrantResponse(), timeout)
-
-    async def lease_revoke(
-        self, lease_id: LeaseId, *, timeout: Duration | None = None
-    ) -> LeaseRevokeResponse:
-        """Revoke a lease and delete the keys attached to it."""
-        request = LeaseRevokeRequest(ID=id_of(lease_id))
-        self._keeper.revoking(request.ID)
-        return await self._write(Kind.LEASE_REVOKE, request, LeaseRevokeResponse(), timeout)
 
     async def lease_keep_alive(
         self, lease_id: LeaseId, *, timeout: Duration | None = None
@@ -539,22 +503,6 @@ class Client(Administration, Keys, AsyncOnly):
         """Renew a lease once. A TTL of 0 in the reply means that there is no such lease."""
         renew = partial(renew_once, lease_id=id_of(lease_id))
         return await self._operations.ask_on(renew, self._deadline(timeout))
-
-    async def lease_time_to_live(
-        self, lease_id: LeaseId, *, keys: bool = False, timeout: Duration | None = None
-    ) -> LeaseTimeToLiveResponse:
-        """Return a lease's remaining TTL and, with `keys`, the keys attached to it.
-
-        A TTL of -1 in the reply means that there is no such lease.
-        """
-        request = LeaseTimeToLiveRequest(ID=id_of(lease_id), keys=keys)
-        return await self._operations.ask(request, LeaseTimeToLiveResponse(), self._deadline(timeout))
-
-    async def leases(self, *, timeout: Duration | None = None) -> LeaseLeasesResponse:
-        """Return the ids of all leases."""
-        return await self._operations.ask(
-            LeaseLeasesRequest(), LeaseLeasesResponse(), self._deadline(timeout)
-        )
 
     @trio_block
     async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
@@ -723,29 +671,6 @@ class Client(Administration, Keys, AsyncOnly):
 
     # The same operations, taking request messages
 
-    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = None) -> PutResponse:
-        """Execute a put request."""
-        return await self._write(Kind.PUT, request, PutResponse(), timeout)
-
-    async def execute_range(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
-    ) -> RangeResponse:
-        """Execute a range request. `min_revision` is as in `get`."""
-        return await self._read(request, RangeResponse(), timeout, min_revision)
-
-    async def execute_delete(
-        self, request: DeleteRangeRequest, *, timeout: Duration | None = None
-    ) -> DeleteRangeResponse:
-        """Execute a delete request."""
-        return await self._write(Kind.DELETE_RANGE, request, DeleteRangeResponse(), timeout)
-
-    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
-        """Execute a transaction request."""
-        check_nesting(request)
-        if is_read_only(request):
-            return await self._read(request, TxnResponse(), timeout)
-        return await self._write(Kind.TXN, request, TxnResponse(), timeout)
-
     # Callback-based operations
 
     def begin_writes(
@@ -788,3 +713,9 @@ class Client(Administration, Keys, AsyncOnly):
         min_revision: int = 0,
     ) -> _Reply:
         return await self._operations.read(request, reply, self._deadline(timeout), min_revision)
+
+    async def _ask(self, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+        return await self._operations.ask(request, reply, self._deadline(timeout))
+
+    def _on_revoking(self, lease_id: int) -> None:
+        self._keeper.revoking(lease_id)

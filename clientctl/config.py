@@ -201,40 +201,6 @@ METRICS_TIMEOUT_S: Final = 5.0
 METRICS_BYTES_MAX: Final = 16 << 20
 """The largest metrics response that is read."""
 
-PAGE_BYTES: Final = 1 << 20
-"""The target size of a page of a large range."""
-
-PAGE_KEYS_FIRST: Final = 100
-"""Keys in the first page, before their sizes are known. If very large values make the page exceed the
-server's limit, it is retried with fewer keys."""
-
-PAGE_KEYS_MAX: Final = 10_000
-"""The most keys in a page."""
-
-PAGE_GROWTH_MAX: Final = 10
-"""The largest factor by which the key count grows from one page to the next. A page that exceeds the server's
-limit shrinks by the same factor."""
-
-PAGE_SPAN_GROWTH_MAX: Final = 16
-"""The largest factor by which a request's key span grows over the previous one's, where keys are sparse."""
-
-VALUE_BYTES_MAX: Final = 64 << 20
-"""The largest value that `put` reads from standard input. Servers have lower limits of their own."""
-
-PASSWORD_BYTES_MAX: Final = 4096
-"""The longest password line read from standard input."""
-
-TXN_NESTING_MAX: Final = 40
-"""The deepest nesting of transactions. protobuf decodes messages up to 100 levels deep, which rules out a
-request with 50 nested transactions, and the reply to one with 49."""
-
-TXN_SCRIPT_BYTES_MAX: Final = 32 << 20
-"""The longest input of `txn`: the largest request that a node can take, with an escape for each byte."""
-TXN_SECTION_LINES_MAX: Final = 10_000
-"""The most conditions or operations in a section of `txn`, which is the most that a node can take."""
-LINE_WORDS_MAX: Final = 1000
-"""The most words in a line of `txn` or of an interactive watch."""
-
 LOCK_TTL_S: Final = 10
 """Seconds until a crashed holder's lock is released; etcdctl's default."""
 
@@ -295,12 +261,6 @@ watch alone."""
 
 JOBS_LINGER_S: Final = 10.0
 """A client keeps its lease and its watch on a queue for this long after its last worker has left."""
-
-WATCH_LINE_BYTES_MAX: Final = 1 << 20
-"""The longest input line of an interactive watch."""
-
-ETCDCTL_VERSION: Final = "3.5"
-"""The etcdctl version that clientctl emulates when invoked under that name."""
 
 CATCH_UP_REQUEST_S: Final = 1.0
 """The timeout of one request of `endpoint caught-up`."""

@@ -5,13 +5,16 @@ have happened, or may still happen for a short while. Reads only fail with `NotD
 """
 
 from collections.abc import Mapping
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.errors import never_sent as never_sent
+from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
-from raftd.shared.session.messages import Outcome, ReadResult, Result
+
+if TYPE_CHECKING:  # a command that only reads does not need the session's codec
+    from raftd.shared.session.messages import ReadResult, Result
 
 __all__ = [
     "ClientClosed",
@@ -160,7 +163,7 @@ class ReplyLost(OutcomeUnknown):
     outcome_note = " (the write has happened, but its reply was too large to store for a retry)"
 
 
-def error_of_result(result: Result) -> KeyValueError | None:
+def error_of_result(result: "Result") -> KeyValueError | None:
     """Return the exception for a command's result, or None if the command was done."""
     if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
         return None
@@ -169,7 +172,7 @@ def error_of_result(result: Result) -> KeyValueError | None:
     return not_done_error(result.status())
 
 
-def error_of_read(result: ReadResult) -> KeyValueError | None:
+def error_of_read(result: "ReadResult") -> KeyValueError | None:
     """Return the exception for a read's result, or None if the read succeeded."""
     return None if result.code == errors.OK else not_done_error(result.status())
 

@@ -22,7 +22,7 @@ from clientctl.config import (
     FOLDER_S,
     FOLDERS_COUNTED,
 )
-from clientctl.connection.pagination import key_beyond
+from clientctl.connection.page_reader import key_beyond
 from clientctl.keys import Keys
 from clientctl.requests import range_request, txn_request
 from raftd.shared.etcd.key_ranges import prefix_end

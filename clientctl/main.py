@@ -9,16 +9,15 @@ Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it 
 messages.
 """
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
 
-from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.output.streams import (
     DONE,
     ETCDCTL_ERROR,
     INTERRUPTED,
-    NEGATIVE,
     NOT_SHOWN,
     UNKNOWN,
     Interrupted,
@@ -31,6 +30,9 @@ from clientctl.cli.settings import ETCDCTL
 from clientctl.files.standard_streams import replace_standard_streams
 from raftd.shared.crashes import log_stacks_on_crash
 
+_ALLOCATIONS_PER_COLLECTION = 50_000
+"""Importing makes no garbage, and with this threshold a short command ends before the first collection."""
+
 
 def run(arguments: Sequence[str]) -> int:
     """Run one command, and return its exit status. If the first argument is `etcdctl`, run it as etcdctl."""
@@ -38,15 +40,9 @@ def run(arguments: Sequence[str]) -> int:
     if as_etcdctl:
         arguments = _with_one_endpoints_flag(arguments[1:])
     try:
-        try:
-            status, session = _start_fast(arguments), None
-        except Unanswered as unanswered:
-            status, session = None, unanswered.session
-        if status is None:
-            from clientctl.cli import application
+        from clientctl.cli import application
 
-            return application.run(arguments, session, as_etcdctl=as_etcdctl)
-        return DONE if as_etcdctl and status == NEGATIVE else status
+        return application.run(arguments, as_etcdctl=as_etcdctl)
     except Interrupted as interrupted:
         if text := str(interrupted):
             say(text)
@@ -80,31 +76,9 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
     return [f"--endpoints={','.join(endpoints)}", *others] if endpoints else others
 
 
-def _start_fast(arguments: Sequence[str]) -> int | None:
-    """Run the command through `clientctl.cli.fast_start` if it is eligible.
-
-    Returns the exit status, or None if the full application must run the command. Raises `Unanswered`.
-    """
-    status = None
-    if "get" in arguments:
-        from clientctl.cli.fast_start.get import get
-
-        status = get(arguments, os.environ)
-    if status is None and "health" in arguments:
-        from clientctl.cli.fast_start.health import health
-
-        status = health(arguments, os.environ)
-    if status is None and ("put" in arguments or "del" in arguments):
-        from clientctl.cli.fast_start.write import delete, put
-
-        status = put(arguments, os.environ)
-        if status is None:
-            status = delete(arguments, os.environ)
-    return status
-
-
 def main() -> None:
     """Run the command line of this process, and exit with its status."""
+    gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
     log_stacks_on_crash()
     replace_standard_streams()
     name = os.path.basename(sys.argv[0])
@@ -117,6 +91,7 @@ def main() -> None:
         cause = "out of memory" if isinstance(error, MemoryError) else "this is a bug in clientctl"
         say_error(f"{cause}; the outcome is unknown")
         status = ETCDCTL_ERROR if arguments[:1] == [ETCDCTL] else UNKNOWN
+    gc.freeze()  # Python would otherwise search all modules for garbage as it exits
     sys.exit(status)
 
 

@@ -5,12 +5,11 @@ ValueError or TypeError. All other validation is left to the server.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Literal, Protocol, SupportsIndex, TypeVar
+from typing import Final, Literal, Protocol, SupportsIndex, TypeVar
 
 from clientctl.arguments.key_ranges import Data as Data
 from clientctl.arguments.key_ranges import key_range as key_range
 from clientctl.arguments.key_ranges import to_bytes as to_bytes
-from clientctl.config import TXN_NESTING_MAX
 from raftd.shared.etcd.key_ranges import prefix_end as prefix_end
 from raftd.shared.etcd.transactions import is_read_only as is_read_only  # part of this module's API
 from raftd.shared.pb.rpc_pb2 import (
@@ -69,6 +68,11 @@ _COMPARISONS = {
     "<": Compare.LESS,
     ">": Compare.GREATER,
 }
+
+
+TXN_NESTING_MAX: Final = 40
+"""The deepest nesting of transactions. protobuf decodes messages up to 100 levels deep, which rules out a
+request with 50 nested transactions, and the reply to one with 49."""
 
 
 class _HasId(Protocol):

@@ -7,12 +7,12 @@ import functools
 import os
 import stat
 import sys
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
-from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.global_flags import global_options, settings_of
 from clientctl.cli.output.streams import DONE, Interrupted, drain, is_interrupt, spooled
 from clientctl.cli.parsing import Command, CommandGroup
@@ -20,17 +20,15 @@ from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
 
 if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
     from clientctl.cli.connecting import CommandClient
-    from clientctl.client import Client
-    from raftd.shared.session.kinds import Kind
+    from clientctl.cli.fast_start.client import FastStartClient
+    from clientctl.errors import NotDone
 
 _Value = TypeVar("_Value")
-_Reply = TypeVar("_Reply", bound="Message")
 _Handler = Callable[..., int]
 
 _OUTPUT_CHECK_S: Final = 0.1
+_EPILOG: Final = "The flags of `clientctl --help` are accepted here as well."
 _UNSET: Final = (0, "0", "")
 _NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "restore", "setup", "snapshot restore", "teardown")
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
@@ -51,12 +49,11 @@ def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Ha
                 refuse_on_windows("this command", click.UsageError)
             return function(settings_of(context), **parameters)
 
-        epilog = "The flags of `clientctl --help` are accepted here as well."
-        kind = {"cls": Command, **arguments}
-        command: click.Command = group.command(name, epilog=epilog, **kind)(global_options()(run))
+        command: click.Command = group.command(name, epilog=_EPILOG, **{"cls": Command, **arguments})(run)
         for option in command.params:
             if isinstance(option, click.Option) and _has_notable_default(option):
                 option.show_default = True
+        command.params[:0] = global_options(is_root=False)
         return command
 
     return decorate
@@ -69,11 +66,14 @@ def _has_notable_default(option: click.Option) -> bool:
     return isinstance(option.default, str | int | float) and option.default not in _UNSET
 
 
-def subgroup(name: str, about: str) -> click.Group:
-    """Return a command group, such as `lease`. It accepts the global flags, so that they may appear
-    anywhere."""
-    epilog = "The flags of `clientctl --help` are accepted here as well."
-    return global_options()(CommandGroup(name, help=about, epilog=epilog, no_args_is_help=False))
+def subgroup(
+    group: click.Group, name: str, about: str, modules: Mapping[str, str] | None = None
+) -> click.Group:
+    """Add a command group, such as `lease`, and return it. `modules` is as in `CommandGroup`."""
+    added = CommandGroup(name, help=about, epilog=_EPILOG, no_args_is_help=False, modules=modules)
+    added.params += global_options(is_root=False)
+    group.add_command(added)
+    return added
 
 
 @spooled()
@@ -87,18 +87,61 @@ def with_client(
     """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
     cluster itself, it also runs when no server answers the sign-in; its calls then sign in.
 
-    If the fast start got no answer, the client resumes the session of its write, or else tries the first
-    endpoint last. Raises `Interrupted`, or click's UsageError if the settings conflict.
+    Raises `Interrupted`, or click's UsageError if the settings conflict.
     """
+    with _explaining_interrupts(settings, writes=writes):
+        return _run_on_trio(settings, operate, waits=waits)
+
+
+@spooled()
+def with_fast_start(
+    settings: Settings, operate: "Callable[[FastStartClient], Awaitable[_Value]]", *, writes: bool = False
+) -> _Value:
+    """Like `with_client`, for a function that awaits nothing but its client. Trio is imported only if that
+    hands over."""
+    from clientctl.cli.fast_start.client import FastStartClient, resume
+    from clientctl.errors import NotDone
+
+    client = FastStartClient(settings)
+
+    async def run() -> _Value:
+        try:
+            return await operate(client)
+        except NotDone as error:
+            if _wants_explanation(error, settings):
+                await client.hand_over()
+            raise
+
+    def take_over(full: "CommandClient") -> Awaitable[_Value]:
+        client.full = full
+        return resume(steps)
+
+    with _explaining_interrupts(settings, writes=writes), closing(run().__await__()) as steps:
+        try:
+            with closing(client):
+                next(steps)
+        except StopIteration as finished:
+            return cast(_Value, finished.value)
+        first, *others = settings.endpoints
+        # A server that greets, but leaves the sign-in unanswered, would win the race again.
+        client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
+        moved = settings._replace(endpoints=client.endpoints)
+        return _run_on_trio(moved, take_over, session=client.session_in_doubt)
+
+
+def _run_on_trio(
+    settings: Settings,
+    operate: "Callable[[CommandClient], Awaitable[_Value]]",
+    *,
+    waits: bool = False,
+    session: int = 0,
+) -> _Value:
+    """`session` is as in `Client.continue_session`."""
     import trio
 
     from clientctl.cli.connecting import CommandClient
-    from clientctl.errors import InvalidRequest, NotDone
-    from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
+    from clientctl.errors import InvalidRequest, NotDone, OutcomeUnknown
 
-    session = click.get_current_context().find_root().obj
-    if session == 0:  # a server that greets, but leaves the sign-in unanswered, would win the race again
-        settings = settings._replace(endpoints=(*settings.endpoints[1:], settings.endpoints[0]))
     client = CommandClient(settings)
     if session:
         client.continue_session(session)
@@ -108,74 +151,41 @@ def with_client(
             try:
                 await client.sign_in()
             except NotDone as error:
+                if session:  # its write has been sent
+                    raise OutcomeUnknown.from_status(error.as_status()) from None
                 if not waits or isinstance(error, InvalidRequest):
                     raise
             try:
                 return await operate(client)
             except NotDone as error:
-                # A refused watch has etcd's text, but not its code.
-                is_denied = root_cause(error.as_status()).text == PERMISSION_DENIED_ERROR.text
-                if is_denied and not settings.as_etcdctl:
+                if _wants_explanation(error, settings):
                     from clientctl.cli.own_permissions import explain_denial
 
                     await explain_denial(error, client, settings)
                 raise
 
+    # Otherwise KeyboardInterrupt could arrive between opening a connection and entering the block that closes
+    # it.
+    return trio.run(run, restrict_keyboard_interrupt_to_checkpoints=True)
+
+
+def _wants_explanation(error: "NotDone", settings: Settings) -> bool:
+    from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
+
+    # A refused watch has etcd's text, but not its code.
+    return root_cause(error.as_status()).text == PERMISSION_DENIED_ERROR.text and not settings.as_etcdctl
+
+
+@contextmanager
+def _explaining_interrupts(settings: Settings, *, writes: bool) -> Iterator[None]:
     try:
-        # Otherwise KeyboardInterrupt could arrive between opening a connection and entering the block that
-        # closes it.
-        return trio.run(run, restrict_keyboard_interrupt_to_checkpoints=True)
+        yield
     except BaseException as error:
         if not is_interrupt(error):
             raise
         if settings.as_etcdctl and not writes:
             raise Interrupted from None
         raise Interrupted.during(writes=writes) from None
-
-
-def execute_write(
-    settings: Settings,
-    kind: "Kind",
-    request: "Message",
-    reply: _Reply,
-    operate: "Callable[[Client], Awaitable[_Reply]]",
-) -> _Reply:
-    """Execute one write and return its reply, trying the fast start first. `reply` is an empty message of the
-    expected type.
-
-    `operate` is the fallback: it performs the same write with a full client. Raises the same errors as
-    `with_client`.
-    """
-    from clientctl.cli.fast_start.write import execute
-
-    # The fast start soon gives up on a reply, and servers do not keep a large one for the retry.
-    if not _returns_values(request):
-        body = try_fast_start(lambda: execute(settings, kind, request.SerializeToString()))
-        if body is not None:
-            reply.ParseFromString(body)
-            return reply
-    return with_client(settings, operate, writes=True)
-
-
-def _returns_values(request: "Message") -> bool:
-    """True if the reply to a request may hold keys and values, and so be of any size."""
-    from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
-
-    if isinstance(request, TxnRequest):
-        operations = (*request.success, *request.failure)
-        return any(_returns_values(part) for operation in operations for _, part in operation.ListFields())
-    return isinstance(request, RangeRequest) or getattr(request, "prev_kv", False)
-
-
-def try_fast_start(attempt: Callable[[], bytes | None]) -> bytes | None:
-    """Return the serialized reply to `attempt`, or None if the caller must go on to `with_client`. Once an
-    attempt has got no answer, no other is made."""
-    root = click.get_current_context().find_root()
-    try:
-        return attempt() if root.obj is None else None
-    except Unanswered as unanswered:
-        root.obj = unanswered.session
-        return None
 
 
 async def until_signal(

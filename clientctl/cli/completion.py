@@ -4,19 +4,16 @@ import click
 
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import pip_install
 
 PROGRAM = "clientctl"
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `completion` to the root command."""
-    shell = click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
-    plain = click.option("--no-descriptions", is_flag=True, hidden=True, expose_value=False)
-    subcommand(group, "completion")(shell(plain(_completion)))
-
-
+@subcommand(root, "completion")
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
+@click.option("--no-descriptions", is_flag=True, hidden=True, expose_value=False)
 def _completion(settings: Settings, shell: str) -> int:
     """Print a completion script for SHELL. For bash add to ~/.bashrc: eval "$(clientctl completion bash)".
 

@@ -1,9 +1,8 @@
 """Adds the global flags to click commands, and collects their values."""
 
 import os
-from collections.abc import Callable
-from functools import partial
-from typing import Any, TypeVar
+from functools import cache, partial
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -18,39 +17,34 @@ from clientctl.arguments.flags_and_toml import (
 )
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 
-_Decorated = TypeVar("_Decorated", bound=Callable[..., Any] | click.Command)
-
 _GIVEN = "clientctl.given"
 _VARIABLES = "clientctl.variables"
 
 
-def global_options(*, root: bool = False) -> Callable[[_Decorated], _Decorated]:
-    """Return a decorator that adds the global flags to a command.
+@cache
+def global_options(*, is_root: bool) -> tuple[click.Option, ...]:
+    """Return the global flags, which every command accepts, so that they may appear anywhere.
 
     Only the root command lists them in its help and reads them from the environment.
     """
-
-    def decorate(command: _Decorated) -> _Decorated:
-        for name, flag in reversed(list(FLAGS.items())):
-            # A boolean flag takes no value on the command line, but its environment variable does.
-            switch: dict[str, Any] = {"is_flag": True, "flag_value": "true"} if flag.metavar is None else {}
-            command = click.option(
-                *flag.spellings,
-                f"_{name}",
-                default=None,
-                **switch,
-                type=str,
-                metavar=flag.metavar,
-                help=flag.help,
-                expose_value=False,
-                envvar=variables_of(name) if root else None,
-                allow_from_autoenv=False,
-                hidden=not root or not flag.help,
-                callback=partial(_store_value, name),
-            )(command)
-        return command
-
-    return decorate
+    # A boolean flag takes no value on the command line, but its environment variable does.
+    switch: dict[str, Any] = {"is_flag": True, "flag_value": "true"}
+    return tuple(
+        click.Option(
+            [*flag.spellings, f"_{name}"],
+            default=None,
+            **(switch if flag.metavar is None else {}),
+            type=str,
+            metavar=flag.metavar,
+            help=flag.help,
+            expose_value=False,
+            envvar=variables_of(name) if is_root else None,
+            allow_from_autoenv=False,
+            hidden=not is_root or not flag.help,
+            callback=partial(_store_value, name),
+        )
+        for name, flag in FLAGS.items()
+    )
 
 
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:

@@ -5,20 +5,12 @@ import click
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import DONE, write_line
 from clientctl.cli.parsing import UnknownCommand, nearest
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `help`, `etcdctl` and `migrate` to the root command."""
-    subcommand(group, "help")(click.argument("words", metavar="[COMMAND]...", nargs=-1)(_help))
-    rest = click.argument("arguments", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
-    subcommand(group, "etcdctl", context_settings={"ignore_unknown_options": True})(rest(_etcdctl))
-    flags = ("--data-dir", "--wal-dir", "--transformer")
-    migrate = subcommand(group, "migrate", hidden=True)(_migrate)
-    migrate.params += [click.Option([flag], expose_value=False) for flag in flags]
-    migrate.params.append(click.Option(["--no-ttl"], is_flag=True, expose_value=False))
-
-
+@subcommand(root, "help")
+@click.argument("words", metavar="[COMMAND]...", nargs=-1)
 def _help(settings: Settings, words: tuple[str, ...]) -> int:
     """Show help for a command, or for the program."""
     context = click.get_current_context().find_root()
@@ -33,11 +25,18 @@ def _help(settings: Settings, words: tuple[str, ...]) -> int:
     return DONE
 
 
+@subcommand(root, "etcdctl", context_settings={"ignore_unknown_options": True})
+@click.argument("arguments", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def _etcdctl(settings: Settings, arguments: tuple[str, ...]) -> int:
     """Run a command with etcdctl's exit statuses and messages. This must be the first argument."""
     raise click.UsageError("this must come before all flags: clientctl etcdctl --endpoints …")
 
 
+@subcommand(root, "migrate", hidden=True)
+@click.option("--data-dir", expose_value=False)
+@click.option("--wal-dir", expose_value=False)
+@click.option("--transformer", expose_value=False)
+@click.option("--no-ttl", is_flag=True, expose_value=False)
 def _migrate(settings: Settings) -> int:
     """Explain how to migrate data from etcd's v2 API."""
     raise click.UsageError(

@@ -1,10 +1,9 @@
 """click commands that parse arguments as etcdctl does: boolean flags may take a value, and typos get a
 suggestion."""
 
-import difflib
 import re
-import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from importlib import import_module
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -115,6 +114,8 @@ class Command(click.Command):
 
     def format_examples(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the command's examples without wrapping them, so that they can be pasted."""
+        import textwrap
+
         if examples := EXAMPLES.get(context.command_path.partition(" ")[2]):
             with formatter.section("Examples"):
                 formatter.write(textwrap.indent(textwrap.dedent(examples).strip(), "  ") + "\n")
@@ -173,7 +174,24 @@ class Command(click.Command):
 
 
 class CommandGroup(Command, click.Group):
-    """A command group. As in etcdctl, any unambiguous prefix selects a command."""
+    """A command group. As in etcdctl, any unambiguous prefix selects a command.
+
+    `modules` names the module of `clientctl.cli` that adds a command, which is imported only when needed.
+    """
+
+    def __init__(self, *arguments: Any, modules: Mapping[str, str] | None = None, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._modules = modules or {}
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in self._modules:
+            import_module(f"clientctl.cli.{self._modules[cmd_name]}")
+        return super().get_command(ctx, cmd_name)
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        for name in self._modules:
+            self.get_command(ctx, name)
+        return super().list_commands(ctx)
 
     def _advice_on(self, flag: str, context: click.Context, arguments: Sequence[str]) -> str:
         command: click.Command = self
@@ -214,6 +232,8 @@ def summary(command: click.Command) -> str:
 
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Return the closest match for `word` among `known`, or None if none is close."""
+    import difflib
+
     return next(iter(difflib.get_close_matches(word, list(known), n=1)), None)
 
 

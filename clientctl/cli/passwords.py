@@ -7,8 +7,8 @@ import click
 
 from clientctl.arguments.flags_and_toml import is_text, name_and_password
 from clientctl.cli.input_lines import InputLines
+from clientctl.cli.limits import PASSWORD_BYTES_MAX
 from clientctl.cli.settings import Settings
-from clientctl.config import PASSWORD_BYTES_MAX
 
 
 def password_of(settings: Settings) -> str:

@@ -55,11 +55,6 @@ class Settings(NamedTuple):
         return name_and_password(self.user, self.password)[0]
 
     @property
-    def has_certificates(self) -> bool:
-        """Like `bool(tls)`, without its slow imports."""
-        return bool(self.cacert or self.cert or self.key)
-
-    @property
     def tls(self) -> "Tls":
         """The certificate paths; falsy if none are given."""
         from clientctl.tls import Tls

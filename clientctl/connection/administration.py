@@ -19,13 +19,13 @@ from clientctl.arguments.key_ranges import to_bytes
 from clientctl.config import LEADER_SEARCH_S, MEMBER_DIALS_MAX, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
+from clientctl.connection.cluster_calls import ClusterCalls
 from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.fork_detection import first_table
 from clientctl.connection.last_resort import Deflections, LastResort
-from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
+from clientctl.connection.leader_check import find_leader, leader_known_at, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import (
-    KeyValueError,
     NotDone,
     error_of_unary_write,
     names_no_leader,
@@ -43,30 +43,11 @@ from raftd.shared.errors import Status
 from raftd.shared.lineage import Lineage
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.rpc_pb2 import (
-    AlarmRequest,
-    AlarmResponse,
     DefragmentRequest,
-    HashKVRequest,
-    HashKVResponse,
-    MemberAddRequest,
-    MemberAddResponse,
-    MemberListRequest,
-    MemberListResponse,
-    MemberPromoteRequest,
-    MemberPromoteResponse,
-    MemberRemoveRequest,
-    MemberRemoveResponse,
-    MemberUpdateRequest,
-    MemberUpdateResponse,
-    RangeRequest,
     SnapshotRequest,
-    StatusRequest,
-    StatusResponse,
 )
 from raftd.shared.pb.table_pb2 import (
     BackupSpace,
-    CountersReply,
-    CountersRequest,
     TableUpdate,
     WatchTableRequest,
 )
@@ -80,7 +61,6 @@ STALE_SNAPSHOT = errors.Error(
     errors.FAILED_PRECONDITION, "the node has no quorum, so its state may lack acknowledged writes"
 )
 
-_Reply = TypeVar("_Reply")
 _Value = TypeVar("_Value")
 _DIGEST_BYTES = 32
 """A snapshot ends with its SHA-256."""
@@ -98,7 +78,7 @@ class FolderSize(NamedTuple):
     history_bytes: int
 
 
-class Administration:
+class Administration(ClusterCalls):
     """The methods of `clientctl.client.Client` that need neither the session nor the shared connections."""
 
     def __init__(
@@ -122,12 +102,6 @@ class Administration:
             self._dial = user.dialling(self._dial, has_other_endpoints=len(self.endpoints) > 1)
         self.race = EndpointRace(self.endpoints, self._dial, self._timeout)
 
-    async def status(self, endpoint: str, *, timeout: Duration | None = None) -> StatusResponse:
-        """Return the status of the server at `endpoint`: version, size, leader, term, indexes."""
-        reply = await self._call(endpoint, links.MAINTENANCE["Status"], StatusRequest(), timeout)
-        assert isinstance(reply, StatusResponse)
-        return reply
-
     async def reports_progress_early(self, timeout: Duration | None = None) -> bool:
         """True if the server may send a progress notification before the events that it covers.
 
@@ -140,20 +114,6 @@ class Administration:
             return True  # the version is unknown
         numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:3])
         return any(first <= numbers < end for first, end in _EARLY_PROGRESS_VERSIONS)
-
-    async def counters(self, endpoint: str, *, timeout: Duration | None = None) -> dict[str, int]:
-        """Return the counters of the server at `endpoint` since it started, by name.
-
-        The result is empty for servers without counters, such as etcd.
-        """
-        try:
-            reply = await self._call(endpoint, links.LEADER_TABLE["Counters"], CountersRequest(), timeout)
-        except KeyValueError as error:
-            if error.code == errors.UNIMPLEMENTED:
-                return {}
-            raise
-        assert isinstance(reply, CountersReply)
-        return dict(reply.counters)
 
     async def top(
         self, endpoint: str, *, rows: int = 0, timeout: Duration | None = None
@@ -206,28 +166,6 @@ class Administration:
         ]
         return sorted(found, key=lambda folder: (-folder.live_bytes - folder.history_bytes, folder.name))
 
-    async def member_names(self, endpoint: str | None = None) -> dict[int, str]:
-        """Return the members' names by id, as far as a server knows them; empty if none answers, and for
-        etcd. Needs neither a quorum nor authentication."""
-        for candidate in await self.race.live_first(self.endpoints) if endpoint is None else (endpoint,):
-            with suppress(KeyValueError):
-                table = await self.leader_table(candidate)
-                return {} if table is None else {member.id: member.name for member in table.members}
-        return {}
-
-    async def health(self, endpoint: str, *, timeout: Duration | None = None) -> None:
-        """Check the server at `endpoint` with a linearizable read. Raises `NotDone` if it cannot serve
-        one."""
-        try:
-            await self._call(endpoint, links.KV["Range"], RangeRequest(key=b"health"), timeout)
-        except KeyValueError as error:
-            if error.code != errors.PERMISSION_DENIED:
-                raise
-            # A node may deny permission without consulting the leader, so the denial does not prove health.
-            table = await self.leader_table(endpoint, timeout=timeout)
-            if table is not None and not table.leader:
-                raise not_done(*errors.NO_LEADER) from None
-
     async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
         """Return a server's view of the cluster, or None for etcd. Needs no authentication."""
 
@@ -265,19 +203,6 @@ class Administration:
             raise not_done_error(status) from None
         raise not_done(*errors.TIMEOUT)
 
-    async def hash_kv(
-        self, endpoint: str, *, revision: int = 0, timeout: Duration | None = None
-    ) -> HashKVResponse:
-        """Return the hash of the history up to `revision` (0 for the latest) on the server at `endpoint`.
-
-        Servers with equal histories return equal hashes, whether raftd or etcd.
-        """
-        reply = await self._call(
-            endpoint, links.MAINTENANCE["HashKV"], HashKVRequest(revision=revision), timeout
-        )
-        assert isinstance(reply, HashKVResponse)
-        return reply
-
     async def report_backup_age(
         self,
         endpoint: str,
@@ -305,81 +230,6 @@ class Administration:
         etcd serves no requests meanwhile. This can take a long time, so pass a `timeout`.
         """
         await self._call(endpoint, links.MAINTENANCE["Defragment"], DefragmentRequest(), timeout)
-
-    async def member_list(
-        self,
-        *,
-        endpoint: str | None = None,
-        timeout: Duration | None = None,
-        consistency: Consistency = "linearizable",
-    ) -> MemberListResponse:
-        """Return the cluster's members. Without `endpoint`, the endpoints are tried until one answers. A
-        "serializable" list is one server's local view, and needs no quorum."""
-        candidates = self.endpoints if endpoint is None else (endpoint,)
-        request = MemberListRequest(linearizable=consistency == "linearizable")
-        reply = await self._call_any(candidates, links.CLUSTER["MemberList"], request, timeout)
-        assert isinstance(reply, MemberListResponse)
-        return reply
-
-    async def alarm_list(self, *, timeout: Duration | None = None) -> AlarmResponse:
-        """Return the cluster's alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
-        return await self._alarm(AlarmRequest(action=AlarmRequest.GET), timeout)
-
-    async def alarm_disarm(self, *, timeout: Duration | None = None) -> AlarmResponse:
-        """Clear all alarms, and return those that were cleared. `timeout` applies to each call."""
-        cleared = AlarmResponse()
-        for alarm in (await self.alarm_list(timeout=timeout)).alarms:
-            request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm)
-            cleared.alarms.extend((await self._alarm(request, timeout)).alarms)
-        return cleared
-
-    async def _alarm(self, request: AlarmRequest, timeout: Duration | None) -> AlarmResponse:
-        reply = await self._call_any(self.endpoints, links.MAINTENANCE["Alarm"], request, timeout)
-        assert isinstance(reply, AlarmResponse)
-        return reply
-
-    async def member_add(
-        self,
-        peer_urls: Sequence[str],
-        *,
-        learner: bool = False,
-        name: str = "",
-        timeout: Duration | None = None,
-    ) -> MemberAddResponse:
-        """Add a member that its peers will reach at `peer_urls`. Start its node afterwards.
-
-        It becomes a voter automatically once it has caught up. A `learner` does so only through
-        `member_promote`. Status pages show it as `name` until it has joined.
-        """
-        request = MemberAddRequest(peerURLs=peer_urls, isLearner=learner, name=name)
-        return await self._change_membership("MemberAdd", request, MemberAddResponse, timeout)
-
-    async def member_remove(self, member_id: int, *, timeout: Duration | None = None) -> MemberRemoveResponse:
-        """Remove a member; its node stops."""
-        return await self._change_membership(
-            "MemberRemove", MemberRemoveRequest(ID=member_id), MemberRemoveResponse, timeout
-        )
-
-    async def member_update(
-        self, member_id: int, peer_urls: Sequence[str], *, timeout: Duration | None = None
-    ) -> MemberUpdateResponse:
-        """Change a member's peer URLs."""
-        request = MemberUpdateRequest(ID=member_id, peerURLs=peer_urls)
-        return await self._change_membership("MemberUpdate", request, MemberUpdateResponse, timeout)
-
-    async def member_promote(
-        self, member_id: int, *, timeout: Duration | None = None
-    ) -> MemberPromoteResponse:
-        """Promote a learner that has caught up to a voter."""
-        request = MemberPromoteRequest(ID=member_id)
-        return await self._change_membership("MemberPromote", request, MemberPromoteResponse, timeout)
-
-    async def _change_membership(
-        self, method: str, request: Any, kind: type[_Reply], timeout: Duration | None
-    ) -> _Reply:
-        reply = await self.call_once(links.CLUSTER[method], request, timeout=timeout)
-        assert isinstance(reply, kind)
-        return reply
 
     async def call_once(
         self,
@@ -441,6 +291,9 @@ class Administration:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(file.discard)
 
+    async def _live_endpoints(self) -> Sequence[str]:
+        return await self.race.live_first(self.endpoints)
+
     async def _led_endpoint_first(self) -> Sequence[str]:
         """Return the endpoints for a call that a member without a leader would answer from old data."""
         if len(self.endpoints) == 1:
@@ -454,7 +307,6 @@ class Administration:
     async def _call_any(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
-        """Make a unary call that is safe to retry, failing over between endpoints."""
         try:
             call = partial(_checked_call, method, request, has_choice=len(endpoints) > 1, is_repeatable=True)
             return await self._try_endpoints(endpoints, call, timeout, _is_unavailable)
@@ -548,7 +400,7 @@ async def _checked_call(
 ) -> Any:
     """Like `call_on`, but a timeout says if the server knows no leader. If the caller `has_choice` of other
     endpoints, a call that needs a leader does not wait for one."""
-    deadline, wants_leader = trio.current_time() + remaining_s, has_choice and needs_leader(request)
+    deadline, wants_leader = trio.current_time() + remaining_s, has_choice and links.needs_leader(request)
     if wants_leader:  # a node of an earlier release holds an administrative call even then
         with trio.move_on_after(min(LEADER_SEARCH_S, remaining_s / 2)):
             if await leader_known_at(link) == 0:

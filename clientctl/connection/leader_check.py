@@ -10,15 +10,12 @@ from contextlib import suppress
 from typing import TypeVar
 
 import trio
-from google.protobuf.message import Message
 
 from clientctl.config import LEADER_CHECK_S, LEADER_SEARCH_S
 from clientctl.connection.link import LEADER_TABLE, Dial, Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
@@ -27,10 +24,6 @@ from raftd.shared.transport.stream import StreamEnded
 SEARCH_ROUND_TRIPS = 3
 """Asking another server takes a round trip each for TCP, for TLS and for the question."""
 _Value = TypeVar("_Value")
-_LOCAL_REQUESTS = frozenset(
-    {"AuthenticateRequest", "DefragmentRequest", "HashKVRequest", "HashRequest", "StatusRequest"}
-)
-"""A server answers these by itself."""
 
 
 class LeaderCheck:
@@ -124,15 +117,6 @@ async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
             for address in addresses:
                 tasks.start_soon(ask, address)
     return found[0] if found else None
-
-
-def needs_leader(request: Message) -> bool:
-    """False for the requests that a server can answer while it is cut off."""
-    if isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest):
-        return not is_serializable(request)
-    if isinstance(request, rpc_pb2.MemberListRequest):
-        return request.linearizable
-    return request.DESCRIPTOR.name not in _LOCAL_REQUESTS
 
 
 async def with_leader_check(

@@ -1,23 +1,26 @@
 """The client library's connection interface, its dial functions, and the gRPC methods that it calls.
 
 `raftd.shared.transport.client.channel.Channel` implements `Link`; tests use an in-memory implementation.
+The fast start of the command line imports this module, so only dialling may import Trio.
 """
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
 
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
+from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.settings.networks import Networks
-from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.options import CLIENT_OPTIONS
-from raftd.shared.transport.stream import MessageStream
+
+if TYPE_CHECKING:
+    from raftd.shared.transport.stream import MessageStream
 
 
 class Link(Protocol):
@@ -35,7 +38,7 @@ class Link(Protocol):
 
     def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
-    ) -> AbstractAsyncContextManager[MessageStream]:
+    ) -> AbstractAsyncContextManager["MessageStream"]:
         """Call a streaming method. Leaving the context ends the call."""
 
 
@@ -59,12 +62,17 @@ Dial = Callable[[str], AbstractAsyncContextManager[Link]]
 
 def dial(address: str) -> AbstractAsyncContextManager[Link]:
     """Open a dedicated plaintext connection on loopback."""
+    from raftd.shared.transport.client.channel import connect
+
     return connect(address, isolated=True)
 
 
 def dialling(tls: Tls | None, networks: Networks = ()) -> Dial:
     """Return a dial function that uses `tls` if given, or else plaintext, on loopback and `networks` only.
     Raises ValueError for invalid files."""
+    from raftd.shared.transport.client.channel import connect
+    from raftd.shared.transport.options import CLIENT_OPTIONS
+
     if not tls and networks:
         return partial(connect, options=CLIENT_OPTIONS._replace(plaintext_networks=networks), isolated=True)
     if not tls:
@@ -104,3 +112,16 @@ METHOD_OF: Mapping[type, MethodDescriptor] = {
     rpc_pb2.LeaseLeasesRequest: LEASE["LeaseLeases"],
 }
 """The unary method for each type of request."""
+_LOCAL_REQUESTS = frozenset(
+    {"AuthenticateRequest", "DefragmentRequest", "HashKVRequest", "HashRequest", "StatusRequest"}
+)
+"""A server answers these by itself."""
+
+
+def needs_leader(request: Message) -> bool:
+    """False for the requests that a server can answer while it is cut off."""
+    if isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest):
+        return not is_serializable(request)
+    if isinstance(request, rpc_pb2.MemberListRequest):
+        return request.linearizable
+    return request.DESCRIPTOR.name not in _LOCAL_REQUESTS

@@ -1,33 +1,15 @@
-"""Reads a range of any size page by page, at one revision."""
+"""The Trio client's methods for reading a range page by page."""
 
-import math
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable
-from typing import Protocol
 
 import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.key_ranges import Data
-from clientctl.config import (
-    PAGE_BYTES,
-    PAGE_GROWTH_MAX,
-    PAGE_KEYS_FIRST,
-    PAGE_KEYS_MAX,
-    PAGE_SPAN_GROWTH_MAX,
-)
-from clientctl.errors import HistoryForked, NotDone
+from clientctl.connection.page_reader import PageReader, ReadRange
 from clientctl.handles.waits import Reader
 from clientctl.requests import Consistency, range_request
-from raftd.shared import errors
-from raftd.shared.lineage import differ
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
-
-
-class _Read(Protocol):
-    def __call__(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
-    ) -> Awaitable[RangeResponse]: ...
 
 
 class Pages(Reader[RangeResponse]):
@@ -35,105 +17,17 @@ class Pages(Reader[RangeResponse]):
 
     Each page holds about `PAGE_BYTES`, estimated from the previous page. A range that the server must sort or
     filter is returned as a single page.
-
-    A server counts all keys in the requested range, however few it returns. So only the first request covers
-    the whole range; each later one ends where it is expected to contain twice the keys needed.
     """
 
-    def __init__(self, read: _Read, request: RangeRequest, timeout: Duration | None) -> None:
+    def __init__(self, read: ReadRange, request: RangeRequest, timeout: Duration | None) -> None:
         super().__init__()
-        self._read = read
-        self._timeout = timeout
-        self._next: RangeRequest | None = RangeRequest()
-        self._next.CopyFrom(request)
-        self._range_end = request.range_end
-        self._is_single_page = not _can_paginate(request)
-        if not self._is_single_page:
-            # Results are ascending anyway, and an explicit sort order makes the server read the whole range.
-            self._next.sort_order = RangeRequest.NONE
-        self._page_keys = PAGE_KEYS_FIRST
-        self._keys_left = request.limit if request.limit > 0 else math.inf
-        """How many keys the caller still wants."""
-        self._span_factor = 2
-        """The next request's key span, as a multiple of the last one's."""
-        # Set by the first page.
-        self._count = 0
-        self._revision = 0
-        self._cluster_id = 0
-        self._returned = 0
+        self._pages = PageReader(read, request, timeout)
         self._reading = trio.Lock()
 
     async def _next_item(self) -> RangeResponse:
         with self._waits.wait():
             async with self._reading:  # tasks that share the iterator would request the same page
-                return await self._read_next()
-
-    async def _read_next(self) -> RangeResponse:
-        while (request := self._next) is not None:
-            reply = await self._read_page(request)
-            if self._is_single_page:
-                self._next = None
-                return reply
-            if differ(self._cluster_id, reply.header.cluster_id):
-                raise HistoryForked(reply.header.revision)
-            is_first = not self._revision
-            self._advance(request, reply)
-            if reply.kvs or is_first:
-                return reply
-        raise StopAsyncIteration
-
-    async def _read_page(self, request: RangeRequest) -> RangeResponse:
-        """Read one page, retrying with fewer keys if the reply is too large."""
-        while True:
-            if not self._is_single_page:
-                request.limit = int(min(self._page_keys, self._keys_left))
-            try:
-                return await self._read(request, min_revision=self._revision, timeout=self._timeout)
-            except NotDone as error:
-                if self._is_single_page or error.code != errors.RESOURCE_EXHAUSTED or request.limit == 1:
-                    raise
-                self._page_keys = max(1, request.limit // PAGE_GROWTH_MAX)
-
-    def _advance(self, request: RangeRequest, reply: RangeResponse) -> None:
-        """Prepare the next page's request, and make the reply's `count` and `more` refer to the whole
-        range."""
-        if not self._revision:
-            self._revision = request.revision = request.revision or reply.header.revision
-            self._count, self._cluster_id = reply.count, reply.header.cluster_id
-        found = len(reply.kvs)
-        self._returned += found
-        self._keys_left -= found
-        key = reply.kvs[-1].key + b"\0" if reply.more else request.range_end
-        is_last = key == self._range_end or self._returned == self._count or not self._keys_left
-        reply.count, reply.more = self._count, self._returned < self._count
-        if is_last:
-            self._next = None
-            return
-        if found:
-            fitting = PAGE_BYTES * found // reply.ByteSize()
-            self._page_keys = max(1, min(fitting, found * PAGE_GROWTH_MAX, PAGE_KEYS_MAX))
-        since = reply.kvs[0].key if found > 1 else request.key
-        if found:
-            self._span_factor = max(2, min(2 * self._page_keys // found, PAGE_SPAN_GROWTH_MAX))
-        else:
-            self._span_factor **= 2  # otherwise a gap between long keys would take one request per byte
-        request.range_end = key_beyond(since, key, self._span_factor, self._range_end)
-        request.key = key
-
-
-def key_beyond(since: bytes, key: bytes, times: int, range_end: bytes) -> bytes:
-    """Extrapolate: return `key + times * (key - since)`, capped at `range_end`.
-
-    Keys are treated as base-256 fractions. Keys that differ only in trailing zeros are then equal, and their
-    distance is taken to be one.
-    """
-    size = max(len(since), len(key)) + 1
-    low, high = (int.from_bytes(digits.ljust(size, b"\0"), "big") for digits in (since, key))
-    beyond = high + max(1, high - low) * times
-    if beyond >> 8 * size:
-        return range_end
-    end = beyond.to_bytes(size, "big")
-    return end if range_end == b"\0" else min(end, range_end)
+                return await anext(self._pages)
 
 
 class PagedReads(ABC):
@@ -178,16 +72,3 @@ class PagedReads(ABC):
         self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> RangeResponse:
         """Execute a range request. `min_revision` is as in `get`."""
-
-
-def _can_paginate(request: RangeRequest) -> bool:
-    """True if the request can be paginated: it is for a range, in key order, unfiltered and not
-    count-only."""
-    is_sorted = request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND
-    has_filter = (
-        request.min_mod_revision
-        or request.max_mod_revision
-        or request.min_create_revision
-        or request.max_create_revision
-    )
-    return bool(request.range_end) and not (request.count_only or is_sorted or has_filter)

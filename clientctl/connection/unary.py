@@ -9,8 +9,8 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.config import DEADLINE_GRAIN_S, ClientLimits
-from clientctl.connection.leader_check import needs_leader, with_leader_check
-from clientctl.connection.link import REQUIRE_HEALTH, Link
+from clientctl.connection.leader_check import with_leader_check
+from clientctl.connection.link import REQUIRE_HEALTH, Link, needs_leader
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import (
     KeyValueError,

@@ -1,4 +1,4 @@
-"""Times whole `put` and `get` commands of clientctl and etcdctl, and writes them into the benchmarks page.
+"""Times whole commands of clientctl and etcdctl, and writes them into the benchmarks page.
 
 The argument is the path of `clientctl`. All commands take turns, so that other load affects them alike.
 """
@@ -23,7 +23,7 @@ from docs.generators.markup import table
 from tests.support.processes.cluster import lasting_cluster
 
 ROUNDS = 21
-OPERATIONS = (("put", "k", "v"), ("get", "k"))
+OPERATIONS = {"put": ("k", "v"), "get": ("k",), "lease grant": ("60",)}
 USERS = [
     *("user add root:root", "user grant-role root root"),
     *(f"user add {ADMIN} --no-password", f"user grant-role {ADMIN} root"),
@@ -87,10 +87,10 @@ def measure(clientctl, rounds):
     samples = defaultdict(lambda: defaultdict(list))
     with ExitStack() as stack:
         for row, flags in [*set_ups(stack, clientctl).items()] * rounds:
-            for operation in OPERATIONS:
+            for operation, arguments in OPERATIONS.items():
                 for program, its_flags in zip(("etcdctl", clientctl), flags, strict=True):
                     before = clocks_ms()
-                    output_of(program, *its_flags, *operation)
+                    output_of(program, *its_flags, *operation.split(), *arguments)
                     samples[row][operation, program].append(
                         [now - then for now, then in zip(clocks_ms(), before, strict=True)]
                     )
@@ -102,7 +102,8 @@ def measure(clientctl, rounds):
 
 def main(clientctl):
     load = os.getloadavg()[0]
-    headings = ["ms (of CPU)", "etcdctl put", "clientctl put", "etcdctl get", "clientctl get"]
+    programs = ("etcdctl", "clientctl")
+    headings = ["ms (of CPU)", *(f"{program} {name}" for name in OPERATIONS for program in programs)]
     python = output_of(Path(clientctl).with_name("python"), "--version").strip()
     release = output_of(Path(clientctl).with_name("raftd"), "--version").strip()
     conditions = (

@@ -8,8 +8,8 @@ from pathlib import Path
 import click
 
 from bench.main import main as bench
-from clientctl.cli.application import root as clientctl
 from clientctl.cli.options import Quantity
+from clientctl.cli.root import root as clientctl
 from clientctl.tools.machines.raftd_python.nginx import example_configuration
 from docs.generators.markup import table, text
 from docs.generators.python_api import python_page

@@ -2,53 +2,51 @@
 
 from typing import TYPE_CHECKING
 
-import click
-
-from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.command import subcommand, subgroup, with_fast_start
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, say
 from clientctl.cli.output.tables import printable
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.client import Client
+    from clientctl.cli.fast_start.client import FastStartClient
     from raftd.shared.pb.rpc_pb2 import AlarmMember, AlarmResponse
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `alarm` to the root command."""
-    alarm = subgroup("alarm", "List or clear alarms, such as NOSPACE.")
-    group.add_command(alarm)
-    subcommand(alarm, "list")(_list)
-    subcommand(alarm, "disarm")(_disarm)
+GROUP = subgroup(root, "alarm", "List or clear alarms, such as NOSPACE.")
 
 
+@subcommand(GROUP, "list")
 def _list(settings: Settings) -> int:
     """List the alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
 
-    async def listed(client: "Client") -> "tuple[AlarmResponse, dict[int, str]]":
+    async def listed(client: "FastStartClient") -> "tuple[AlarmResponse, dict[int, str]]":
         reply = await client.alarm_list()
         return reply, await _member_names(client, settings, reply)
 
-    _show(settings, *with_client(settings, listed))
+    _show(settings, *with_fast_start(settings, listed))
     return DONE
 
 
+@subcommand(GROUP, "disarm")
 def _disarm(settings: Settings) -> int:
     """Clear all alarms, and list them. Exits with 3 if one remains because its cause persists."""
 
-    async def disarm(client: "Client") -> "tuple[AlarmResponse, AlarmResponse, dict[int, str]]":
+    async def disarm(client: "FastStartClient") -> "tuple[AlarmResponse, AlarmResponse, dict[int, str]]":
         cleared, left = await client.alarm_disarm(), await client.alarm_list()
         return cleared, left, await _member_names(client, settings, cleared, left)
 
-    cleared, left, names = with_client(settings, disarm)
+    cleared, left, names = with_fast_start(settings, disarm)
     _show(settings, cleared, names)
     for alarm in left.alarms:
         say(f"{_line(alarm, names)}is still raised: the member's data exceeds its quota, or its disk is full")
     return settings.not_done if left.alarms else DONE
 
 
-async def _member_names(client: "Client", settings: Settings, *replies: "AlarmResponse") -> dict[int, str]:
+async def _member_names(
+    client: "FastStartClient", settings: Settings, *replies: "AlarmResponse"
+) -> dict[int, str]:
     """Return the names to show beside the members' ids; etcdctl shows none."""
     if settings.as_etcdctl or not any(reply.alarms for reply in replies):
         return {}

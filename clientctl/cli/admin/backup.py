@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -15,6 +15,7 @@ from clientctl.cli.command import race, subcommand, subgroup, until_signal, with
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Mismatch
@@ -66,62 +67,25 @@ TO = click.option(
 )
 
 
-def add_commands(group: click.Group) -> None:
-    backup = subgroup("backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore.")
-    group.add_command(backup)
-    place = combined(click.argument("url"), S3_ENDPOINT)
-    default = config.Policy()
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
-    def duration(flag: str, default_s: float, about: str, parse: Callable[[str], float]) -> Any:
-        text = format_duration(default_s)
-        name = f"{flag[2:].replace('-', '_')}_s"
-        about = f"{about}; default {text}."
-        return click.option(flag, name, default=text, metavar="DURATION", callback=_parsed(parse), help=about)
+GROUP = subgroup(root, "backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore.")
+_PLACE = combined(click.argument("url"), S3_ENDPOINT)
+_DEFAULT = config.Policy()
 
-    def count(flag: str, number: int, about: str) -> Any:
-        about = f"{about}; default {number}."
-        return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
 
-    flags = combined(
-        duration("--interval", default.interval_s, "How far the backup may be behind", parse_interval),
-        duration(
-            "--snapshot-interval", default.snapshot_interval_s, "Time between snapshots", parse_interval
-        ),
-        duration(
-            "--verify-interval", default.verify_interval_s, "Time between verifications", parse_interval
-        ),
-        duration(
-            "--keep",
-            default.keep_s,
-            "Keep every restore point for this long, such as 7d, if --max-size allows",
-            partial(described, parse_duration),
-        ),
-        count("--keep-daily", default.keep_daily, "Keep a snapshot for each of this many days"),
-        count("--keep-weekly", default.keep_weekly, "Keep a snapshot for each of this many weeks"),
-        click.option(
-            "--max-size",
-            "max_size_bytes",
-            metavar="SIZE",
-            envvar=config.MAX_SIZE_VARIABLE,
-            callback=_parsed(config.parse_max_size),
-            help="Delete the oldest restore points above this size, such as 20GiB; default "
-            f"{config.MAX_SIZE_VARIABLE}, or else half of a directory's space, and no limit for a bucket.",
-        ),
-        click.option(
-            "--new-timeline", is_flag=True, help="Accept a cluster that is unrelated to the backup."
-        ),
-        click.option(
-            "--listen-metrics-url",
-            metavar="URL",
-            callback=_parsed(_parse_metrics_url),
-            help="Serve /metrics here, such as http://127.0.0.1:6381.",
-        ),
-    )
-    subcommand(backup, "run")(place(flags(_run)))
-    subcommand(backup, "list")(place(_list))
-    file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-    subcommand(backup, "restore")(place(file(TO(REVISION(TIMELINE(_restore))))))
-    subcommand(backup, "verify")(place(TIMELINE(_verify)))
+def _duration_option(
+    flag: str, default_s: float, about: str, parse: Callable[[str], float]
+) -> Callable[[_Function], _Function]:
+    text = format_duration(default_s)
+    name = f"{flag[2:].replace('-', '_')}_s"
+    about = f"{about}; default {text}."
+    return click.option(flag, name, default=text, metavar="DURATION", callback=_parsed(parse), help=about)
+
+
+def _count_option(flag: str, number: int, about: str) -> Callable[[_Function], _Function]:
+    about = f"{about}; default {number}."
+    return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
 
 
 @contextmanager
@@ -164,6 +128,39 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator["Repository"]:
         yield Repository(open_storage(url, s3_endpoint), show)
 
 
+@subcommand(GROUP, "run")
+@_PLACE
+@_duration_option("--interval", _DEFAULT.interval_s, "How far the backup may be behind", parse_interval)
+@_duration_option(
+    "--snapshot-interval", _DEFAULT.snapshot_interval_s, "Time between snapshots", parse_interval
+)
+@_duration_option(
+    "--verify-interval", _DEFAULT.verify_interval_s, "Time between verifications", parse_interval
+)
+@_duration_option(
+    "--keep",
+    _DEFAULT.keep_s,
+    "Keep every restore point for this long, such as 7d, if --max-size allows",
+    partial(described, parse_duration),
+)
+@_count_option("--keep-daily", _DEFAULT.keep_daily, "Keep a snapshot for each of this many days")
+@_count_option("--keep-weekly", _DEFAULT.keep_weekly, "Keep a snapshot for each of this many weeks")
+@click.option(
+    "--max-size",
+    "max_size_bytes",
+    metavar="SIZE",
+    envvar=config.MAX_SIZE_VARIABLE,
+    callback=_parsed(config.parse_max_size),
+    help="Delete the oldest restore points above this size, such as 20GiB; default "
+    f"{config.MAX_SIZE_VARIABLE}, or else half of a directory's space, and no limit for a bucket.",
+)
+@click.option("--new-timeline", is_flag=True, help="Accept a cluster that is unrelated to the backup.")
+@click.option(
+    "--listen-metrics-url",
+    metavar="URL",
+    callback=_parsed(_parse_metrics_url),
+    help="Serve /metrics here, such as http://127.0.0.1:6381.",
+)
 def _run(
     settings: Settings,
     url: str,
@@ -206,6 +203,8 @@ async def _serve_metrics(address: str | None, status: "Status") -> None:
         raise BackupError(f"--listen-metrics-url: {without_groups(error)}") from None
 
 
+@subcommand(GROUP, "list")
+@_PLACE
 def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     """Show which times and revisions can be restored from URL, with the gaps between them."""
     from clientctl.cli.output import replies
@@ -265,6 +264,12 @@ def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
         yield row(previous.revision + 1, timeline.reached, previous, timeline.entries[-1])
 
 
+@subcommand(GROUP, "restore")
+@_PLACE
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@TO
+@REVISION
+@TIMELINE
 def _restore(
     settings: Settings,
     url: str,
@@ -368,6 +373,9 @@ def _warn(timeline: "Timeline", restored: "Restored", to: int | None) -> None:
         )
 
 
+@subcommand(GROUP, "verify")
+@_PLACE
+@TIMELINE
 def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int | None) -> int:
     """Read every object in URL, replay the backup, and compare it with the HashKV that the cluster gave.
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.cli.admin.endpoint import GROUP
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
 from clientctl.cli.settings import Settings
@@ -18,12 +19,8 @@ _Answers = Sequence[tuple[str, "StatusResponse | str"]]
 """Endpoints with their status or error message. Members behind one balancer have equal endpoints."""
 
 
-def add_commands(endpoint: click.Group) -> None:
-    """Add `caught-up` to the group `endpoint`."""
-    cluster = click.option("--cluster", is_flag=True, help="Use all members, not just the endpoints.")
-    subcommand(endpoint, "caught-up")(cluster(_caught_up))
-
-
+@subcommand(GROUP, "caught-up")
+@click.option("--cluster", is_flag=True, help="Use all members, not just the endpoints.")
 def _caught_up(settings: Settings, cluster: bool) -> int:
     """Wait until each server has applied all entries that the leader had committed when the command started.
 

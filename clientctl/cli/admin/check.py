@@ -12,6 +12,7 @@ import click
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.streams import DONE, NEGATIVE, Interrupted, say, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import (
     CHECK_CLEANUP_S,
@@ -44,12 +45,7 @@ _CPU_SATURATED = 0.9
 """Above this CPU utilization, the load generator itself may be the bottleneck."""
 
 
-def add_commands(group: click.Group) -> None:
-    """Add the group `check` to the root command."""
-    check = subgroup("check", "Check a cluster's performance and memory use.")
-    group.add_command(check)
-    subcommand(check, "perf")(_flags("/etcdctl-check-perf/")(_perf))
-    subcommand(check, "datascale")(_flags("/etcdctl-check-datascale/")(_datascale))
+GROUP = subgroup(root, "check", "Check a cluster's performance and memory use.")
 
 
 def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
@@ -78,6 +74,8 @@ def _parse_prefix(context: click.Context, parameter: click.Parameter, value: str
     return os.fsencode(value)
 
 
+@subcommand(GROUP, "perf")
+@_flags("/etcdctl-check-perf/")
 def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto_defrag: bool) -> int:
     """Write for a minute and check the cluster's performance. Exits with 1 if it is too slow.
 
@@ -123,6 +121,8 @@ def _report_verdict(measured: "Measured", load: Load) -> bool:
     return has_passed
 
 
+@subcommand(GROUP, "datascale")
+@_flags("/etcdctl-check-datascale/")
 def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto_defrag: bool) -> int:
     """Write many keys, and show how much the first endpoint's memory use grows. Name a node, not a proxy.
 

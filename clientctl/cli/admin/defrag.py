@@ -9,18 +9,16 @@ from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.failures import describe
 from clientctl.cli.output.streams import DONE, say, write_line
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.client import Client
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `defrag` to the root command."""
-    data_dir = click.option("--data-dir", hidden=True, default="")
-    subcommand(group, "defrag")(CLUSTER(data_dir(_defrag)))
-
-
+@subcommand(root, "defrag")
+@CLUSTER
+@click.option("--data-dir", hidden=True, default="")
 def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
     """Release the disk space that deleted data left in the servers' databases.
 

@@ -11,6 +11,7 @@ from clientctl.cli.admin import plans
 from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import NOT_DONE, say, say_error
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Place
 
@@ -20,11 +21,7 @@ if TYPE_CHECKING:
     from clientctl.tools.machines.ssh.command import SshCommand
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `deliver` to the root command."""
-    subcommand(group, "deliver")(_deliver)
-
-
+@subcommand(root, "deliver")
 @plans.directory_option
 @plans.dry_run_option
 @plans.yes_option

@@ -13,6 +13,7 @@ from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, say, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.systems import IS_WINDOWS
@@ -27,19 +28,15 @@ _OPERATORS_SETTINGS = "root/clientctl.toml"
 """Within the directory of `setup`."""
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `doctor` to the root command."""
-    no_backup = click.option("--no-backup", is_flag=True, help="Accept a cluster without continuous backup.")
-    directory = click.option(
-        "--dir",
-        "directory",
-        type=click.Path(exists=True, file_okay=False, path_type=Path),
-        metavar="DIR",
-        help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
-    )
-    subcommand(group, "doctor")(no_backup(directory(_doctor)))
-
-
+@subcommand(root, "doctor")
+@click.option("--no-backup", is_flag=True, help="Accept a cluster without continuous backup.")
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
+)
 def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     """Check the cluster, and print each problem with its remedy.
 

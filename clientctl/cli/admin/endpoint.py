@@ -1,27 +1,30 @@
 """The commands that inspect servers: `endpoint status`, `health` and `hashkv`, and `version`."""
 
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.admin import caught_up
-from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.command import subcommand, subgroup, with_fast_start
 from clientctl.cli.options import INT64
 from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats, write_rows
-from clientctl.cli.output.health_text import healthy_line
-from clientctl.cli.output.streams import DONE, say, say_error, write
+from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
 from clientctl.cli.output.tables import printable
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import ETCDCTL_VERSION
 
 if TYPE_CHECKING:
-    from clientctl.client import Client
+    from clientctl.cli.fast_start.client import FastStartClient
+    from clientctl.connection.cluster_calls import ClusterCalls
     from raftd.shared.pb.rpc_pb2 import HashKVResponse, StatusResponse
 
+ETCDCTL_VERSION = "3.5"
+"""The etcdctl version that clientctl emulates when invoked under that name."""
 _CLUSTER_FLAG = "clientctl.cluster"
 
 
@@ -37,21 +40,10 @@ CLUSTER = click.option(
 """The flag that `servers` takes."""
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `endpoint` and `version` to the root command."""
-    endpoint = subgroup("endpoint", "Inspect servers.")
-    group.add_command(endpoint)
-    endpoint.params.append(
-        click.Option(
-            ["--cluster"], is_flag=True, callback=_merge_cluster_flag, expose_value=False, hidden=True
-        )
-    )
-    subcommand(endpoint, "status")(CLUSTER(_status))
-    subcommand(endpoint, "health")(CLUSTER(_health))
-    revision = click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0: the newest.")
-    subcommand(endpoint, "hashkv")(CLUSTER(revision(_hashkv)))
-    caught_up.add_commands(endpoint)
-    subcommand(group, "version")(_version)
+GROUP = subgroup(root, "endpoint", "Inspect servers.", {"caught-up": "admin.caught_up"})
+GROUP.params.append(
+    click.Option(["--cluster"], is_flag=True, callback=_merge_cluster_flag, expose_value=False, hidden=True)
+)
 
 
 @dataclass(slots=True)
@@ -67,13 +59,15 @@ class _Response:
     error: str = ""
 
 
+@subcommand(GROUP, "status")
+@CLUSTER
 def _status(settings: Settings, cluster: bool) -> int:
     """Show version, database size, leader, term and log indexes of each server."""
     from clientctl.cli.output import replies
 
     refuse_formats(settings, "protobuf")
 
-    async def query(client: "Client", response: _Response) -> None:
+    async def query(client: "FastStartClient", response: _Response) -> None:
         response.status = await client.status(response.endpoint)
         if not settings.as_etcdctl:
             names = await client.member_names(response.endpoint)
@@ -118,6 +112,8 @@ def _status_json(response: _Response) -> dict[str, Any]:
     return {**shown, "Counters": response.counters} if response.counters else shown
 
 
+@subcommand(GROUP, "health")
+@CLUSTER
 def _health(settings: Settings, cluster: bool) -> int:
     """Check each server with a linearizable read. Exits with 3 if one fails, or if an alarm is active."""
     from clientctl.cli.output import replies
@@ -125,7 +121,7 @@ def _health(settings: Settings, cluster: bool) -> int:
 
     refuse_formats(settings, "protobuf")
 
-    async def query(client: "Client", response: _Response) -> None:
+    async def query(client: "FastStartClient", response: _Response) -> None:
         await client.health(response.endpoint)
         with suppress(KeyValueError):
             response.error = await _active_alarms(client, response.endpoint)
@@ -154,14 +150,15 @@ def _health(settings: Settings, cluster: bool) -> int:
             if response.error:
                 say(f"{response.endpoint} is unhealthy: failed to commit proposal: {response.error}")
             else:
-                write(healthy_line(response.endpoint, response.took_s))
+                took = replies.duration(response.took_s)
+                write_line(f"{response.endpoint} is healthy: successfully committed proposal: took = {took}")
     if any(response.error for response in responses):
         say_error("unhealthy cluster")
         return settings.not_done
     return DONE
 
 
-async def _active_alarms(client: "Client", endpoint: str) -> str:
+async def _active_alarms(client: "ClusterCalls", endpoint: str) -> str:
     """Return a server's alarms in etcdctl's wording, or "" if there are none."""
     from clientctl.connection.link import MAINTENANCE
     from clientctl.errors import InvalidRequest
@@ -187,13 +184,16 @@ def _health_json(response: _Response) -> dict[str, Any]:
     return {**shown, "error": response.error} if response.error else shown
 
 
+@subcommand(GROUP, "hashkv")
+@CLUSTER
+@click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0: the newest.")
 def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     """Show a hash of each server's history. Servers with equal histories have equal hashes."""
     from clientctl.cli.output import replies
 
     refuse_formats(settings, "protobuf")
 
-    async def query(client: "Client", response: _Response) -> None:
+    async def query(client: "FastStartClient", response: _Response) -> None:
         response.hash = await client.hash_kv(response.endpoint, revision=rev)
 
     responses = _query_each(settings, cluster, query)
@@ -219,6 +219,7 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     return settings.not_done if any(response.error for response in responses) else DONE
 
 
+@subcommand(root, "version")
 def _version(settings: Settings) -> int:
     """Show the versions of clientctl and of its etcd API."""
     from importlib.metadata import version as installed_version
@@ -232,12 +233,12 @@ def _version(settings: Settings) -> int:
     return DONE
 
 
-async def servers(client: "Client", settings: Settings, *, cluster: bool) -> Sequence[str]:
+async def servers(client: "ClusterCalls", settings: Settings, *, cluster: bool) -> Sequence[str]:
     """Return the endpoints that the user gave, or with `cluster` those of all members."""
-    from clientctl.connection.advertised import of_each_member
-
     if not cluster:
         return settings.endpoints
+    from clientctl.connection.advertised import of_each_member
+
     # Checking each member's state must work without a quorum.
     listed = await client.member_list(consistency="serializable")
     return of_each_member(
@@ -246,26 +247,22 @@ async def servers(client: "Client", settings: Settings, *, cluster: bool) -> Seq
 
 
 def _query_each(
-    settings: Settings, cluster: bool, query: "Callable[[Client, _Response], Any]"
+    settings: Settings, cluster: bool, query: "Callable[[FastStartClient, _Response], Any]"
 ) -> Sequence[_Response]:
-    """Query all endpoints concurrently, and return their responses in endpoint order."""
-    import trio
-
+    """Query all endpoints, and return their responses in endpoint order."""
     from clientctl.errors import KeyValueError
 
-    async def one(client: "Client", response: _Response) -> None:
-        start = trio.current_time()
+    async def one(client: "FastStartClient", response: _Response) -> None:
+        start = time.monotonic()
         try:
             await query(client, response)
         except KeyValueError as error:
             response.error = describe(error)
-        response.took_s = trio.current_time() - start
+        response.took_s = time.monotonic() - start
 
-    async def query_all(client: "Client") -> Sequence[_Response]:
+    async def query_all(client: "FastStartClient") -> Sequence[_Response]:
         responses = [_Response(endpoint) for endpoint in await servers(client, settings, cluster=cluster)]
-        async with trio.open_nursery() as nursery:
-            for response in responses:
-                nursery.start_soon(one, client, response)
+        await client.for_each(partial(one, client), responses)
         return responses
 
-    return with_client(settings, query_all)
+    return with_fast_start(settings, query_all)

@@ -7,17 +7,18 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clientctl.arguments.flags_and_toml import is_text
-from clientctl.cli.admin import member_apply
 from clientctl.cli.admin.remedies import place_of
-from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Command
 
 if TYPE_CHECKING:
+    from clientctl.cli.fast_start.client import FastStartClient
     from clientctl.client import Client
     from raftd.shared.pb.rpc_pb2 import Member, MemberAddResponse, MemberListResponse
 
@@ -31,33 +32,25 @@ _PEER_URLS = click.option(
 _MEMBER = click.argument("member", metavar="ID|NAME")
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `member` to the root command."""
-    member = subgroup("member", "Show, add, remove or replace members of the cluster.")
-    group.add_command(member)
-    consistencies = click.Choice(["l", "s", "linearizable", "serializable"])
-    consistency = click.option(
-        "--consistency", type=consistencies, default="l", help="Linearizable (l) or serializable (s) read."
-    )
-    subcommand(member, "list")(consistency(_list))
-    learner = click.option("--learner", is_flag=True, help="It becomes a voter only by `member promote`.")
-    subcommand(member, "add")(click.argument("name")(_PEER_URLS(learner(_add))))
-    subcommand(member, "remove")(_MEMBER(_remove))
-    subcommand(member, "update")(_MEMBER(_PEER_URLS(_update)))
-    subcommand(member, "promote")(_MEMBER(_promote))
-    subcommand(member, "replace")(_MEMBER(_replace))
-    member_apply.add_commands(member)
+GROUP = subgroup(
+    root, "member", "Show, add, remove or replace members of the cluster.", {"apply": "admin.member_apply"}
+)
+_CONSISTENCIES = click.Choice(["l", "s", "linearizable", "serializable"])
 
 
+@subcommand(GROUP, "list")
+@click.option(
+    "--consistency", type=_CONSISTENCIES, default="l", help="Linearizable (l) or serializable (s) read."
+)
 def _list(settings: Settings, consistency: str) -> int:
     """Show the members of the cluster."""
     from clientctl.cli.output import replies
 
-    async def ask(client: "Client") -> "MemberListResponse":
+    async def ask(client: "FastStartClient") -> "MemberListResponse":
         linearizable = consistency.startswith("l")
         return await client.member_list(consistency="linearizable" if linearizable else "serializable")
 
-    reply = with_client(settings, ask)
+    reply = with_fast_start(settings, ask)
     write_reply(
         settings,
         reply,
@@ -68,6 +61,10 @@ def _list(settings: Settings, consistency: str) -> int:
     return DONE
 
 
+@subcommand(GROUP, "add")
+@click.argument("name")
+@_PEER_URLS
+@click.option("--learner", is_flag=True, help="It becomes a voter only by `member promote`.")
 def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     """Add a member, and show how to start it. It becomes a voter automatically once it has caught up."""
 
@@ -75,12 +72,12 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
 
     shown = name if is_text(name) else ""
 
-    async def add(client: "Client") -> Any:
+    async def add(client: "FastStartClient") -> Any:
         if not settings.as_etcdctl:
             _check_new(settings, name, await client.member_list())
         return await client.member_add(peer_urls.split(","), learner=learner, name=shown)
 
-    reply = with_client(settings, add, writes=True)
+    reply = with_fast_start(settings, add, writes=True)
     part = " as learner " if learner else " "
     _show(
         settings,
@@ -134,22 +131,31 @@ def _start_settings(settings: Settings, name: str, added: "Member", members: "Se
     )
 
 
+@subcommand(GROUP, "remove")
+@_MEMBER
 def _remove(settings: Settings, member: str) -> int:
     """Remove a member. Its node stops."""
     return _change(settings, member, lambda client, found: client.member_remove(found.ID), "removed from")
 
 
+@subcommand(GROUP, "update")
+@_MEMBER
+@_PEER_URLS
 def _update(settings: Settings, member: str, peer_urls: str) -> int:
     """Change a member's peer URLs."""
     urls = peer_urls.split(",")
     return _change(settings, member, lambda client, found: client.member_update(found.ID, urls), "updated in")
 
 
+@subcommand(GROUP, "promote")
+@_MEMBER
 def _promote(settings: Settings, member: str) -> int:
     """Promote a learner that has caught up to a voter."""
     return _change(settings, member, lambda client, found: client.member_promote(found.ID), "promoted in")
 
 
+@subcommand(GROUP, "replace")
+@_MEMBER
 def _replace(settings: Settings, member: str) -> int:
     """Replace a member that lost its data: remove it, and add a new one with the same peer URLs.
 
@@ -214,16 +220,16 @@ def _other_endpoints(
 
 
 def _change(
-    settings: Settings, member: str, change: "Callable[[Client, Member], Awaitable[Any]]", done: str
+    settings: Settings, member: str, change: "Callable[[FastStartClient, Member], Awaitable[Any]]", done: str
 ) -> int:
     refuse_formats(settings, "table")
 
-    async def find_and_change(client: "Client") -> Any:
+    async def find_and_change(client: "FastStartClient") -> Any:
         listed = await client.member_list()
         found = find_member(listed, member, is_id=settings.as_etcdctl)
         return found, await change(client, found)
 
-    found, reply = with_client(settings, find_and_change, writes=True)
+    found, reply = with_fast_start(settings, find_and_change, writes=True)
     name = f" ({printable(found.name.encode())})" if found.name and not settings.as_etcdctl else ""
     _show(settings, reply, f"Member {found.ID:16x}{name} {done} cluster {reply.header.cluster_id:16x}")
     return DONE

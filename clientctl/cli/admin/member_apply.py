@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.arguments.flags_and_toml import is_text, parse_interval
+from clientctl.cli.admin.member import GROUP
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, say, say_error
 from clientctl.cli.settings import Settings
@@ -15,23 +15,6 @@ from clientctl.cli.settings import Settings
 if TYPE_CHECKING:
     from clientctl.client import Client
     from clientctl.tools.members.steps import Step
-
-
-def add_commands(member: click.Group) -> None:
-    """Add `apply` to the group `member`."""
-    parameters = combined(
-        click.argument("members", metavar="NAME=URL,…", callback=_parse_members),
-        click.option("--only-remove", is_flag=True, help="Only remove the members that are not listed."),
-        click.option(
-            "--wait",
-            type=parse_interval,
-            default="2m",
-            show_default=True,
-            metavar="DURATION",
-            help="How long to wait for all changes.",
-        ),
-    )
-    subcommand(member, "apply")(parameters(_apply))
 
 
 def _parse_members(_context: click.Context, _parameter: click.Parameter, text: str) -> dict[str, str]:
@@ -50,6 +33,17 @@ def _parse_members(_context: click.Context, _parameter: click.Parameter, text: s
     return declared
 
 
+@subcommand(GROUP, "apply")
+@click.argument("members", metavar="NAME=URL,…", callback=_parse_members)
+@click.option("--only-remove", is_flag=True, help="Only remove the members that are not listed.")
+@click.option(
+    "--wait",
+    type=parse_interval,
+    default="2m",
+    show_default=True,
+    metavar="DURATION",
+    help="How long to wait for all changes.",
+)
 def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wait: float) -> int:
     """Change the members to exactly these, one safe step at a time. List them as in --initial-cluster.
 

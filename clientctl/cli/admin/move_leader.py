@@ -9,6 +9,7 @@ from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -16,11 +17,8 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import MemberListResponse, MoveLeaderResponse
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `move-leader` to the root command."""
-    subcommand(group, "move-leader")(click.argument("member", metavar="ID|NAME")(_move_leader))
-
-
+@subcommand(root, "move-leader")
+@click.argument("member", metavar="ID|NAME")
 def _move_leader(settings: Settings, member: str) -> int:
     """Transfer leadership to another member.
 

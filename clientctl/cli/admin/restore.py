@@ -12,6 +12,7 @@ from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.global_flags import names_cluster
 from clientctl.cli.output.streams import NOT_DONE, Interrupted, is_interrupt, say_error
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from clientctl.tools.remedies import Place
@@ -21,11 +22,7 @@ if TYPE_CHECKING:
     from clientctl.tools.machines.restore.application import Restore, Source
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `restore` to the root command."""
-    subcommand(group, "restore")(_restore)
-
-
+@subcommand(root, "restore")
 @click.argument("file", required=False, type=click.Path(path_type=Path))
 @click.option("--to", metavar="TIME", help=backup.TO_HELP)
 @backup.REVISION

@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.admin import deliver, plans, restore, teardown
+from clientctl.cli.admin import plans
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import say, write_line
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_duration
 
@@ -19,14 +20,7 @@ if TYPE_CHECKING:
     from clientctl.tools.machines.describe.description import Description, DescriptionFile
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `setup`, `deliver`, `restore` and `teardown` to the root command."""
-    subcommand(group, "setup")(_setup)
-    deliver.add_commands(group)
-    restore.add_commands(group)
-    teardown.add_commands(group)
-
-
+@subcommand(root, "setup")
 @click.option("--node", multiple=True, metavar="NAME=HOST[,HOST]", help="A raftd node. May be repeated.")
 @click.option("--proxy", multiple=True, metavar="NAME=HOST[,HOST]", help="A proxyd. May be repeated.")
 @click.option(

@@ -18,6 +18,7 @@ from clientctl.cli.options import combined, consistency_option
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.paths import OutputPath
 from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.hosts import split_address
@@ -38,55 +39,8 @@ _IGNORED_FLAGS = (
 """etcdctl flags that are ignored here, because raftd takes them at startup."""
 
 
-def add_commands(group: click.Group) -> None:
-    snapshot = subgroup("snapshot", "Save, inspect and restore snapshots of the database.")
-    group.add_command(snapshot)
-    file = click.argument("file", type=OutputPath())
-    directory = click.option(
-        "--dir",
-        "given",
-        type=click.Path(file_okay=False, path_type=Path),
-        metavar="DIR",
-        help="Reach the cluster of this directory of `setup` over SSH.  Default: certs, if no endpoints are "
-        "set and no server runs here.",
-    )
-    consistency = consistency_option("With s, accept the state of a node that has no quorum.")
-    subcommand(snapshot, "save")(file(directory(consistency(_save))))
-    subcommand(snapshot, "status")(file(_status))
-    flags = combined(
-        click.option(
-            "--data-dir",
-            type=click.Path(file_okay=False, path_type=Path),
-            help="Data directory of the new member, empty or nonexistent; default NAME.raftd.",
-        ),
-        click.option("--name", default="default", help="Name of the new member."),
-        click.option(
-            "--initial-cluster",
-            type=_members,
-            default="",
-            metavar="NAME=URL,…",
-            help="The members of the new cluster, whatever raftd's flags say later. Default: as those say.",
-        ),
-        *(click.option(flag, hidden=True, expose_value=False) for flag in _IGNORED_FLAGS),
-        click.option(
-            "--skip-hash-check",
-            is_flag=True,
-            help="Accept a file without a digest, such as member/snap/db of a stopped etcd.",
-        ),
-        click.option(
-            "--bump-revision",
-            type=_revision_bump,
-            metavar="REVISIONS",
-            help="Skip revisions, so that none is used twice: auto, or more than the backup lacks. 0 keeps "
-            "the revision and the history.  Default: auto, but 0 for a snapshot of etcd.",
-        ),
-        click.option(
-            "--mark-compacted",
-            is_flag=True,
-            help="With a number to bump by: mark older revisions as compacted, so that watchers reload.",
-        ),
-    )
-    subcommand(snapshot, "restore")(file(flags(_restore)))
+GROUP = subgroup(root, "snapshot", "Save, inspect and restore snapshots of the database.")
+_FILE = click.argument("file", type=OutputPath())
 
 
 def _revision_bump(value: str) -> int:
@@ -107,6 +61,17 @@ def _members(value: str) -> str:
         raise click.BadParameter(f"give {error}") from None
 
 
+@subcommand(GROUP, "save")
+@_FILE
+@click.option(
+    "--dir",
+    "given",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Reach the cluster of this directory of `setup` over SSH.  Default: certs, if no endpoints are "
+    "set and no server runs here.",
+)
+@consistency_option("With s, accept the state of a node that has no quorum.")
 def _save(settings: Settings, file: Path, given: Path | None, consistency: "Consistency") -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
@@ -183,6 +148,41 @@ def _save_over_ssh(directory: Path, file: Path, consistency: "Consistency") -> i
         return trio.run(save, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
+@subcommand(GROUP, "restore")
+@_FILE
+@combined(
+    click.option(
+        "--data-dir",
+        type=click.Path(file_okay=False, path_type=Path),
+        help="Data directory of the new member, empty or nonexistent; default NAME.raftd.",
+    ),
+    click.option("--name", default="default", help="Name of the new member."),
+    click.option(
+        "--initial-cluster",
+        type=_members,
+        default="",
+        metavar="NAME=URL,…",
+        help="The members of the new cluster, whatever raftd's flags say later. Default: as those say.",
+    ),
+    *(click.option(flag, hidden=True, expose_value=False) for flag in _IGNORED_FLAGS),
+    click.option(
+        "--skip-hash-check",
+        is_flag=True,
+        help="Accept a file without a digest, such as member/snap/db of a stopped etcd.",
+    ),
+    click.option(
+        "--bump-revision",
+        type=_revision_bump,
+        metavar="REVISIONS",
+        help="Skip revisions, so that none is used twice: auto, or more than the backup lacks. 0 keeps "
+        "the revision and the history.  Default: auto, but 0 for a snapshot of etcd.",
+    ),
+    click.option(
+        "--mark-compacted",
+        is_flag=True,
+        help="With a number to bump by: mark older revisions as compacted, so that watchers reload.",
+    ),
+)
 def _restore(
     settings: Settings,
     file: Path,
@@ -230,6 +230,8 @@ class _Summary:
     size_bytes: int
 
 
+@subcommand(GROUP, "status")
+@_FILE
 def _status(settings: Settings, file: Path) -> int:
     """Show checksum, revision, number of rows and size of the snapshot in FILE."""
     from raftd.shared.bolt.reader import NotBolt

@@ -9,6 +9,7 @@ from clientctl.cli.admin import plans
 from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import NOT_DONE, say_error
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -17,11 +18,7 @@ if TYPE_CHECKING:
 LOCK_WAIT_S: Final = 120.0
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `teardown` to the root command."""
-    subcommand(group, "teardown")(_teardown)
-
-
+@subcommand(root, "teardown")
 @plans.directory_option
 @plans.dry_run_option
 @plans.yes_option

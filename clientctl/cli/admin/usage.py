@@ -14,6 +14,7 @@ from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import columns, printable
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_size
 
@@ -32,12 +33,7 @@ _Answers = dict[str, "TopResponse | str"]
 """Each endpoint's response, or why it has given none."""
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `top` and `du` to the root command."""
-    subcommand(group, "top")(_top)
-    subcommand(group, "du")(_du)
-
-
+@subcommand(root, "top")
 @CLUSTER
 @click.option(
     "--sort", type=click.Choice(_MEASURES), help="Rank by one measure, not by the largest share of any."
@@ -198,6 +194,7 @@ def _json_value(value: Any) -> Any:
     return value if isinstance(value, int | str) else list(value)
 
 
+@subcommand(root, "du")
 @click.argument("prefix", default="")
 @click.option("--depth", type=click.IntRange(1, 64), default=1, show_default=True, help="Levels of prefixes.")
 @click.option("--separator", default="/", show_default=True, help="What ends each level of a key.")

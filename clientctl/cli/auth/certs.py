@@ -14,6 +14,7 @@ import click
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, write_line
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -26,35 +27,7 @@ _PASSWORD_BYTES = 12
 _DAYS = click.option("--days", type=DAYS, default="30d", show_default=True, help="Lifetime.")
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `certs` to the root command."""
-    certs = subgroup("certs", "Issue, renew and revoke the certificates of a cluster.")
-    group.add_command(certs)
-    authority_days = click.option(
-        "--authority-days",
-        type=DAYS,
-        default="1825d",
-        show_default=True,
-        help="Lifetime of the authorities.",
-    )
-    cluster = click.option(
-        "--cluster",
-        default="raftd-cluster",
-        show_default=True,
-        help="The nodes' --initial-cluster-token. Certificates of another cluster are refused.",
-    )
-    names = click.argument("names", metavar="[NAME]...", nargs=-1)
-    renew_all = click.option("--all", "renew_all", is_flag=True, help="Renew all, due or not.")
-    subcommand(certs, "init")(_directory(cluster(_holders(_DAYS(authority_days(_init))))))
-    subcommand(certs, "issue")(_directory(_holders(_DAYS(_issue))))
-    subcommand(certs, "renew")(_directory(names(renew_all(_DAYS(_renew)))))
-    folders = click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
-    days = click.option("--days", type=DAYS, help="Lifetime. Default: 30d, or what is left if that is more.")
-    subcommand(certs, "extend")(_directory(folders(days(_extend))))
-    subcommand(certs, "revoke")(_directory(click.argument("name")(_revoke)))
-    file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-    subcommand(certs, "export")(_directory(click.argument("name")(file(_export))))
-    subcommand(certs, "show")(_directory(_show))
+GROUP = subgroup(root, "certs", "Issue, renew and revoke the certificates of a cluster.")
 
 
 def _directory(function: _Decorated) -> _Decorated:
@@ -88,6 +61,23 @@ def _holders(function: _Decorated) -> _Decorated:
     return function
 
 
+@subcommand(GROUP, "init")
+@_directory
+@click.option(
+    "--cluster",
+    default="raftd-cluster",
+    show_default=True,
+    help="The nodes' --initial-cluster-token. Certificates of another cluster are refused.",
+)
+@_holders
+@_DAYS
+@click.option(
+    "--authority-days",
+    type=DAYS,
+    default="1825d",
+    show_default=True,
+    help="Lifetime of the authorities.",
+)
 def _init(
     settings: Settings,
     directory: Path,
@@ -113,6 +103,10 @@ def _init(
     return run_in_directory(directory, init)
 
 
+@subcommand(GROUP, "issue")
+@_directory
+@_holders
+@_DAYS
 def _issue(
     settings: Settings,
     directory: Path,
@@ -152,6 +146,11 @@ def _issue(
     return run_in_directory(directory, issue)
 
 
+@subcommand(GROUP, "renew")
+@_directory
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--all", "renew_all", is_flag=True, help="Renew all, due or not.")
+@_DAYS
 def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float) -> int:
     """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left.
 
@@ -170,6 +169,10 @@ def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_al
     return run_in_directory(directory, renew)
 
 
+@subcommand(GROUP, "extend")
+@_directory
+@click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
+@click.option("--days", type=DAYS, help="Lifetime. Default: 30d, or what is left if that is more.")
 def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days: float | None) -> int:
     """Give the certificates of all holders, or those in each FOLDER, a new lifetime with the same keys.
 
@@ -187,6 +190,9 @@ def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days
     return run_in_directory(directory, extend)
 
 
+@subcommand(GROUP, "revoke")
+@_directory
+@click.argument("name")
 def _revoke(settings: Settings, directory: Path, name: str) -> int:
     """Revoke all certificates of the holder NAME, and write new revocation lists for nodes and proxies.
 
@@ -214,6 +220,10 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
     return run_in_directory(directory, revoke)
 
 
+@subcommand(GROUP, "export")
+@_directory
+@click.argument("name")
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
     """Write the certificate and key of the person NAME to FILE, such as alice.p12, for a browser.
 
@@ -235,6 +245,8 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
     return run_in_directory(directory, export, changes=False)
 
 
+@subcommand(GROUP, "show")
+@_directory
 def _show(settings: Settings, directory: Path) -> int:
     """Show all certificates and authorities: identity, expiry, and state (valid, due, expired or revoked)."""
     from clientctl.cli.output import replies

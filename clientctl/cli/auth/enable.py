@@ -3,44 +3,41 @@
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-import click
-
-from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.command import subcommand, subgroup, with_fast_start
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.client import Client
+    from clientctl.cli.fast_start.client import FastStartClient
+    from clientctl.connection.cluster_calls import ClusterCalls
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `auth` to the root command."""
-    auth = subgroup("auth", "Enable or disable authentication.")
-    group.add_command(auth)
-    subcommand(auth, "enable")(_enable)
-    subcommand(auth, "disable")(_disable)
-    subcommand(auth, "status")(_status)
+GROUP = subgroup(root, "auth", "Enable or disable authentication.")
 
 
-async def call(client: "Client", method: str, **fields: object) -> Any:
+async def call(client: "ClusterCalls", method: str, **fields: object) -> Any:
     """Call a method of the Auth service once, with these request fields. Raises the same errors as
     `Client.call_once`."""
     from google.protobuf.message_factory import GetMessageClass
 
     from clientctl.errors import InvalidRequest
-    from clientctl.user import AUTH, explained
+    from raftd.shared.pb.auth_pb2 import DESCRIPTOR
 
+    called = DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
     try:
-        return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
+        return await client.call_once(called, GetMessageClass(called.input_type)(**fields))
     except InvalidRequest as error:
+        from clientctl.user import explained
+
         raise InvalidRequest.from_status(explained(error)) from None
 
 
 def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:
     """Run a read-only auth command. `simple` formats the reply."""
     refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, method, **fields))
+    reply = with_fast_start(settings, lambda client: call(client, method, **fields))
     write_reply(settings, reply, lambda: simple(reply))
     return DONE
 
@@ -48,7 +45,7 @@ def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fiel
 def change(settings: Settings, method: str, done: str, **fields: object) -> int:
     """Run an auth command that makes one change, and print `done`."""
     refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, method, **fields), writes=True)
+    reply = with_fast_start(settings, lambda client: call(client, method, **fields), writes=True)
     write_reply(settings, reply, lambda: f"{done}\n".encode("utf-8", "surrogateescape"))
     return DONE
 
@@ -57,6 +54,7 @@ def one_per_line(names: Iterable[str]) -> bytes:
     return "".join(f"{name}\n" for name in names).encode()
 
 
+@subcommand(GROUP, "enable")
 def _enable(settings: Settings) -> int:
     """Enable authentication. The user root must exist, and is granted the role root."""
     from clientctl.cli.admin.remedies import place_of
@@ -64,7 +62,7 @@ def _enable(settings: Settings) -> int:
     from clientctl.tools.remedies import Command
     from raftd.shared import errors
 
-    async def enable(client: "Client") -> None:
+    async def enable(client: "FastStartClient") -> None:
         try:
             await call(client, "AuthEnable")
         except InvalidRequest as error:
@@ -78,18 +76,20 @@ def _enable(settings: Settings) -> int:
             await call(client, "UserGrantRole", user="root", role="root")
             await call(client, "AuthEnable")
 
-    with_client(settings, enable, writes=True)
+    with_fast_start(settings, enable, writes=True)
     write(b"Authentication Enabled\n")
     return DONE
 
 
+@subcommand(GROUP, "disable")
 def _disable(settings: Settings) -> int:
     """Disable authentication."""
-    with_client(settings, lambda client: call(client, "AuthDisable"), writes=True)
+    with_fast_start(settings, lambda client: call(client, "AuthDisable"), writes=True)
     write(b"Authentication Disabled\n")
     return DONE
 
 
+@subcommand(GROUP, "status")
 def _status(settings: Settings) -> int:
     """Show whether authentication is enabled."""
 

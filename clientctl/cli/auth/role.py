@@ -8,6 +8,7 @@ from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.auth.enable import change, one_per_line, show
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -18,31 +19,27 @@ KEYS = combined(click.argument("key"), click.argument("range_end", required=Fals
 _OPEN_END = b"\0"
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `role` to the root command."""
-    role = subgroup("role", "Show, add, change or delete roles.")
-    group.add_command(role)
-    name = click.argument("role", callback=parse_text)
-    kinds = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
-    kind = click.argument("kind", type=kinds, metavar="read|write|readwrite")
-    subcommand(role, "add")(name(_add))
-    subcommand(role, "delete")(name(_delete))
-    subcommand(role, "get")(name(_get))
-    subcommand(role, "list")(_list)
-    subcommand(role, "grant-permission")(name(kind(KEYS(_grant))))
-    subcommand(role, "revoke-permission")(name(KEYS(_revoke)))
+GROUP = subgroup(root, "role", "Show, add, change or delete roles.")
+_NAME = click.argument("role", callback=parse_text)
+_KINDS = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
 
 
+@subcommand(GROUP, "add")
+@_NAME
 def _add(settings: Settings, role: str) -> int:
     """Add a role."""
     return change(settings, "RoleAdd", f"Role {role} created", name=role)
 
 
+@subcommand(GROUP, "delete")
+@_NAME
 def _delete(settings: Settings, role: str) -> int:
     """Delete a role."""
     return change(settings, "RoleDelete", f"Role {role} deleted", role=role)
 
 
+@subcommand(GROUP, "get")
+@_NAME
 def _get(settings: Settings, role: str) -> int:
     """Show the keys that a role may read and write."""
     return show(settings, "RoleGet", lambda reply: simple_role(settings, role, reply), role=role)
@@ -76,11 +73,16 @@ def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:
     return shown + (b" (prefix %s)" % key if is_prefix else b"")
 
 
+@subcommand(GROUP, "list")
 def _list(settings: Settings) -> int:
     """Show the names of all roles."""
     return show(settings, "RoleList", lambda reply: one_per_line(reply.roles))
 
 
+@subcommand(GROUP, "grant-permission")
+@_NAME
+@click.argument("kind", type=_KINDS, metavar="read|write|readwrite")
+@KEYS
 def _grant(
     settings: Settings, role: str, kind: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:
@@ -92,6 +94,9 @@ def _grant(
     return change(settings, "RoleGrantPermission", f"Role {role} updated", name=role, perm=permission)
 
 
+@subcommand(GROUP, "revoke-permission")
+@_NAME
+@KEYS
 def _revoke(
     settings: Settings, role: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:

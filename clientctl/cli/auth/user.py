@@ -5,17 +5,17 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.cli import passwords
-from clientctl.cli.auth import user_permissions
 from clientctl.cli.auth.enable import call, change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
-from clientctl.cli.command import subcommand, subgroup, with_client
-from clientctl.cli.options import combined, parse_text
+from clientctl.cli.command import subcommand, subgroup, with_fast_start
+from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.client import Client
+    from clientctl.cli.fast_start.client import FastStartClient
     from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
 
 _USER = click.argument("user", callback=parse_text)
@@ -29,30 +29,14 @@ _INTERACTIVE = click.option(
 )
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `user` to the root command."""
-    user = subgroup("user", "Show, add, change or delete users.")
-    group.add_command(user)
-    flags = combined(
-        _INTERACTIVE,
-        click.option("--new-user-password", callback=parse_text, metavar="PASSWORD", help="The password."),
-        click.option(
-            "--no-password", is_flag=True, help="No password: the user authenticates by certificate."
-        ),
-    )
-    subcommand(user, "add")(
-        click.argument("user", callback=parse_text, metavar="USER[:PASSWORD]")(flags(_add))
-    )
-    subcommand(user, "delete")(_USER(_delete))
-    detail = click.option("--detail", is_flag=True, help="Show the permissions of the user's roles too.")
-    subcommand(user, "get")(_USER(detail(_get)))
-    subcommand(user, "list")(_list)
-    subcommand(user, "passwd")(_USER(_INTERACTIVE(_change_password)))
-    subcommand(user, "grant-role")(_USER(_ROLE(_grant_role)))
-    subcommand(user, "revoke-role")(_USER(_ROLE(_revoke_role)))
-    user_permissions.add_command(user)
+GROUP = subgroup(root, "user", "Show, add, change or delete users.", {"may": "auth.user_permissions"})
 
 
+@subcommand(GROUP, "add")
+@click.argument("user", callback=parse_text, metavar="USER[:PASSWORD]")
+@_INTERACTIVE
+@click.option("--new-user-password", callback=parse_text, metavar="PASSWORD", help="The password.")
+@click.option("--no-password", is_flag=True, help="No password: the user authenticates by certificate.")
 def _add(
     settings: Settings, user: str, interactive: bool, new_user_password: str | None, no_password: bool
 ) -> int:
@@ -71,16 +55,21 @@ def _add(
     return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
 
 
+@subcommand(GROUP, "delete")
+@_USER
 def _delete(settings: Settings, user: str) -> int:
     """Delete a user."""
     return change(settings, "UserDelete", f"User {user} deleted", name=user)
 
 
+@subcommand(GROUP, "get")
+@_USER
+@click.option("--detail", is_flag=True, help="Show the permissions of the user's roles too.")
 def _get(settings: Settings, user: str, detail: bool) -> int:
     """Show the roles of a user."""
     refuse_formats(settings, "table")
 
-    async def get(client: "Client") -> "tuple[AuthUserGetResponse, bytes]":
+    async def get(client: "FastStartClient") -> "tuple[AuthUserGetResponse, bytes]":
         found = await call(client, "UserGet", name=user)
         roles = []
         for role in found.roles if detail else ():
@@ -88,7 +77,7 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
             roles += [b"\n", simple_role(settings, role, reply)]
         return found, b"".join(roles)
 
-    found, roles = with_client(settings, get)
+    found, roles = with_fast_start(settings, get)
     if detail:
         write(f"User: {user}\n".encode() + roles)
     else:
@@ -96,11 +85,15 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
     return DONE
 
 
+@subcommand(GROUP, "list")
 def _list(settings: Settings) -> int:
     """Show the names of all users."""
     return show(settings, "UserList", lambda reply: one_per_line(reply.users))
 
 
+@subcommand(GROUP, "passwd")
+@_USER
+@_INTERACTIVE
 def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     """Change the password of a user."""
     refuse_formats(settings, "table")
@@ -108,11 +101,17 @@ def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
 
 
+@subcommand(GROUP, "grant-role")
+@_USER
+@_ROLE
 def _grant_role(settings: Settings, user: str, role: str) -> int:
     """Grant a role to a user."""
     return change(settings, "UserGrantRole", f"Role {role} is granted to user {user}", user=user, role=role)
 
 
+@subcommand(GROUP, "revoke-role")
+@_USER
+@_ROLE
 def _revoke_role(settings: Settings, user: str, role: str) -> int:
     """Revoke a role from a user."""
     return change(

@@ -6,7 +6,8 @@ import click
 
 from clientctl.cli.auth.enable import call
 from clientctl.cli.auth.role import KEYS, key_and_end, shown_keys
-from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.auth.user import GROUP
+from clientctl.cli.command import subcommand, with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.permissions import access_name
@@ -14,17 +15,15 @@ from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.client import Client
+    from clientctl.cli.fast_start.client import FastStartClient
     from raftd.shared.pb.auth_pb2 import Permission
 
 _ROOT = "root"
 
 
-def add_command(user: click.Group) -> None:
-    """Add `may` to the `user` group."""
-    subcommand(user, "may")(click.argument("user", callback=parse_text)(KEYS(_may)))
-
-
+@subcommand(GROUP, "may")
+@click.argument("user", callback=parse_text)
+@KEYS
 def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
     """Show whether a user may read and write KEY, or a whole range, and list the permissions of the user's
     roles."""
@@ -33,7 +32,7 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
     refuse_formats(settings, "fields", "json", "protobuf", "table")
     start, end = key_and_end(key, range_end, prefix, from_key)
 
-    async def roles_of_user(client: "Client") -> "dict[str, list[Permission]]":
+    async def roles_of_user(client: "FastStartClient") -> "dict[str, list[Permission]]":
         found = await call(client, "UserGet", name=user)
         return {
             # The role root has all permissions, and need not exist as a stored role.
@@ -41,7 +40,7 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
             for role in found.roles
         }
 
-    roles = with_client(settings, roles_of_user)
+    roles = with_fast_start(settings, roles_of_user)
     lines = [
         b"read: " + _yes_or_no(roles, Permission.READ, start, end),
         b"write: " + _yes_or_no(roles, Permission.WRITE, start, end),

@@ -12,6 +12,7 @@ import click
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import parse_bytes
 from clientctl.cli.output.streams import DONE, NotShown, drain, say, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import BULK_CALLS_MAX
 
@@ -24,11 +25,7 @@ _INCOMPLETE: Final = '{"error": "the export has failed here, so it is incomplete
 _ATOMIC_WRITE_BYTES: Final = getattr(select, "PIPE_BUF", 4096)
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `export` to the root command."""
-    subcommand(group, "export")(_export)
-
-
+@subcommand(root, "export")
 @click.argument("prefix", callback=parse_bytes)
 @click.option(
     "--leased", is_flag=True, help="Include the keys that have a lease, with the time that is left."

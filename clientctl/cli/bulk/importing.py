@@ -16,6 +16,7 @@ from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, Interrupted, 
 from clientctl.cli.output.tables import printable
 from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import BULK_CALLS_MAX, IMPORT_BATCH_BYTES, TXN_OPERATIONS
 
@@ -28,11 +29,7 @@ if TYPE_CHECKING:
 _TTL_AND_NUMBER: Final = Struct("qq")
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `import` to the root command."""
-    subcommand(group, "import")(_import)
-
-
+@subcommand(root, "import")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @click.option(
     "--format",

@@ -1,6 +1,5 @@
-"""A fast start for get, put, del and `endpoint health`: blocking calls, without importing click, Trio,
-protobuf or cryptography.
+"""Runs short commands over blocking sockets, because importing Trio takes longer than they do.
 
-Those modules take longer to import than the call takes, which dominates scripts that run `clientctl` in a
-loop. Anything unusual falls back to `clientctl.cli.application`.
+A command is a coroutine, which never suspends while all goes well. At the first trouble it does, and Trio
+continues it from there with the full client, which fails over and explains errors. So no step is repeated.
 """

@@ -12,10 +12,10 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from clientctl.arguments.default_timeouts import HEAD_START_MIN_S, HEAD_START_S, HEAD_START_SHARE
-from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
+from clientctl.arguments.endpoints import host_of, parse_endpoint, parse_endpoints
+from clientctl.tls import check_transport, networks_of
 from raftd.shared.settings.hosts import split_address
-from raftd.shared.settings.loopback import is_loopback
-from raftd.shared.settings.networks import allows, may_dial, parse_networks
+from raftd.shared.settings.networks import allows
 
 if TYPE_CHECKING:
     import ssl
@@ -65,22 +65,24 @@ def _attempts(
     settings: "Settings", endpoints: Sequence[str], preface: bytes
 ) -> Iterator[tuple[str, _Attempt]]:
     """Yield an attempt for each IP address of each endpoint. A name is resolved only when its turn comes."""
-    networks, context = parse_networks(settings.plaintext_networks), None
-    if settings.has_certificates:
+    if (
+        settings.debug
+        or settings.insecure_skip_tls_verify
+        or not (settings.tls or settings.insecure_transport)
+    ):
+        raise ValueError("the full client handles these flags")
+    networks, context = networks_of(settings.plaintext_networks), None
+    # All of them, or the full client might refuse the settings after a write has been sent.
+    parse_endpoints(settings.endpoints)
+    check_transport(settings.endpoints, settings.tls, networks)
+    if settings.tls:
         from clientctl.cli.fast_start import tls
 
         context = tls.context_of(settings)
     for endpoint in endpoints:
         host, address = host_of(endpoint), parse_endpoint(endpoint)
-        is_allowed = context or (
-            settings.insecure_transport and (is_loopback(host) or may_dial(networks, host))
-        )
-        if (
-            not is_allowed
-            or "://" in address
-            or scheme_of(endpoint) not in ("", "https" if context else "http")
-        ):
-            raise ValueError("the fast start is for TCP, with TLS or where plaintext is allowed")
+        if "://" in address:
+            raise ValueError("the fast start is for TCP")
         with suppress(socket.gaierror):
             _, port = split_address(address)
             # As text, the name would load the IDNA codec.

@@ -37,7 +37,10 @@ def context_of(settings: "Settings") -> ssl.SSLContext:
 
 def wrapped(context: ssl.SSLContext, connected: socket.socket, host: str) -> ssl.SSLSocket:
     """Return the socket that replaces `connected`, and is ready for `handshake`."""
-    return context.wrap_socket(connected, server_hostname=indicated_name(host), do_handshake_on_connect=False)
+    name = indicated_name(host)
+    # As text, the name would load the IDNA codec.
+    encoded = name.encode() if name and name.isascii() else name
+    return context.wrap_socket(connected, server_hostname=encoded, do_handshake_on_connect=False)
 
 
 def handshake(secured: ssl.SSLSocket, host: str) -> Iterator[tuple[socket.socket, int]]:

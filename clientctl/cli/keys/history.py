@@ -11,6 +11,7 @@ from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import printable, table
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import HISTORY_CHANGES
 
@@ -25,17 +26,14 @@ _RANGE = combined(
 )
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `history` to the root command."""
-    limit = click.option(
-        "--limit",
-        type=WholeNumber(1, bits=32),
-        default=HISTORY_CHANGES,
-        help=f"Show at most this many changes, the newest ones; default {HISTORY_CHANGES}.",
-    )
-    subcommand(group, "history")(_RANGE(limit(_history)))
-
-
+@subcommand(root, "history")
+@_RANGE
+@click.option(
+    "--limit",
+    type=WholeNumber(1, bits=32),
+    default=HISTORY_CHANGES,
+    help=f"Show at most this many changes, the newest ones; default {HISTORY_CHANGES}.",
+)
 def _history(
     settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int
 ) -> int:

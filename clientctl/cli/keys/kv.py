@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import execute_write, subcommand, with_client
+from clientctl.cli.command import subcommand, with_fast_start
 from clientctl.cli.input_lines import read_input
+from clientctl.cli.limits import VALUE_BYTES_MAX
 from clientctl.cli.options import (
     FROM_KEY,
     INT64,
@@ -25,13 +26,12 @@ from clientctl.cli.options import (
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import Command
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import VALUE_BYTES_MAX
-from raftd.shared.session.kinds import Kind
 
 if TYPE_CHECKING:
+    from clientctl.cli.fast_start.client import FastStartClient
     from clientctl.cli.output.ranges import RangeOutput
-    from clientctl.client import Client
     from clientctl.requests import Consistency
     from raftd.shared.pb.kv_pb2 import KeyValue
     from raftd.shared.pb.rpc_pb2 import (
@@ -200,17 +200,12 @@ lines with them, in a context whose object is the `Settings`."""
 # Commands
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `put`, `get` and `del` to the root command."""
-    ttl = click.option(
-        "--ttl", type=TTL, help="Delete the key after this many seconds, or a duration such as 1h."
-    )
-    advice = "a value that begins with a dash must follow two dashes: put KEY -- VALUE"
-    subcommand(group, "put", dash_advice=advice)(_PUT(ttl(_put)))
-    subcommand(group, "get")(_GET(_get))
-    subcommand(group, "del")(_DEL(_del))
+_ADVICE = "a value that begins with a dash must follow two dashes: put KEY -- VALUE"
 
 
+@subcommand(root, "put", dash_advice=_ADVICE)
+@_PUT
+@click.option("--ttl", type=TTL, help="Delete the key after this many seconds, or a duration such as 1h.")
 def _put(
     settings: Settings, value: bytes | None, ignore_value: bool, ttl: int | None, **parameters: Any
 ) -> int:
@@ -218,15 +213,13 @@ def _put(
 
     Give a value that begins with a dash after "--".
     """
-    from raftd.shared.pb.rpc_pb2 import PutResponse
-
     if value is None and not ignore_value:
         value = _read_value(settings)
     request = _put_request(value=value, ignore_value=ignore_value, **parameters)
     if ttl and (request.lease or request.ignore_lease):
         raise click.UsageError("--ttl excludes --lease and --ignore-lease")
 
-    async def put(client: "Client") -> "PutResponse":
+    async def put(client: "FastStartClient") -> "PutResponse":
         from clientctl.errors import NotDone
         from raftd.shared.errors import LEASE_NOT_FOUND
 
@@ -242,11 +235,7 @@ def _put(
                 )
             raise
 
-    if ttl:
-        reply = with_client(settings, put, writes=True)
-    else:
-        reply = execute_write(settings, Kind.PUT, request, PutResponse(), put)
-    _show_put(settings, reply)
+    _show_put(settings, with_fast_start(settings, put, writes=True))
     return DONE
 
 
@@ -266,6 +255,8 @@ def _read_value(settings: Settings) -> bytes:
     return value
 
 
+@subcommand(root, "get")
+@_GET
 def _get(settings: Settings, **parameters: Any) -> int:
     """Show KEY, or a range of keys.
 
@@ -281,17 +272,17 @@ def _get(settings: Settings, **parameters: Any) -> int:
 
     output = range_output(settings, values_only=values_only, count_only=request.count_only)
 
-    async def get(client: "Client") -> int:
+    async def get(client: "FastStartClient") -> int:
         if await _show_range(client, request, output) or request.range_end:
             return DONE
         if is_read_by_person(as_etcdctl=settings.as_etcdctl):
             await _suggest_prefix(client, request)
         return settings.negative
 
-    return with_client(settings, get)
+    return with_fast_start(settings, get)
 
 
-async def _suggest_prefix(client: "Client", absent: "RangeRequest") -> None:
+async def _suggest_prefix(client: "FastStartClient", absent: "RangeRequest") -> None:
     """Mention --prefix if keys begin with one that does not exist, or if it looks like a pattern."""
     from clientctl.errors import KeyValueError
     from clientctl.requests import range_request
@@ -308,20 +299,21 @@ async def _suggest_prefix(client: "Client", absent: "RangeRequest") -> None:
             say(f"There is no such key, but {others} with it: add --prefix.")
 
 
-async def _show_range(client: "Client", request: "RangeRequest", output: "RangeOutput") -> int:
+async def _show_range(client: "FastStartClient", request: "RangeRequest", output: "RangeOutput") -> int:
     """Print each page of a range as it arrives, and return the number of keys in the range.
 
     Raises `NotDone`, whose text says whether the output is incomplete.
     """
+    from clientctl.connection.page_reader import PageReader
     from clientctl.errors import NotDone
 
     if output.needs_widths:
-        async for page in client.execute_range_pages(request):
+        async for page in PageReader(client.execute_range, request, None):
             output.measure(page)
             request.revision = request.revision or page.header.revision
     count = shown = 0
     try:
-        async for page in client.execute_range_pages(request):
+        async for page in PageReader(client.execute_range, request, None):
             write(output.page(page))
             count = count or page.count
             shown += len(page.kvs)
@@ -333,21 +325,15 @@ async def _show_range(client: "Client", request: "RangeRequest", output: "RangeO
     return count
 
 
+@subcommand(root, "del")
+@_DEL
 def _del(settings: Settings, **parameters: Any) -> int:
     """Delete KEY, or a range of keys, and show how many were deleted.
 
     With --range, the range is from KEY up to but excluding RANGE_END.
     """
-    from raftd.shared.pb.rpc_pb2 import DeleteRangeResponse
-
     request = _del_request(settings, **parameters)
-    reply = execute_write(
-        settings,
-        Kind.DELETE_RANGE,
-        request,
-        DeleteRangeResponse(),
-        lambda client: client.execute_delete(request),
-    )
+    reply = with_fast_start(settings, lambda client: client.execute_delete(request), writes=True)
     _show_delete(settings, reply)
     return DONE
 

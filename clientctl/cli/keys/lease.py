@@ -4,10 +4,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
 from clientctl.cli.options import Quantity, WholeNumber, parse_lease_id
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -20,26 +21,18 @@ long."""
 _ID = click.argument("lease", callback=parse_lease_id)
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `lease` to the root command."""
-    lease = subgroup("lease", "Manage leases, which delete their keys when they end.")
-    group.add_command(lease)
-    once = click.option("--once", is_flag=True, help="Renew once, and exit.")
-    keys = click.option("--keys", is_flag=True, help="Show the attached keys too.")
-    subcommand(lease, "grant")(click.argument("ttl", type=_SECONDS)(_grant))
-    subcommand(lease, "revoke")(_ID(_revoke))
-    subcommand(lease, "keep-alive")(_ID(once(_keep_alive)))
-    subcommand(lease, "timetolive")(_ID(keys(_time_to_live)))
-    subcommand(lease, "list")(_list)
+GROUP = subgroup(root, "lease", "Manage leases, which delete their keys when they end.")
 
 
+@subcommand(GROUP, "grant")
+@click.argument("ttl", type=_SECONDS)
 def _grant(settings: Settings, ttl: int) -> int:
     """Grant a lease of TTL seconds, for `put --lease`.
 
     TTL may also be a duration such as 1h.
     """
     refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: client.lease_grant(ttl), writes=True)
+    reply = with_fast_start(settings, lambda client: client.lease_grant(ttl), writes=True)
     write_reply(
         settings,
         reply,
@@ -49,13 +42,15 @@ def _grant(settings: Settings, ttl: int) -> int:
     return DONE
 
 
+@subcommand(GROUP, "revoke")
+@_ID
 def _revoke(settings: Settings, lease: int) -> int:
     """Revoke a lease and delete the keys attached to it."""
     from clientctl.errors import InvalidRequest
 
     refuse_formats(settings, "table")
     try:
-        reply = with_client(settings, lambda client: client.lease_revoke(lease), writes=True)
+        reply = with_fast_start(settings, lambda client: client.lease_revoke(lease), writes=True)
     except InvalidRequest as error:
         if not settings.as_etcdctl:
             raise
@@ -64,6 +59,9 @@ def _revoke(settings: Settings, lease: int) -> int:
     return DONE
 
 
+@subcommand(GROUP, "keep-alive")
+@_ID
+@click.option("--once", is_flag=True, help="Renew once, and exit.")
 def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
     """Keep a lease alive until interrupted.
 
@@ -75,7 +73,7 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
     refuse_formats(settings, "table")
     if not once:
         return with_client(settings, lambda client: _renew_forever(settings, client, lease), writes=True)
-    reply = with_client(settings, lambda client: client.lease_keep_alive(lease), writes=True)
+    reply = with_fast_start(settings, lambda client: client.lease_keep_alive(lease), writes=True)
     if reply.TTL <= 0:
         raise InvalidRequest(*errors.LEASE_NOT_FOUND)
     _show_renewal(settings, reply)
@@ -107,13 +105,16 @@ def _show_renewal(settings: Settings, reply: "LeaseKeepAliveResponse") -> None:
     )
 
 
+@subcommand(GROUP, "timetolive")
+@_ID
+@click.option("--keys", is_flag=True, help="Show the attached keys too.")
 def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
     """Show a lease's remaining time to live.
 
     Exits with 1 if the lease has ended.
     """
     refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: client.lease_time_to_live(lease, keys=keys))
+    reply = with_fast_start(settings, lambda client: client.lease_time_to_live(lease, keys=keys))
     write_reply(
         settings,
         reply,
@@ -137,10 +138,11 @@ def _time_to_live_json(reply: "LeaseTimeToLiveResponse") -> dict[str, Any]:
     return {"id": reply.ID, "ttl": reply.TTL, "granted-ttl": reply.grantedTTL, "keys": keys}
 
 
+@subcommand(GROUP, "list")
 def _list(settings: Settings) -> int:
     """Show the ids of all leases."""
     refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: client.leases())
+    reply = with_fast_start(settings, lambda client: client.leases())
     write_reply(
         settings,
         reply,

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from clientctl.cli.command import race, subcommand, until_signal, with_client
-from clientctl.cli.options import TTL, combined, parse_bytes
+from clientctl.cli.options import TTL, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, Interrupted, is_read_by_person, say, say_error
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
 
@@ -28,25 +29,14 @@ _KILL_MARGIN_S: Final = 0.25
 """The time for finding and killing the command's processes."""
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `lock` and `elect` to the root command."""
-    advice = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
-    name = click.argument("name", callback=parse_bytes)
-    lock_parameters = combined(
-        name,
-        click.argument("command", nargs=-1, type=click.UNPROCESSED),
-        click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP),
-    )
-    elect_parameters = combined(
-        name,
-        click.argument("value", required=False, callback=parse_bytes),
-        click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning."),
-        click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP),
-    )
-    subcommand(group, "lock", dash_advice=advice)(lock_parameters(_lock))
-    subcommand(group, "elect")(elect_parameters(_elect))
+_ADVICE = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
+_NAME = click.argument("name", callback=parse_bytes)
 
 
+@subcommand(root, "lock", dash_advice=_ADVICE)
+@_NAME
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
 def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> int:
     """Hold the lock NAME until interrupted, or while a command runs.
 
@@ -107,6 +97,11 @@ async def _fail_before_expiry(lease: "Lease", jobs: "Supervisor") -> None:
     raise LeaseLost(UNAVAILABLE, "the lock could not be renewed in time, so the command was stopped")
 
 
+@subcommand(root, "elect")
+@_NAME
+@click.argument("value", required=False, callback=parse_bytes)
+@click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
+@click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP)
 def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:
     """Campaign in the election NAME, or show its leader.
 

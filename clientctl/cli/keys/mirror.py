@@ -8,8 +8,9 @@ import click
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.arguments.flags_and_toml import parse_endpoints
 from clientctl.cli.command import race, subcommand, until_signal, with_client
-from clientctl.cli.options import INT64, WholeNumber, combined, parse_bytes
+from clientctl.cli.options import INT64, WholeNumber, parse_bytes
 from clientctl.cli.output.streams import Interrupted, say, say_error, write
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import MIRROR_REPORT_S, MirrorLimits
 
@@ -22,44 +23,7 @@ if TYPE_CHECKING:
 _PLAINTEXT = "--dest-insecure-transport"
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `make-mirror` to the root command."""
-    operations_max = MirrorLimits().operations_max
-    flags = combined(
-        click.argument("destination", callback=_parse_destination),
-        click.option("--prefix", default="", callback=parse_bytes, help="Mirror the keys with this prefix."),
-        click.option("--dest-prefix", default="", callback=parse_bytes, help="Replace --prefix with this."),
-        click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix from the keys."),
-        click.option(
-            "--rev",
-            type=INT64,
-            default=0,
-            help="Replay changes from this revision, and copy only the keys with a lease.",
-        ),
-        click.option(
-            "--max-txn-ops",
-            type=WholeNumber(1, bits=32),
-            default=operations_max,
-            help=f"Changes per transaction; default {operations_max}.",
-        ),
-        click.option("--dest-cacert", default="", help="As --cacert, for DESTINATION.", metavar="FILE"),
-        click.option("--dest-cert", default="", help="As --cert, for DESTINATION.", metavar="FILE"),
-        click.option("--dest-key", default="", help="As --key, for DESTINATION.", metavar="FILE"),
-        click.option(
-            "--dest-user", default="", help="As --user, for DESTINATION.", metavar="NAME[:PASSWORD]"
-        ),
-        click.option(
-            "--dest-password", default="", help="As --password, for DESTINATION.", metavar="PASSWORD"
-        ),
-        click.option(
-            _PLAINTEXT,
-            is_flag=True,
-            flag_value=True,
-            default=True,
-            help="Without certificates, connect in plaintext (see --plaintext-networks); =false forbids it.",
-        ),
-    )
-    subcommand(group, "make-mirror")(flags(_make_mirror))
+_OPERATIONS_MAX = MirrorLimits().operations_max
 
 
 def _parse_destination(context: click.Context, parameter: click.Parameter, value: str) -> Sequence[str]:
@@ -69,6 +33,35 @@ def _parse_destination(context: click.Context, parameter: click.Parameter, value
         raise click.BadParameter(str(error), context, parameter) from None
 
 
+@subcommand(root, "make-mirror")
+@click.argument("destination", callback=_parse_destination)
+@click.option("--prefix", default="", callback=parse_bytes, help="Mirror the keys with this prefix.")
+@click.option("--dest-prefix", default="", callback=parse_bytes, help="Replace --prefix with this.")
+@click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix from the keys.")
+@click.option(
+    "--rev",
+    type=INT64,
+    default=0,
+    help="Replay changes from this revision, and copy only the keys with a lease.",
+)
+@click.option(
+    "--max-txn-ops",
+    type=WholeNumber(1, bits=32),
+    default=_OPERATIONS_MAX,
+    help=f"Changes per transaction; default {_OPERATIONS_MAX}.",
+)
+@click.option("--dest-cacert", default="", help="As --cacert, for DESTINATION.", metavar="FILE")
+@click.option("--dest-cert", default="", help="As --cert, for DESTINATION.", metavar="FILE")
+@click.option("--dest-key", default="", help="As --key, for DESTINATION.", metavar="FILE")
+@click.option("--dest-user", default="", help="As --user, for DESTINATION.", metavar="NAME[:PASSWORD]")
+@click.option("--dest-password", default="", help="As --password, for DESTINATION.", metavar="PASSWORD")
+@click.option(
+    _PLAINTEXT,
+    is_flag=True,
+    flag_value=True,
+    default=True,
+    help="Without certificates, connect in plaintext (see --plaintext-networks); =false forbids it.",
+)
 def _make_mirror(
     settings: Settings,
     destination: Sequence[str],

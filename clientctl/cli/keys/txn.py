@@ -6,29 +6,24 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import execute_write, subcommand, try_fast_start, with_client
+from clientctl.cli.command import subcommand, with_fast_start
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
+from clientctl.cli.limits import TXN_SCRIPT_BYTES_MAX
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import TXN_SCRIPT_BYTES_MAX
 from clientctl.files.standard_streams import input_so_far
-from raftd.shared.session.kinds import Kind
 
 if TYPE_CHECKING:
     from clientctl.requests import Operation
-    from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 
-def add_commands(group: click.Group) -> None:
-    """Add `txn` to the root command."""
-    interactive = click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
-    subcommand(group, "txn")(interactive(_txn))
-
-
+@subcommand(root, "txn")
+@click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
 def _txn(settings: Settings, interactive: bool) -> int:
     """Run operations atomically, depending on conditions.
 
@@ -72,24 +67,9 @@ def _txn(settings: Settings, interactive: bool) -> int:
     except ScriptError as error:
         raise InvalidInput(str(error)) from None
     request = txn_request(conditions, success, failure)
-    reply = _execute(settings, request)
+    reply = with_fast_start(settings, lambda client: client.execute_txn(request), writes=True)
     write_reply(settings, reply, lambda: replies.simple_txn(reply, replies.show_as(hex=settings.hex)))
     return DONE if reply.succeeded else settings.negative
-
-
-def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":
-    from clientctl.cli.fast_start.call import call
-    from clientctl.requests import is_read_only
-    from raftd.shared.pb.rpc_pb2 import TxnResponse
-
-    if not is_read_only(request):
-        return execute_write(
-            settings, Kind.TXN, request, TxnResponse(), lambda client: client.execute_txn(request)
-        )
-    reply = try_fast_start(lambda: call(settings, "/etcdserverpb.KV/Txn", request.SerializeToString()))
-    if reply is not None:
-        return TxnResponse.FromString(reply)
-    return with_client(settings, lambda client: client.execute_txn(request), writes=True)
 
 
 def _operation(settings: Settings, line: str) -> "Operation":

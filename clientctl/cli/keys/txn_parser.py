@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import cast
 
-from clientctl.config import LINE_WORDS_MAX, TXN_SECTION_LINES_MAX
+from clientctl.cli.limits import LINE_WORDS_MAX, TXN_SECTION_LINES_MAX
 from clientctl.requests import CompareTarget, Comparison, compare
 from raftd.shared.pb.rpc_pb2 import Compare
 

@@ -13,11 +13,12 @@ import click
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.admin import backup
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import FROM_KEY, INT64, PREFIX, WholeNumber, check_range, combined, parse_bytes
+from clientctl.cli.options import FROM_KEY, INT64, PREFIX, WholeNumber, check_range, parse_bytes
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, say_error, write
 from clientctl.cli.output.tables import printable
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -29,37 +30,6 @@ if TYPE_CHECKING:
 
 SHOWN_DELETIONS: Final = 20
 _LEASED: Final = "keys that had a lease need --leased"
-
-
-def add_commands(group: click.Group) -> None:
-    """Add `undelete` to the root command."""
-    parameters = combined(
-        click.argument("key", callback=parse_bytes),
-        click.argument("range_end", required=False, callback=parse_bytes),
-        PREFIX,
-        FROM_KEY,
-        click.option(
-            "--deletion",
-            type=WholeNumber(2),
-            metavar="REVISION",
-            help="Undo the deletion at this revision.",
-        ),
-        click.option("--rev", type=INT64, default=0, help="Restore all keys that this revision had."),
-        click.option(
-            "--exactly",
-            is_flag=True,
-            help="Restore the exact state: also revert changed values and delete newer keys.",
-        ),
-        click.option(
-            "--leased", is_flag=True, help="Include keys with a lease, and restore them without it."
-        ),
-        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
-        click.option("--from", "url", metavar="URL", help="Read the past from this backup, not the cluster."),
-        backup.TO,
-        backup.TIMELINE,
-        backup.S3_ENDPOINT,
-    )
-    subcommand(group, "undelete")(parameters(_undelete))
 
 
 class _NoChoice(Exception):
@@ -98,6 +68,29 @@ class _Plan:
         return Parts(client, self.selection, past=past, timeout=settings.timeout)
 
 
+@subcommand(root, "undelete")
+@click.argument("key", callback=parse_bytes)
+@click.argument("range_end", required=False, callback=parse_bytes)
+@PREFIX
+@FROM_KEY
+@click.option(
+    "--deletion",
+    type=WholeNumber(2),
+    metavar="REVISION",
+    help="Undo the deletion at this revision.",
+)
+@click.option("--rev", type=INT64, default=0, help="Restore all keys that this revision had.")
+@click.option(
+    "--exactly",
+    is_flag=True,
+    help="Restore the exact state: also revert changed values and delete newer keys.",
+)
+@click.option("--leased", is_flag=True, help="Include keys with a lease, and restore them without it.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--from", "url", metavar="URL", help="Read the past from this backup, not the cluster.")
+@backup.TO
+@backup.TIMELINE
+@backup.S3_ENDPOINT
 def _undelete(
     settings: Settings,
     key: bytes,

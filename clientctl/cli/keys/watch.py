@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import subcommand, until_stdout_closes, with_client
+from clientctl.cli.command import subcommand, until_stdout_closes, with_client, with_fast_start
 from clientctl.cli.input_lines import InputLines
+from clientctl.cli.limits import WATCH_LINE_BYTES_MAX
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.quoting import quoted
@@ -24,8 +25,8 @@ from clientctl.cli.output.streams import (
     write,
 )
 from clientctl.cli.parsing import Command
+from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import WATCH_LINE_BYTES_MAX
 
 if TYPE_CHECKING:
     from clientctl.cli.jobs.supervisor import Supervisor
@@ -47,16 +48,6 @@ _WATCH = combined(
         "--progress-notify", is_flag=True, help="Show the server's revision periodically while idle."
     ),
 )
-
-
-def add_commands(group: click.Group) -> None:
-    """Add `watch` and `compaction` to the root command."""
-    interactive = click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
-    subcommand(group, "watch", cls=_WithCommand)(interactive(_WATCH(_watch)))
-    physical = click.option(
-        "--physical", is_flag=True, help="With etcd, wait until it is erased; no effect on raftd."
-    )
-    subcommand(group, "compaction")(click.argument("revision", type=INT64)(physical(_compaction)))
 
 
 class _WithCommand(Command):
@@ -109,6 +100,9 @@ def _range_from_environment() -> tuple[bytes, bytes | None]:
 _LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_request))
 
 
+@subcommand(root, "watch", cls=_WithCommand)
+@click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
+@_WATCH
 def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
     """Show changes to KEY, or to a range of keys.
 
@@ -269,11 +263,14 @@ def _parse(text: str) -> "tuple[WatchCreateRequest, Sequence[str]] | None":
         return None
 
 
+@subcommand(root, "compaction")
+@click.argument("revision", type=INT64)
+@click.option("--physical", is_flag=True, help="With etcd, wait until it is erased; no effect on raftd.")
 def _compaction(settings: Settings, revision: int, physical: bool) -> int:
     """Compact the history before REVISION.
 
     Older revisions can no longer be read or watched.
     """
-    with_client(settings, lambda client: client.compact(revision, physical=physical), writes=True)
+    with_fast_start(settings, lambda client: client.compact(revision, physical=physical), writes=True)
     write(b"compacted revision %d\n" % revision)
     return DONE

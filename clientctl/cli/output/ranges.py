@@ -7,13 +7,9 @@ from typing import TYPE_CHECKING
 from clientctl.cli.output.tables import Table, printable, table
 
 if TYPE_CHECKING:
-    from clientctl.cli.fast_start.plain_messages import PlainHeader, PlainPair, PlainRange
     from clientctl.cli.settings import Settings
     from raftd.shared.pb.kv_pb2 import KeyValue
     from raftd.shared.pb.rpc_pb2 import RangeResponse, ResponseHeader
-
-    Pair = KeyValue | PlainPair
-    Page = RangeResponse | PlainRange
 
 Show = Callable[[bytes], bytes]
 
@@ -35,10 +31,10 @@ class RangeOutput:
         self._values_only = values_only
         self._count_only = count_only
 
-    def measure(self, page: "Page") -> None:
+    def measure(self, page: "RangeResponse") -> None:
         """Update the column widths for this page."""
 
-    def page(self, page: "Page") -> bytes:
+    def page(self, page: "RangeResponse") -> bytes:
         """Format the next page."""
         return simple_range(page, self._show, values_only=self._values_only, count_only=self._count_only)
 
@@ -48,7 +44,7 @@ class RangeOutput:
 
 
 class _CountTable(RangeOutput):
-    def page(self, page: "Page") -> bytes:
+    def page(self, page: "RangeResponse") -> bytes:
         return table(("COUNT",), [[str(page.count)]])
 
 
@@ -60,7 +56,7 @@ class _Json(RangeOutput):
         self._has_begun = self._has_pairs = self._more = False
         self._count = 0
 
-    def page(self, page: "Page") -> bytes:
+    def page(self, page: "RangeResponse") -> bytes:
         pairs = ",".join([_json_object(pair, _PAIR_FIELDS) for pair in page.kvs])
         self._more = page.more
         if self._has_begun:
@@ -83,7 +79,7 @@ class _Fields(RangeOutput):
         self._count: int | None = None
         self._more = False
 
-    def page(self, page: "Page") -> bytes:
+    def page(self, page: "RangeResponse") -> bytes:
         from clientctl.cli.output.fields_format import as_lines, header_lines, pair_lines
 
         lines = [line for pair in page.kvs for line in pair_lines(pair)]
@@ -107,10 +103,9 @@ class _Protobuf(RangeOutput):
         self._count: int | None = None
         self._more = False
 
-    def page(self, page: "Page") -> bytes:
+    def page(self, page: "RangeResponse") -> bytes:
         from raftd.shared.pb.rpc_pb2 import RangeResponse
 
-        assert isinstance(page, RangeResponse), "the fast start has other formats"
         self._more = page.more
         header = page.header if self._count is None else None
         self._count = page.count if self._count is None else self._count
@@ -130,10 +125,10 @@ class _PairTable(RangeOutput):
         self._table = Table(PAIR_HEADINGS)
         self._has_head = self._has_rows = False
 
-    def measure(self, page: "Page") -> None:
+    def measure(self, page: "RangeResponse") -> None:
         self._table.measure(self._rows(page))
 
-    def page(self, page: "Page") -> bytes:
+    def page(self, page: "RangeResponse") -> bytes:
         head = b"" if self._has_head else self._table.head()
         self._has_head = True
         self._has_rows = self._has_rows or len(page.kvs) > 0
@@ -142,7 +137,7 @@ class _PairTable(RangeOutput):
     def end(self) -> bytes:
         return self._table.rule() if self._has_rows else b""
 
-    def _rows(self, page: "Page") -> list[list[str]]:
+    def _rows(self, page: "RangeResponse") -> list[list[str]]:
         return [pair_row(pair, self._show) for pair in page.kvs]
 
 
@@ -162,12 +157,6 @@ def range_output(settings: "Settings", *, values_only: bool, count_only: bool) -
             return RangeOutput(show, values_only=values_only, count_only=count_only)
 
 
-def whole(output: RangeOutput, reply: "Page") -> bytes:
-    """Format a range that consists of a single page."""
-    output.measure(reply)
-    return output.page(reply) + output.end()
-
-
 def show_as(*, hex: bool) -> Show:
     r"""Return the function that writes a key or value: unchanged, or with `hex` as \xNN for each byte."""
     return _as_hex if hex else bytes
@@ -177,12 +166,14 @@ def _as_hex(data: bytes) -> bytes:
     return b"".join(b"\\x%02x" % byte for byte in data)
 
 
-def simple_pair(pair: "Pair", show: Show) -> bytes:
+def simple_pair(pair: "KeyValue", show: Show) -> bytes:
     """Format a key and its value on separate lines."""
     return show(pair.key) + b"\n" + show(pair.value) + b"\n"
 
 
-def simple_range(reply: "Page", show: Show, *, values_only: bool = False, count_only: bool = False) -> bytes:
+def simple_range(
+    reply: "RangeResponse", show: Show, *, values_only: bool = False, count_only: bool = False
+) -> bytes:
     """Format the reply to a read: keys and values, or with `count_only` the count."""
     if count_only:
         return b"%d\n" % reply.count
@@ -191,13 +182,13 @@ def simple_range(reply: "Page", show: Show, *, values_only: bool = False, count_
     return b"".join(simple_pair(pair, show) for pair in reply.kvs)
 
 
-def pair_row(pair: "Pair", show: Show) -> list[str]:
+def pair_row(pair: "KeyValue", show: Show) -> list[str]:
     """Return the table row for a key-value pair."""
     numbers = (pair.create_revision, pair.mod_revision, pair.version, pair.lease)
     return [printable(show(pair.key)), printable(show(pair.value)), *map(str, numbers)]
 
 
-def _json_object(message: "Pair | ResponseHeader | PlainHeader", names: Sequence[str]) -> str:
+def _json_object(message: "KeyValue | ResponseHeader", names: Sequence[str]) -> str:
     """Format a message as Go's JSON encoder does: without unset fields, and with bytes in base64."""
     fields = [(name, getattr(message, name)) for name in names]
     return "{" + ",".join([f'"{name}":{_json_value(value)}' for name, value in fields if value]) + "}"

@@ -2,13 +2,11 @@
 raw bytes."""
 
 import base64
-import json
 from collections.abc import Iterable, MutableSequence, Sequence
 from typing import Any
 
 from google.protobuf.message import Message
 
-from clientctl.cli.output.health_text import duration as duration
 from clientctl.cli.output.ranges import PAIR_HEADINGS as PAIR_HEADINGS
 from clientctl.cli.output.ranges import Show
 from clientctl.cli.output.ranges import pair_row as pair_row
@@ -65,11 +63,22 @@ def simple_lines(rows: Iterable[Sequence[str]]) -> bytes:
     return b"".join(", ".join(row).encode("utf-8", "surrogateescape") + b"\n" for row in rows)
 
 
+def duration(seconds: float) -> str:
+    """Format a time as Go does, to the microsecond: `1.215ms`, `5.000642s`."""
+    if seconds < 1e-3:
+        return f"{seconds * 1e6:.3f}".rstrip("0").rstrip(".") + "µs"
+    if seconds < 1:
+        return f"{seconds * 1e3:.3f}".rstrip("0").rstrip(".") + "ms"
+    return f"{seconds:.6f}".rstrip("0").rstrip(".") + "s"
+
+
 # JSON
 
 
 def json_line(value: Any) -> bytes:
     """Format a value as one line of JSON, without spaces, as etcdctl does."""
+    import json
+
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace") + b"\n"
 
 

@@ -1,7 +1,6 @@
 """Reads configuration files: TOML, and etcd's YAML."""
 
 import re
-import tomllib
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -42,6 +41,8 @@ def read_options(file: Path) -> tuple[dict[str, Any], bool]:
 
 def read_toml(file: Path) -> dict[str, Any]:
     """Read a TOML file. Raises ConfigurationError."""
+    import tomllib  # a command without such a file starts faster
+
     try:
         return tomllib.loads(_text(file))
     except _PARSER_ERRORS as error:

@@ -13,7 +13,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
-from clientctl.cli.fast_start import call as blocking
+from clientctl.cli.fast_start import connection as blocking
 from clientctl.connection import link
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine

@@ -9,12 +9,12 @@ import trio
 from google.protobuf.message import Message
 from trio.testing import MockClock
 
-from clientctl.cli.fast_start.limits import FAST_START_READ_KEYS_MAX
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output import replies
 from clientctl.client import Client
-from clientctl.connection import pagination
-from clientctl.connection.pagination import Pages, key_beyond
+from clientctl.connection import page_reader
+from clientctl.connection.page_reader import key_beyond
+from clientctl.connection.pagination import Pages
 from clientctl.errors import InvalidRequest, NotDone
 from clientctl.main import run
 from clientctl.requests import range_request
@@ -71,8 +71,8 @@ def some_keys(dice: random.Random) -> Iterator[bytes]:
 @pytest.mark.parametrize("seed", range(40))
 async def test_pages_together_are_the_range(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     dice = random.Random(seed)
-    monkeypatch.setattr(pagination, "PAGE_KEYS_FIRST", dice.randrange(1, 20))
-    monkeypatch.setattr(pagination, "PAGE_KEYS_MAX", dice.randrange(1, 50))
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_FIRST", dice.randrange(1, 20))
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_MAX", dice.randrange(1, 50))
     keys = list(some_keys(dice))
     reader = Reader(keys)
     key = dice.choice([b"", *keys])
@@ -92,7 +92,7 @@ async def test_pages_together_are_the_range(monkeypatch: pytest.MonkeyPatch, see
 
 @pytest.mark.slow
 async def test_a_server_does_not_count_the_whole_range_for_each_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pagination, "PAGE_KEYS_MAX", 50)
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_MAX", 50)
     reader = Reader([b"jobs/%08d" % number for number in range(3000)])
     await reader.paged(range_request("", prefix=True))
     assert len(reader.requests) < 3 * 3000 / 50
@@ -100,7 +100,7 @@ async def test_a_server_does_not_count_the_whole_range_for_each_page(monkeypatch
 
 
 async def test_all_pages_show_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pagination, "PAGE_KEYS_FIRST", 2)
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_FIRST", 2)
     reader = Reader([b"a", b"b", b"c", b"d"])
     found = []
     async for page in Pages(reader, range_request("", prefix=True), None):
@@ -111,7 +111,7 @@ async def test_all_pages_show_one_revision(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 async def test_large_values_make_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pagination, "PAGE_BYTES", 10_000)
+    monkeypatch.setattr(page_reader, "PAGE_BYTES", 10_000)
     reader = Reader([b"%03d" % number for number in range(200)], value=b"v" * 1000)
     sizes = [len(page.kvs) for page in await reader.paged(range_request("", prefix=True))]
     assert sizes[0] == 100
@@ -160,7 +160,7 @@ def test_key_beyond() -> None:
 async def test_pagination_through_a_client(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pagination, "PAGE_KEYS_FIRST", 2)
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_FIRST", 2)
     reader = Reader([b"a", b"b", b"c"])
     async with Client(["n1:1"], dial=Network({"n1:1": reader.node}).dial) as client:
         found = [pair.key async for page in client.get_pages("", prefix=True) for pair in page.kvs]
@@ -179,8 +179,8 @@ async def test_pagination_through_a_client(
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     """A node at the default endpoint, where every page of a range has at most two keys."""
-    monkeypatch.setattr(pagination, "PAGE_KEYS_FIRST", 2)
-    monkeypatch.setattr(pagination, "PAGE_KEYS_MAX", 2)
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_FIRST", 2)
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_MAX", 2)
     node = Reader([b"a", b"b1", b"b2", b"b3", b"c", b"long" * 9]).node
     connect_only_to(Network({"127.0.0.1:2379": node}), monkeypatch)
     return node
@@ -245,7 +245,7 @@ def test_an_overtaking_compaction_is_reported(
 
 @pytest.mark.slow
 async def test_a_closed_output_ends_the_reading() -> None:
-    node = Reader([b"%05d" % number for number in range(3 * FAST_START_READ_KEYS_MAX)], b"v" * 1000).node
+    node = Reader([b"%05d" % number for number in range(3000)], b"v" * 1000).node
     async with served(node) as address:
         command = f"{sys.executable} -m clientctl --endpoints {address} get --prefix '' | head -n 1"
         done = await trio.run_process(

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clientctl.config import TXN_NESTING_MAX
 from clientctl.requests import (
+    TXN_NESTING_MAX,
     compare,
     delete_request,
     is_read_only,

@@ -7,9 +7,8 @@ import click
 import pytest
 
 from bench.main import main as bench
-from clientctl.cli.application import root as clientctl
-from clientctl.cli.fast_start.arguments import read_arguments
 from clientctl.cli.options import Quantity
+from clientctl.cli.root import root as clientctl
 from docs.generators.reference import FOLDER
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
@@ -176,8 +175,3 @@ def test_bare_numbers_keep_their_unit(program, name, values):
 def test_a_command_says_what_to_write(program, name, text, advice):
     with pytest.raises(click.BadParameter, match=advice):
         converted(program, name, text)
-
-
-def test_the_fast_start_reads_the_same_durations():
-    for text, seconds in DURATIONS_S.items():
-        assert read_arguments(["get", "--timeout", text], {}, "get", {}).settings.timeout == seconds

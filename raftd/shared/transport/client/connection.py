@@ -239,7 +239,9 @@ class DialedConnection:
                 elif owner is not None:  # None if the caller has gone
                     owner.on_messages(event.messages, False)
             elif kind is Ended:
-                failure = None if event.code == 0 else _status(event.code, event.text, event.metadata)
+                failure = (
+                    None if event.code == 0 else status_of_trailers(event.code, event.text, event.metadata)
+                )
                 self._finish(event.stream, failure, event.metadata)
             elif kind is Writable:
                 _notify_writable(event.stream)
@@ -367,7 +369,7 @@ class DialedConnection:
         self.greeted.set()
 
 
-def _status(code: int, text: str, metadata: Metadata) -> Status:
+def status_of_trailers(code: int, text: str, metadata: Metadata) -> Status:
     trailers = text_metadata(metadata)
     outcome = OUTCOMES_BY_TEXT.get(trailers.get(OUTCOME_TRAILER, ""))
     if code == CANCELLED:
@@ -378,7 +380,7 @@ def _status(code: int, text: str, metadata: Metadata) -> Status:
 def _status_of_reset(code: int) -> Status:
     if code == ErrorCode.REFUSED_STREAM:
         return NotTaken(UNAVAILABLE, "the server takes no more calls", Outcome.NOT_DONE)
-    return _status(*meaning_of_reset(code), ())
+    return status_of_trailers(*meaning_of_reset(code), ())
 
 
 def _not_http2(data: bytes, violation: str) -> Status:

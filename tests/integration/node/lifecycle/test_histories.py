@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from clientctl.connection import pagination
+from clientctl.connection import page_reader
 from clientctl.connection.link import WATCH
 from clientctl.errors import Compacted, HistoryForked, OutcomeUnknown
 from raftd.backup import revision_bump
@@ -169,7 +169,7 @@ async def test_a_cache_reloads(tmp_path, recover):
 
 
 async def test_pages_are_of_one_history(tmp_path, monkeypatch):
-    monkeypatch.setattr(pagination, "PAGE_KEYS_FIRST", 1)
+    monkeypatch.setattr(page_reader, "PAGE_KEYS_FIRST", 1)
     async with saved_cluster(tmp_path) as (members, address, snapshot), Client([address]) as client:
         await client.put("other", "lost")
         pages = client.get_pages("o", prefix=True)

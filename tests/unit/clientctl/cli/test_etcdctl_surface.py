@@ -8,7 +8,7 @@ import json
 import click
 import pytest
 
-from clientctl.cli.application import root
+from clientctl.cli.root import root
 from tests.unit.clientctl.cli.etcdctl_surface import SURFACE, flags, surface
 
 SUBCOMMANDS: dict[str, dict[str, str]] = json.loads(SURFACE.read_text())

@@ -6,8 +6,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from clientctl.cli.fast_start import call
-from clientctl.cli.fast_start.get import get
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.tls.identity import Role
@@ -17,11 +15,11 @@ from tests.support.waiting import BOUND_S
 
 PROGRAM = f"""
 import sys
-from clientctl.cli.fast_start import limits
-limits.FAST_START_CALL_S = {BOUND_S}
+from clientctl.cli.fast_start import connection
+connection.FAST_START_CALL_S = {BOUND_S}
 from clientctl.main import run
 status = run(["--timeout={BOUND_S}", "--dial-timeout={BOUND_S}", *sys.argv[1:]])
-slow = {{"click", "trio", "cryptography", "google.protobuf", "dataclasses"}}
+slow = {{"trio", "cryptography"}}
 print(status, *sorted(slow & sys.modules.keys()))
 """
 
@@ -43,19 +41,17 @@ async def test_a_user_with_a_password(tmp_path):
         assert await fast(*flags, "get", "a/k") == "a/k\nv\n0\n"
         assert await fast(*flags, "del", "a/k") == "1\n0\n"
         assert (await fast(*flags, "endpoint", "health")).endswith("s\n0\n")
-        assert (await fast(*flags, "put", "b", "v")).startswith("3 click")
+        assert (await fast(*flags, "put", "b", "v")).startswith("3 trio")
         alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")
         await channel.unary(
             "/etcdserverpb.Maintenance/Alarm", alarm.SerializeToString(), metadata={"token": tokens["root"]}
         )
-        assert (
-            await fast(f"--endpoints={channel.members.all[0].address}", flags[1], "endpoint", "health")
-        ).startswith("3 click")
+        node = f"--endpoints={channel.members.all[0].address}"
+        assert await fast(node, flags[1], "endpoint", "health") == "3\n"
 
 
 @pytest.mark.slow
-async def test_certificates(tmp_path, monkeypatch):
-    monkeypatch.setattr(call, "FAST_START_CALL_S", BOUND_S)
+async def test_certificates(tmp_path):
     holders = [Holder("n1", Role.NODE, ("127.0.0.1",)), Holder("app", Role.CLIENT)]
     for name in ("certs", "other"):
         CertificateDirectory(tmp_path / name).init("raftd-cluster", holders, 1)
@@ -81,15 +77,13 @@ async def test_certificates(tmp_path, monkeypatch):
         assert await fast(flag, "get", "k") == "k\nv\n0\n"
         assert (await fast(flag, "endpoint", "health")).endswith("s\n0\n")
 
-        async def status(*flags):
-            return await trio.to_thread.run_sync(
-                get, [flag, f"--dial-timeout={BOUND_S}", *flags, "get", "k"], {}
-            )
+        async def is_refused(*flags):
+            output = await fast(flag, "--timeout=1", *flags, "get", "k")
+            return output.startswith(("2 ", "3 "))
 
-        assert await status() == 0
-        assert await status(f"--endpoints=localhost:{address.rpartition(':')[2]}") is None
-        assert await status(f"--endpoints=http://{address}") is None
-        assert await status(f"--cacert={tmp_path}/other/app/server-ca.crt") is None
+        assert await is_refused(f"--endpoints=localhost:{address.rpartition(':')[2]}")
+        assert await is_refused(f"--endpoints=http://{address}")
+        assert await is_refused(f"--cacert={tmp_path}/other/app/server-ca.crt")
         (app / "client.key").chmod(0o644)
-        assert await status() is None
+        assert await is_refused()
         member.process.shutdown_requested.set()

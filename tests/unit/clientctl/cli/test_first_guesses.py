@@ -7,7 +7,7 @@ import click
 import pytest
 from click.shell_completion import ShellComplete
 
-from clientctl.cli.application import root
+from clientctl.cli.root import root
 from clientctl.main import run
 
 
@@ -54,7 +54,7 @@ def test_the_help_has_defaults_and_no_huge_ranges():
 
 @pytest.fixture
 def on_terminal(monkeypatch):
-    for module in ("keys.kv", "keys.lock", "fast_start.get"):
+    for module in ("keys.kv", "keys.lock"):
         monkeypatch.setattr(f"clientctl.cli.{module}.is_read_by_person", lambda as_etcdctl: True)
 
 

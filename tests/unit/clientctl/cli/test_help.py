@@ -7,8 +7,8 @@ import click
 import pytest
 
 from bench.main import main as bench
-from clientctl.cli.application import root
 from clientctl.cli.examples import EXAMPLES
+from clientctl.cli.root import root
 from clientctl.main import run
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration

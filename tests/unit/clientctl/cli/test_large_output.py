@@ -7,7 +7,7 @@ import pytest
 
 from clientctl.cli.keys import watch
 from clientctl.cli.output import formats
-from clientctl.cli.output.ranges import range_output, whole
+from clientctl.cli.output.ranges import range_output
 from clientctl.cli.settings import Settings
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse, WatchResponse
@@ -20,7 +20,7 @@ def print_events(settings, count):
 
 
 def print_range(settings, count):
-    whole(range_output(settings, values_only=False, count_only=False), RangeResponse(kvs=[PAIR] * count))
+    range_output(settings, values_only=False, count_only=False).page(RangeResponse(kvs=[PAIR] * count))
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import codecs
 import pytest
 
 from clientctl.cli.auth import user
-from clientctl.config import PASSWORD_BYTES_MAX
+from clientctl.cli.limits import PASSWORD_BYTES_MAX
 from tests.unit.clientctl.command_line import CommandLine
 
 pytestmark = pytest.mark.parametrize("subcommand", ["add", "passwd"])

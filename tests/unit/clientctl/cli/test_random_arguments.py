@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 import pytest
 
-from clientctl.cli.application import root
+from clientctl.cli.root import root
 from tests.support.seeds import seeds
 from tests.unit.clientctl.command_line import CommandLine
 

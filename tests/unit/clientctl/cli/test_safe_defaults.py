@@ -6,7 +6,6 @@ import tracemalloc
 import pytest
 
 from clientctl import main
-from clientctl.cli import command
 from clientctl.cli.keys import txn, txn_parser
 
 KEYS = ("a", "m", "z")
@@ -72,7 +71,12 @@ def test_only_ascii_spaces_separate_words(clientctl, space):
 )
 def test_a_reply_with_values_is_not_left_to_the_fast_start(clientctl, monkeypatch, arguments, stdin, is_fast):
     tried = []
-    monkeypatch.setattr(command, "try_fast_start", tried.append)
+
+    def refuse(*arguments):
+        tried.append(arguments)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr("clientctl.cli.fast_start.connection.dial", refuse)
     assert clientctl(*arguments, stdin=stdin)[0] == 0
     assert bool(tried) == is_fast
 

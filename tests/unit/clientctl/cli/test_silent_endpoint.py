@@ -13,7 +13,6 @@ from bench.generator.connections import check_endpoints, open_connections
 from bench.generator.workload import Workload
 from bench.live.conditions import take_reading
 from clientctl.cli.fast_start import dialling
-from clientctl.cli.fast_start.write import put
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.main import run
@@ -39,7 +38,7 @@ def endpoints(working, monkeypatch):
     for limit in (
         "raftd.shared.transport.client.channel.CONNECT_S",
         "raftd.shared.transport.client.channel.CONNECT_S_MAX",
-        "clientctl.cli.fast_start.call.FAST_START_CALL_S",
+        "clientctl.cli.fast_start.connection.FAST_START_CALL_S",
         "clientctl.connection.leader_check.LEADER_SEARCH_S",
         "clientctl.tools.members.survey.REPORT_TIMEOUT_S",
         "bench.generator.connections.PROBE_TIMEOUT_S",
@@ -120,13 +119,14 @@ def test_the_fast_start_dials_only_a_healthy_first_endpoint(working, monkeypatch
             second.accept()
 
 
-async def test_the_fast_start_writes_at_any_member_behind_silent_ones(endpoints, tmp_path):
+async def test_the_fast_start_writes_at_any_member_behind_silent_ones(endpoints, tmp_path, monkeypatch):
+    monkeypatch.delattr("clientctl.cli.command._run_on_trio")
     async with serving(tmp_path, 3) as members:
         for version, member in enumerate([await members.leader(), *await members.followers()], 1):
             async with Client([member.address], timeout=BOUND_S) as client:
                 await client.get("k")  # it knows the leader
                 flag = f"--endpoints={','.join(endpoints[:2])},{member.address}"
-                assert await in_time(put, [flag, *PATIENT, "put", "k", "v"], {}) == 0
+                assert await in_time(run, [flag, *PATIENT, "put", "k", "v"]) == 0
                 assert (await client.get("k")).kvs[0].version == version
 
 

@@ -11,7 +11,7 @@ from itertools import pairwise
 import pytest
 
 from clientctl.cli.output import streams
-from clientctl.client import Client as TrioClient
+from clientctl.cli.output.ranges import RangeOutput
 from clientctl.files import spool
 from clientctl.files.output_file import OutputFile
 from clientctl.main import run
@@ -35,8 +35,8 @@ def client():
 
 @pytest.mark.parametrize("connect", [os.pipe, socket_pair, terminal])
 def test_a_range_is_fetched_before_any_of_it_is_read(client, monkeypatch, connect):
-    is_fetched, close = threading.Event(), TrioClient._close
-    monkeypatch.setattr(TrioClient, "_close", lambda self: (close(self), is_fetched.set()))
+    is_fetched = threading.Event()
+    monkeypatch.setattr(RangeOutput, "end", lambda self: is_fetched.set() or b"")
     near, far = connect()
     arguments = [
         f"--endpoints={client.endpoints[0]}",

@@ -83,7 +83,7 @@ def test_malformed_words(line: str) -> None:
 def test_every_value_can_be_written_in_quotes(data: bytes) -> None:
     quoted = '"' + "".join(f"\\x{byte:02x}" for byte in data) + '"'
     assert unquote(quoted) == data
-    assert split_words(f"put k {quoted}") == [b"put", b"k", data]
+    assert split_words(f"put k {quoted}") == ["put", "k", data.decode("utf-8", "surrogateescape")]
 
 
 @pytest.mark.slow

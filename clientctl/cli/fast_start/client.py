@@ -1,0 +1,228 @@
+"""A client that tries each call on a blocking connection, and hands over to the full client if that fails."""
+
+import types
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
+
+from clientctl.arguments.durations import Duration
+from clientctl.cli.fast_start.connection import BlockingConnection, CallFailed
+from clientctl.cli.passwords import password_of
+from clientctl.cli.settings import Settings
+from clientctl.connection import link as links
+from clientctl.connection.cluster_calls import ClusterCalls
+from clientctl.connection.store_calls import StoreCalls
+from clientctl.errors import NotDone, OutcomeUnknown, error_of_unary_write, not_done
+from raftd.shared import errors
+from raftd.shared.http2.grpc import timeout_header
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, TxnRequest
+from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.session.kinds import Kind
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+
+_Reply = TypeVar("_Reply", bound=Message)
+_Item = TypeVar("_Item")
+_FINISHED: Final = object()
+
+
+class _Trouble(Exception):
+    """The full client must make this call."""
+
+
+class FastStartClient(ClusterCalls, StoreCalls):
+    """Its methods suspend only to hand over. Whoever drives them must then set `full`, and resume them under
+    Trio. Until then, all calls have the settings' timeout."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.endpoints = settings.endpoints
+        self.full: Client | None = None
+        self.session_in_doubt = 0
+        """The session of a write without a result, which the full client must continue."""
+        self.is_first_endpoint_stalled = False
+        self._settings = settings
+        self._connections: dict[tuple[str, ...], BlockingConnection] = {}
+        self._token = ""
+
+    def close(self) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    async def hand_over(self) -> "Client":
+        """Return the full client, which makes all calls from now on."""
+        if self.full is None:
+            await _suspend()
+        assert self.full is not None
+        return self.full
+
+    async def for_each(self, read: Callable[[_Item], Awaitable[None]], items: Sequence[_Item]) -> None:
+        """Call `read` with each item: in turn, but concurrently once there is trouble. It may be repeated."""
+        left = list(items)
+        while left and self.full is None:
+            steps = read(left[0]).__await__()
+            if next(steps, _FINISHED) is not _FINISHED:
+                steps.close()
+                await self.hand_over()
+            else:
+                del left[0]
+        if left:
+            import trio
+
+            async with trio.open_nursery() as nursery:
+                for item in left:
+                    nursery.start_soon(read, item)
+
+    async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
+        with suppress(_Trouble):
+            return self._table((endpoint,))
+        return await (await self.hand_over()).leader_table(endpoint, timeout=timeout)
+
+    async def lease_keep_alive(self, lease_id: int) -> LeaseKeepAliveResponse:
+        with suppress(_Trouble):
+            method, request = links.LEASE["LeaseKeepAlive"], LeaseKeepAliveRequest(ID=lease_id)
+            reply: LeaseKeepAliveResponse = self._try(self.endpoints, method, request)
+            return reply
+        return await (await self.hand_over()).lease_keep_alive(lease_id)
+
+    async def call_once(
+        self,
+        method: MethodDescriptor,
+        request: Message,
+        *,
+        endpoint: str | None = None,
+        timeout: Duration | None = None,
+    ) -> Any:
+        endpoints = self.endpoints if endpoint is None else (endpoint,)
+        # Once it is sent, the call cannot move to another server. So this one must first show a leader.
+        with suppress(_Trouble, NotDone):
+            if (table := self._table(endpoints)) is None or table.leader:
+                return self._call_to_its_end(endpoints, method, request)
+        return await (await self.hand_over()).call_once(method, request, endpoint=endpoint, timeout=timeout)
+
+    async def _call(
+        self, endpoint: str, method: MethodDescriptor, request: Any, timeout: Duration | None
+    ) -> Any:
+        with suppress(_Trouble):
+            return self._try((endpoint,), method, request, errors.PERMISSION_DENIED, errors.UNIMPLEMENTED)
+        return await (await self.hand_over())._call(endpoint, method, request, timeout)
+
+    async def _call_any(
+        self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
+    ) -> Any:
+        with suppress(_Trouble):
+            return self._try(endpoints, method, request)
+        return await (await self.hand_over())._call_any(endpoints, method, request, timeout)
+
+    async def _live_endpoints(self) -> Sequence[str]:
+        return (
+            self.endpoints if len(self.endpoints) == 1 else await (await self.hand_over())._live_endpoints()
+        )
+
+    async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+        from clientctl.cli.fast_start.session import OneWrite
+
+        if (write := OneWrite(kind, request)).is_repeatable:
+            try:
+                reply.ParseFromString(write.execute(self._connection(self.endpoints)))
+                return reply
+            except (OSError, _Trouble):
+                self.session_in_doubt = write.session_in_doubt
+        return await (await self.hand_over())._write(kind, request, reply, timeout)
+
+    async def _read(
+        self,
+        request: RangeRequest | TxnRequest,
+        reply: _Reply,
+        timeout: Duration | None,
+        min_revision: int = 0,
+    ) -> _Reply:
+        with suppress(_Trouble):
+            answer = self._try(self.endpoints, links.METHOD_OF[type(request)], request)
+            if answer.header.revision >= min_revision:
+                return cast(_Reply, answer)
+        return await (await self.hand_over())._read(request, reply, timeout, min_revision)
+
+    async def _ask(self, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+        with suppress(_Trouble):
+            return cast(_Reply, self._try(self.endpoints, links.METHOD_OF[type(request)], request))
+        return await (await self.hand_over())._ask(request, reply, timeout)
+
+    def _table(self, endpoints: Sequence[str]) -> TableUpdate | None:
+        with suppress(NotDone):
+            method = links.LEADER_TABLE["Watch"]
+            return cast(TableUpdate, self._try(endpoints, method, WatchTableRequest(), errors.UNIMPLEMENTED))
+        return None
+
+    def _try(
+        self, endpoints: Sequence[str], method: MethodDescriptor, request: Message, *answers: int
+    ) -> Any:
+        """Make a call that is safe to repeat. Raises `NotDone` for the status codes `answers`, and `_Trouble`
+        for any other failure."""
+        try:
+            return self._connection(endpoints).call(method, request, _metadata(endpoints, request))
+        except OSError as error:
+            if isinstance(error, CallFailed) and error.ended.code in answers:
+                raise not_done(error.ended.code, error.ended.text) from None
+            raise _Trouble from None
+
+    def _call_to_its_end(self, endpoints: Sequence[str], method: MethodDescriptor, request: Message) -> Any:
+        """Make a call that is not safe to repeat. Raises `NotDone` or `OutcomeUnknown`."""
+        timeout_s = self._settings.timeout
+        metadata = {**_metadata(endpoints, request), "grpc-timeout": timeout_header(timeout_s)[1].decode()}
+        try:
+            return self._connection(endpoints).call(method, request, metadata, timeout_s)
+        except CallFailed as failed:
+            from raftd.shared.transport.client.connection import status_of_trailers
+
+            raise error_of_unary_write(status_of_trailers(*failed.ended[1:])) from None
+        except TimeoutError:
+            raise OutcomeUnknown(errors.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+        except OSError:
+            raise OutcomeUnknown(errors.UNAVAILABLE, "the connection was lost") from None
+
+    def _connection(self, endpoints: Sequence[str]) -> BlockingConnection:
+        """Return a connection, as the settings' user. Raises `_Trouble`."""
+        # An advertised URL is a subclass of str, and the full client checks where it leads.
+        if self.full is not None or any(type(endpoint) is not str for endpoint in endpoints):
+            raise _Trouble
+        if (key := tuple(endpoints)) not in self._connections:
+            password = password_of(self._settings)
+            try:
+                self._connections[key] = connection = BlockingConnection(self._settings, endpoints)
+                if password:
+                    connection.metadata["token"] = self._token = self._token or self._sign_in(
+                        connection, password
+                    )
+            except (OSError, ValueError) as error:
+                self.is_first_endpoint_stalled = (
+                    isinstance(error, TimeoutError) and key[0] == self.endpoints[0]
+                )
+                raise _Trouble from None
+        return self._connections[key]
+
+    def _sign_in(self, connection: BlockingConnection, password: str) -> str:
+        from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
+
+        method = DESCRIPTOR.services_by_name["Auth"].methods_by_name["Authenticate"]
+        request = AuthenticateRequest(name=self._settings.user_name, password=password)
+        return str(connection.call(method, request, {}).token)
+
+
+def _metadata(endpoints: Sequence[str], request: Message) -> dict[str, str]:
+    is_renewal = isinstance(request, LeaseKeepAliveRequest)
+    return links.REQUIRE_LEADER if is_renewal or (len(endpoints) > 1 and links.needs_leader(request)) else {}
+
+
+@types.coroutine
+def _suspend() -> Generator[None, None, None]:
+    yield
+
+
+@types.coroutine
+def resume(steps: Generator[Any, Any, _Item]) -> Generator[Any, Any, _Item]:
+    """Await the rest of a coroutine that has handed over."""
+    return (yield from steps)

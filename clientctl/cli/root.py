@@ -1,0 +1,126 @@
+"""The root command. A module adds its commands to it when it is imported, which happens on demand."""
+
+import inspect
+
+import click
+
+from clientctl.cli.global_flags import global_options
+from clientctl.cli.output.streams import write_line
+from clientctl.cli.parsing import CommandGroup, is_etcdctl, summary
+
+_PURPOSE = "Use, install and operate raftd, a replicated key-value store with etcd's API."
+_SUBJECTS = {
+    "Keys": ("get", "put", "del", "txn", "watch", "history", "undelete", "export", "import"),
+    "Leases and locks": ("lease", "lock", "elect"),
+    "Diagnosis": ("doctor", "endpoint", "top", "du", "check"),
+    "Maintenance": ("member", "move-leader", "alarm", "compaction", "defrag", "downgrade"),
+    "Backup": ("backup", "snapshot", "make-mirror"),
+    "Machines": ("setup", "deliver", "restore", "teardown"),
+    "Security": ("certs", "auth", "user", "role"),
+    "This program": ("help", "version", "completion", "etcdctl"),
+}
+"""The commands in the order of the help."""
+_MODULES = {
+    "alarm": "admin.alarm",
+    "backup": "admin.backup",
+    "check": "admin.check",
+    "defrag": "admin.defrag",
+    "deliver": "admin.deliver",
+    "doctor": "admin.doctor",
+    "downgrade": "admin.downgrade",
+    **dict.fromkeys(("endpoint", "version"), "admin.endpoint"),
+    "member": "admin.member",
+    "move-leader": "admin.move_leader",
+    "restore": "admin.restore",
+    "setup": "admin.setup",
+    "snapshot": "admin.snapshot",
+    "teardown": "admin.teardown",
+    **dict.fromkeys(("top", "du"), "admin.usage"),
+    "certs": "auth.certs",
+    "auth": "auth.enable",
+    "role": "auth.role",
+    "user": "auth.user",
+    "export": "bulk.export",
+    "import": "bulk.importing",
+    "completion": "completion",
+    **dict.fromkeys(("help", "etcdctl", "migrate"), "help"),
+    "history": "keys.history",
+    **dict.fromkeys(("put", "get", "del"), "keys.kv"),
+    "lease": "keys.lease",
+    **dict.fromkeys(("lock", "elect"), "keys.lock"),
+    "make-mirror": "keys.mirror",
+    "txn": "keys.txn",
+    "undelete": "keys.undelete",
+    **dict.fromkeys(("watch", "compaction"), "keys.watch"),
+}
+
+
+def _show_version(context: click.Context, parameter: click.Parameter, wanted: bool) -> None:
+    if wanted:
+        from raftd.shared.settings.installed_version import installed_version
+
+        write_line(f"clientctl {installed_version()}")
+        context.exit()
+
+
+class _Root(CommandGroup):
+    def format_help(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """Put the examples and the commands before the flags and the details."""
+        if is_etcdctl(context):
+            super().format_help(context, formatter)
+            return
+        self.format_usage(context, formatter)
+        formatter.write_paragraph()
+        formatter.write_text(_PURPOSE)
+        self.format_examples(context, formatter)
+        self.format_commands(context, formatter)
+        _, _, details = inspect.cleandoc(self.help or "").partition("\n\n")
+        formatter.write_paragraph()
+        formatter.write_text(details)
+        click.Command.format_options(self, context, formatter)  # a group's method would repeat the commands
+
+    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by subject. They stay in one indented section, as scripts that read the help
+        expect."""
+        self.list_commands(context)
+        rows = []
+        for subject, names in _SUBJECTS.items():
+            rows += [
+                ("", ""),
+                (f"[{subject}]", ""),
+                *((name, summary(self.commands[name])) for name in names),
+            ]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows[1:], col_max=max(map(len, self.commands)))
+
+
+@click.group(
+    cls=_Root,
+    modules=_MODULES,
+    context_settings={"auto_envvar_prefix": "CLIENTCTL", "help_option_names": ["-h", "--help"]},
+    no_args_is_help=False,
+)
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version and exit.",
+)
+def root() -> None:
+    """Read, write and watch keys, hold locks and elections, and inspect the servers.
+
+    The flags below may also follow the command, or come from the environment (CLIENTCTL_ENDPOINTS, …, or
+    ETCDCTL_ENDPOINTS, …) or from the TOML file named by --config-file. Flags take precedence over variables,
+    and variables over the file.
+
+    Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it uses etcdctl's exit
+    statuses.
+
+    Exit status: 0 done, 1 key absent, condition false or check failed, 2 usage error, 3 not done, 4 outcome
+    unknown, 5 done, but the output could not be written, 130 interrupted.
+    """
+
+
+root.params += global_options(is_root=True)
