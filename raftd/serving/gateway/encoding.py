@@ -6,6 +6,7 @@ Unset fields are omitted, and unknown ones are ignored.
 
 import json
 import string
+from binascii import b2a_base64
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -13,6 +14,7 @@ from typing import Any, Final
 from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -21,6 +23,7 @@ VALUES_MAX: Final = 1 << 18
 """Objects, lists and their items in one request body. They take about 50 ms to decode."""
 NUMBER_CHARACTERS_MAX: Final = 64
 """The time to convert a number grows faster than its length, and no field has more than 20 digits."""
+_LONG_TYPES: Final = (FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64)
 _BASE64_DIGITS: Final = f"{string.ascii_letters}{string.digits}+/_-".encode()
 
 
@@ -48,7 +51,46 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
 
 
 def render(message: Message) -> str:
-    return compact(json_format.MessageToDict(message, preserving_proto_field_name=True))
+    """Return what `json_format` would, several times as fast."""
+    members = [_WRITERS[field](value) for field, value in message.ListFields()]
+    return f"{{{','.join(members)}}}"
+
+
+class _Writers(dict[Any, Callable[[Any], str]]):
+    """For each field, the function that turns a value into a member of a JSON object."""
+
+    def __missing__(self, field: Any) -> Callable[[Any], str]:
+        return self.setdefault(field, _member_writer(field))
+
+
+_WRITERS: Final = _Writers()
+
+
+def _member_writer(field: Any) -> Callable[[Any], str]:
+    kind, name, write = GetMessageClass(field.containing_type), f'"{field.name}":', _value_writer(field)
+    if write is None:
+        as_dict = partial(json_format.MessageToDict, preserving_proto_field_name=True)
+        return lambda value: compact(as_dict(kind(**{field.name: value})))[1:-1]
+    if hasattr(getattr(kind(), field.name), "append"):  # repeated
+        return lambda values: f"{name}[{','.join(map(write, values))}]"
+    if field.cpp_type in _LONG_TYPES:  # the commonest, so it gets no Python function
+        return f'{name}"%d"'.__mod__
+    return lambda value: name + write(value)
+
+
+def _value_writer(field: Any) -> Callable[[Any], str] | None:
+    """Return None for maps and floating-point numbers, which are rare, and have rules of their own."""
+    if field.message_type is not None:
+        return None if field.message_type.GetOptions().map_entry else render
+    if field.enum_type is not None:
+        names = {value.number: f'"{value.name}"' for value in field.enum_type.values}
+        return lambda number: names.get(number) or str(number)
+    if field.type == FieldDescriptor.TYPE_BYTES:
+        return lambda data: f'"{b2a_base64(data, newline=False).decode()}"'
+    if field.cpp_type in _LONG_TYPES:
+        return '"%d"'.__mod__
+    is_float = field.cpp_type in (FieldDescriptor.CPPTYPE_DOUBLE, FieldDescriptor.CPPTYPE_FLOAT)
+    return None if is_float else json.dumps
 
 
 def compact(value: object) -> str:
