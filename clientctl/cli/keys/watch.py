@@ -156,21 +156,26 @@ async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str], 
 
 
 def _show(settings: Settings, response: "WatchResponse") -> None:
-    from clientctl.cli.output import replies
-
     response.ClearField("watch_id")  # etcdctl does not write it either
-    write_reply(
-        settings,
-        response,
-        lambda: _simple(settings, response),
-        json=lambda: {
-            "Header": replies.json_value(response.header),
-            "Events": [replies.json_value(event) for event in response.events],
-            "CompactRevision": response.compact_revision,
-            "Canceled": response.canceled,
-            "Created": response.created,
-        },
-    )
+    if settings.write_out == "json":
+        write(_json(response))
+    else:
+        write_reply(settings, response, lambda: _simple(settings, response))
+
+
+def _json(response: "WatchResponse") -> bytes:
+    from clientctl.cli.output.ranges import json_header, json_pair
+
+    events = []
+    for event in response.events:
+        kind = f'"type":{event.type},' if event.type else ""
+        previous = f',"prev_kv":{json_pair(event.prev_kv)}' if event.HasField("prev_kv") else ""
+        events.append(f'{{{kind}"kv":{json_pair(event.kv)}{previous}}}')
+    return (
+        f'{{"Header":{json_header(response.header)},"Events":[{",".join(events)}],'
+        f'"CompactRevision":{response.compact_revision},"Canceled":{str(response.canceled).lower()},'
+        f'"Created":{str(response.created).lower()}}}\n'
+    ).encode()
 
 
 def _simple(settings: Settings, response: "WatchResponse") -> bytes:

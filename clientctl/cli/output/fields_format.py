@@ -17,7 +17,7 @@ def field_lines(reply: Message) -> bytes:
 
 def as_lines(lines: Iterable[str]) -> bytes:
     """Join and encode lines for output."""
-    return "".join(f"{line}\n" for line in lines).encode("utf-8", "surrogateescape")
+    return "\n".join([*lines, ""]).encode("utf-8", "surrogateescape")
 
 
 def field(name: str, value: str | bytes | int) -> str:
@@ -31,14 +31,16 @@ def field(name: str, value: str | bytes | int) -> str:
     return f'"{name}" : {shown}'
 
 
-def pair_lines(pair: Any, prefix: str = "") -> Iterator[str]:
-    """Yield the lines of a key and its value."""
-    yield field(f"{prefix}Key", pair.key)
-    yield field(f"{prefix}CreateRevision", pair.create_revision)
-    yield field(f"{prefix}ModRevision", pair.mod_revision)
-    yield field(f"{prefix}Version", pair.version)
-    yield field(f"{prefix}Value", pair.value)
-    yield field(f"{prefix}Lease", pair.lease)
+def pair_lines(pair: Any, prefix: str = "") -> str:
+    """Return the lines of a key and its value, without the last line's end."""
+    return (
+        f'"{prefix}Key" : {quoted(pair.key)}\n'
+        f'"{prefix}CreateRevision" : {pair.create_revision}\n'
+        f'"{prefix}ModRevision" : {pair.mod_revision}\n'
+        f'"{prefix}Version" : {pair.version}\n'
+        f'"{prefix}Value" : {quoted(pair.value)}\n'
+        f'"{prefix}Lease" : {pair.lease}'
+    )
 
 
 def header_lines(header: Any) -> Iterator[str]:
@@ -73,20 +75,20 @@ def _reply(reply: Any) -> Iterator[str]:
 
 def _range(reply: rpc_pb2.RangeResponse) -> Iterator[str]:
     for pair in reply.kvs:
-        yield from pair_lines(pair)
+        yield pair_lines(pair)
     yield field("More", reply.more)
     yield field("Count", reply.count)
 
 
 def _put(reply: rpc_pb2.PutResponse) -> Iterator[str]:
     if reply.HasField("prev_kv"):
-        yield from pair_lines(reply.prev_kv, "Prev")
+        yield pair_lines(reply.prev_kv, "Prev")
 
 
 def _delete(reply: rpc_pb2.DeleteRangeResponse) -> Iterator[str]:
     yield field("Deleted", reply.deleted)
     for pair in reply.prev_kvs:
-        yield from pair_lines(pair, "Prev")
+        yield pair_lines(pair, "Prev")
 
 
 def _txn(reply: rpc_pb2.TxnResponse) -> Iterator[str]:
@@ -100,8 +102,8 @@ def _watch(reply: rpc_pb2.WatchResponse) -> Iterator[str]:
     for event in reply.events:
         yield f'"Type" : {kv_pb2.Event.EventType.Name(event.type)}'
         if event.HasField("prev_kv"):
-            yield from pair_lines(event.prev_kv, "Prev")
-        yield from pair_lines(event.kv)
+            yield pair_lines(event.prev_kv, "Prev")
+        yield pair_lines(event.kv)
 
 
 def _grant(reply: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveResponse) -> Iterator[str]:

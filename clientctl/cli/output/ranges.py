@@ -1,7 +1,7 @@
 """Formats a range page by page, producing the same output as etcdctl does for the whole range."""
 
-from binascii import b2a_base64
-from collections.abc import Callable, Sequence
+from binascii import b2a_base64, hexlify
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from clientctl.cli.output.tables import Table, printable, table
@@ -15,7 +15,6 @@ Show = Callable[[bytes], bytes]
 
 PAIR_HEADINGS = ("KEY", "VALUE", "CREATE REVISION", "MOD REVISION", "VERSION", "LEASE")
 _HEADER_FIELDS = ("cluster_id", "member_id", "revision", "raft_term")
-_PAIR_FIELDS = ("key", "create_revision", "mod_revision", "version", "value", "lease")
 
 
 class RangeOutput:
@@ -57,12 +56,12 @@ class _Json(RangeOutput):
         self._count = 0
 
     def page(self, page: "RangeResponse") -> bytes:
-        pairs = ",".join([_json_object(pair, _PAIR_FIELDS) for pair in page.kvs])
+        pairs = ",".join([json_pair(pair) for pair in page.kvs])
         self._more = page.more
         if self._has_begun:
             return f",{pairs}".encode() if pairs else b""
         self._has_begun, self._has_pairs, self._count = True, bool(pairs), page.count
-        header = _json_object(page.header, _HEADER_FIELDS)
+        header = json_header(page.header)
         return (f'{{"header":{header}' + (f',"kvs":[{pairs}' if pairs else "")).encode()
 
     def end(self) -> bytes:
@@ -82,7 +81,7 @@ class _Fields(RangeOutput):
     def page(self, page: "RangeResponse") -> bytes:
         from clientctl.cli.output.fields_format import as_lines, header_lines, pair_lines
 
-        lines = [line for pair in page.kvs for line in pair_lines(pair)]
+        lines = [pair_lines(pair) for pair in page.kvs]
         self._more = page.more
         if self._count is None:
             self._count = page.count
@@ -163,12 +162,12 @@ def show_as(*, hex: bool) -> Show:
 
 
 def _as_hex(data: bytes) -> bytes:
-    return b"".join(b"\\x%02x" % byte for byte in data)
+    return b"\\x" + hexlify(data, b" ").replace(b" ", b"\\x") if data else b""
 
 
 def simple_pair(pair: "KeyValue", show: Show) -> bytes:
     """Format a key and its value on separate lines."""
-    return show(pair.key) + b"\n" + show(pair.value) + b"\n"
+    return b"%b\n%b\n" % (show(pair.key), show(pair.value))
 
 
 def simple_range(
@@ -178,8 +177,8 @@ def simple_range(
     if count_only:
         return b"%d\n" % reply.count
     if values_only:
-        return b"".join(show(pair.value) + b"\n" for pair in reply.kvs)
-    return b"".join(simple_pair(pair, show) for pair in reply.kvs)
+        return b"".join([show(pair.value) + b"\n" for pair in reply.kvs])
+    return b"".join([simple_pair(pair, show) for pair in reply.kvs])
 
 
 def pair_row(pair: "KeyValue", show: Show) -> list[str]:
@@ -188,11 +187,23 @@ def pair_row(pair: "KeyValue", show: Show) -> list[str]:
     return [printable(show(pair.key)), printable(show(pair.value)), *map(str, numbers)]
 
 
-def _json_object(message: "KeyValue | ResponseHeader", names: Sequence[str]) -> str:
-    """Format a message as Go's JSON encoder does: without unset fields, and with bytes in base64."""
-    fields = [(name, getattr(message, name)) for name in names]
-    return "{" + ",".join([f'"{name}":{_json_value(value)}' for name, value in fields if value]) + "}"
+def json_header(header: "ResponseHeader") -> str:
+    """Format a header as Go's JSON encoder does: without unset fields."""
+    fields = [f'"{name}":{number}' for name in _HEADER_FIELDS if (number := getattr(header, name))]
+    return f"{{{','.join(fields)}}}"
 
 
-def _json_value(value: int | bytes) -> str:
-    return f'"{b2a_base64(value, newline=False).decode()}"' if isinstance(value, bytes) else str(value)
+def json_pair(pair: "KeyValue") -> str:
+    """Like `json_header`, with bytes in base64. It is unrolled, because it runs for each key."""
+    fields = f',"key":"{b2a_base64(key, newline=False).decode()}"' if (key := pair.key) else ""
+    if number := pair.create_revision:
+        fields += f',"create_revision":{number}'
+    if number := pair.mod_revision:
+        fields += f',"mod_revision":{number}'
+    if number := pair.version:
+        fields += f',"version":{number}'
+    if value := pair.value:
+        fields += f',"value":"{b2a_base64(value, newline=False).decode()}"'
+    if number := pair.lease:
+        fields += f',"lease":{number}'
+    return f"{{{fields[1:]}}}"

@@ -14,8 +14,8 @@ class Table:
 
     def measure(self, rows: Iterable[Sequence[str]]) -> None:
         """Widen the columns for these rows."""
-        for row in rows:
-            self._widths = [max(width, len(cell)) for width, cell in zip(self._widths, row, strict=True)]
+        for index, cells in enumerate(zip(*rows, strict=True)):
+            self._widths[index] = max(self._widths[index], *map(len, cells))
 
     def head(self) -> bytes:
         """Draw the headings."""
@@ -24,12 +24,8 @@ class Table:
 
     def rows(self, rows: Iterable[Sequence[str]]) -> bytes:
         """Draw some rows."""
-        return b"".join(
-            [
-                _line([text.rjust(width) for text, width in zip(row, self._widths, strict=True)])
-                for row in rows
-            ]
-        )
+        line = _line([f"%{width}s" for width in self._widths]).decode()
+        return "".join([line % tuple(row) for row in rows]).encode("utf-8", "surrogateescape")
 
     def rule(self) -> bytes:
         """Draw the horizontal line used around the headings and after the last row."""

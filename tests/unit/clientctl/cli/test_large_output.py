@@ -28,6 +28,7 @@ def print_range(settings, count):
 @pytest.mark.parametrize("write_out", ["simple", "json", "fields"])
 def test_one_large_reply_costs_about_as_much_as_many_small_ones(monkeypatch, show, write_out):
     monkeypatch.setattr(formats, "write", len)
+    monkeypatch.setattr(watch, "write", len)
     settings = Settings(write_out=write_out)
 
     def cpu_s(replies, count):

@@ -2,8 +2,10 @@
 
 import pytest
 
+from clientctl.cli.keys import watch
 from clientctl.cli.output import replies
-from raftd.shared.pb.kv_pb2 import KeyValue
+from clientctl.cli.output.quoting import quoted
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import (
     DeleteRangeResponse,
     Member,
@@ -14,6 +16,7 @@ from raftd.shared.pb.rpc_pb2 import (
     ResponseOp,
     StatusResponse,
     TxnResponse,
+    WatchResponse,
 )
 from raftd.shared.settings.units import format_size
 
@@ -123,3 +126,15 @@ def test_sizes(size_bytes: int, text: str) -> None:
 )
 def test_durations(seconds: float, text: str) -> None:
     assert replies.duration(seconds) == text
+
+
+@pytest.mark.parametrize("data", [b"", b"a b", b'"\\', "ä".encode(), bytes(range(256))])
+def test_the_shortcuts_for_large_output_change_nothing(data):
+    pair = KeyValue(key=data, create_revision=2, mod_revision=3, version=1, value=data, lease=len(data))
+    events = [Event(kv=pair), Event(type=Event.DELETE, kv=KeyValue(key=data), prev_kv=pair)]
+    response = WatchResponse(header={"revision": 3}, events=events, created=True)
+    general = {"Header": {"revision": 3}, "Events": [replies.json_value(event) for event in events]}
+    general |= {"CompactRevision": 0, "Canceled": False, "Created": True}
+    assert watch._json(response) == replies.json_line(general)
+    assert replies.show_as(hex=True)(data) == b"".join(b"\\x%02x" % byte for byte in data)
+    assert quoted(data + b"\n") == quoted(data)[:-1] + '\\n"'
