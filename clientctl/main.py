@@ -30,8 +30,7 @@ from clientctl.cli.settings import ETCDCTL
 from clientctl.files.standard_streams import replace_standard_streams
 from raftd.shared.crashes import log_stacks_on_crash
 
-_ALLOCATIONS_PER_COLLECTION = 50_000
-"""Importing makes no garbage, and with this threshold a short command ends before the first collection."""
+_OBJECTS_BEFORE_COLLECTING = 100_000
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -76,9 +75,21 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
     return [f"--endpoints={','.join(endpoints)}", *others] if endpoints else others
 
 
+def _postpone_first_collection() -> None:
+    """Importing makes no garbage, and a short command ends before it has made much."""
+    usual = gc.get_threshold()
+
+    def resume(*_: object) -> None:
+        gc.set_threshold(*usual)
+        gc.callbacks.remove(resume)
+
+    gc.set_threshold(_OBJECTS_BEFORE_COLLECTING)
+    gc.callbacks.append(resume)
+
+
 def main() -> None:
     """Run the command line of this process, and exit with its status."""
-    gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
+    _postpone_first_collection()
     log_stacks_on_crash()
     replace_standard_streams()
     name = os.path.basename(sys.argv[0])
