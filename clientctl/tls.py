@@ -112,7 +112,7 @@ class Credentials:
             self._stamps = stamps
 
     def _file_stamps(self) -> tuple[_Stamp | None, ...]:
-        from raftd.shared.tls.reloader import stamps_of
+        from raftd.shared.tls.files import stamps_of
 
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)
 

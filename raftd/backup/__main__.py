@@ -3,6 +3,7 @@
 this."""
 
 import argparse
+import gc
 import sys
 from pathlib import Path
 
@@ -40,6 +41,7 @@ if __name__ == "__main__":
     parser.add_argument("--bump-revision", type=int)
     parser.add_argument("--initial-cluster", default="")
     given = parser.parse_args()
+    gc.freeze()  # or collections, and the exit, would search all modules for garbage
     try:
         main(
             given.snapshot,

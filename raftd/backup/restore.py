@@ -21,7 +21,7 @@ from raftd.shared.bolt.restore_space import GROWTH_MAX
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
-from raftd.snapshots.compact_copy import missing_bytes
+from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
 from raftd.store.files.directory import (

@@ -19,7 +19,7 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import budgets
 from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.pb.table_pb2 import NodeReport
-from raftd.snapshots.compact_copy import missing_bytes
+from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import MemberRole, Store
 
 USAGE_SAMPLES: Final = 24 * 60

@@ -16,6 +16,7 @@ from raftd.node.node import Node
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import POLL_S
+from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import DiskFull, Store
 from raftd.store.files.directory import sync_data
 from raftd.store.files.disk_usage import NO_SPACE, disk_full
@@ -35,13 +36,6 @@ class Copy:
     crc: int
     """The CRC-32C of the file."""
     last_index: int
-
-
-def missing_bytes(store: Store, size_bytes: int) -> int:
-    """Return how much more free disk space is needed to write a file of this size and keep the reserve."""
-    space = store.space()
-    spare_bytes = min(config.SNAPSHOT_SPARE_BYTES, space.disk_bytes // config.RESERVED_DIVISOR)
-    return max(0, size_bytes + spare_bytes - space.free_bytes)
 
 
 def check_disk_space(store: Store) -> None:

@@ -16,7 +16,8 @@ from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.stream import StreamEnded
-from raftd.snapshots.compact_copy import missing_bytes, write_all
+from raftd.snapshots.compact_copy import write_all
+from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.files.directory import CORRUPT_FILE, SNAPSHOT_PART_FILE, sync_data
 from raftd.store.snapshot import discard_part, stage_snapshot

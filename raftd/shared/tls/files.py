@@ -4,6 +4,7 @@ The fast start of `clientctl` imports this module, so it must not import `crypto
 """
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 from raftd.shared.encoding.text_files import NOT_UTF_8
@@ -68,3 +69,17 @@ def _systemd_copy(path: Path) -> bytes | None:
     directory = os.environ.get("CREDENTIALS_DIRECTORY")
     copy = Path(directory or "/nonexistent") / f"{path.parent.name}_{path.name}"
     return copy.read_bytes() if copy.is_file() else None
+
+
+def stamps_of(files: Iterable[Path]) -> tuple[tuple[int, ...] | None, ...]:
+    """Return a fingerprint that changes when a file is written, replaced or given other permissions, with
+    None for a missing file."""
+    stamps: list[tuple[int, ...] | None] = []
+    for file in files:
+        try:
+            status = file.stat()
+        except OSError:
+            stamps.append(None)
+        else:
+            stamps.append((status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode, status.st_uid))
+    return tuple(stamps)

@@ -18,7 +18,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.reasons import WarningKind
 from raftd.shared.tasks.containment import report
 from raftd.shared.tls.credentials import TlsCredentials
-from raftd.shared.tls.files import CertificateRefused
+from raftd.shared.tls.files import CertificateRefused, stamps_of
 from raftd.shared.tls.identity import Identity
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S, NOT_RELOADED, RENEWAL_DUE
 from raftd.shared.tls.loader import Material, NotValidYet, Usage, as_text, load, load_revocations
@@ -29,8 +29,6 @@ log = get_logger()
 
 AUTHORITY_WARNING = timedelta(days=180)
 """How long before its end an authority is warned of: replacing one takes an operator three steps."""
-
-_Stamps = tuple[tuple[int, ...] | None, ...]
 
 
 class Certificates:
@@ -243,17 +241,3 @@ def expiry_warning(path: Path | str, not_before: datetime, not_after: datetime, 
     if not_after - now > RENEWAL_DUE * (not_after - not_before):
         return ""
     return f"certificate {path} {'expires' if not_after > now else 'expired'} at {as_text(not_after)}"
-
-
-def stamps_of(files: Iterable[Path]) -> _Stamps:
-    """Return a fingerprint that changes when a file is written, replaced or given other permissions, with
-    None for a missing file."""
-    stamps: list[tuple[int, ...] | None] = []
-    for file in files:
-        try:
-            status = file.stat()
-        except OSError:
-            stamps.append(None)
-        else:
-            stamps.append((status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode, status.st_uid))
-    return tuple(stamps)
