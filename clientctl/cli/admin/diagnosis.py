@@ -118,8 +118,13 @@ def _reach(survey: Survey) -> str:
         return ""
     text, space = f" The backup reaches back to {format_time(report.backup_oldest_ms)}.", report.backup_space
     if space.limit_bytes:
-        text += f" It takes {format_size(space.size_bytes)} of its limit of {format_size(space.limit_bytes)}"
+        subject = "Its current objects take" if space.keeps_deleted else "It takes"
+        text += f" {subject} {format_size(space.size_bytes)} of its limit of {format_size(space.limit_bytes)}"
         text += f", which has shortened its retention to {_age_of(report)}." if space.is_shortened else "."
+    if space.keeps_deleted:
+        text += (
+            " The bucket is versioned, and also keeps the deleted ones until a lifecycle rule expires them."
+        )
     return text
 
 

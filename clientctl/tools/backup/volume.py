@@ -1,6 +1,7 @@
-"""The volume of a backup in a directory: its free space, the record of its size limit, and the space that a
-restore would need there. That last figure is an estimate, and is used only for warnings."""
+"""The volume of a backup in a directory: its free space, its uploaders, the record of its size limit, and the
+space that a restore would need there. That last figure is an estimate, and is used only for warnings."""
 
+import fcntl
 import os
 from contextlib import suppress
 from typing import Final
@@ -28,6 +29,25 @@ class Volume:
         """The size of the last snapshot that was fetched, which a compressed file tells only up to 4 GiB."""
         self._repository = Repository(directory)
         self._unpacked_bytes: dict[Entry, int] = {}
+        self._descriptor: int | None = None
+
+    def join(self) -> bool:
+        """Hold a shared lock on the directory until `leave`. True if no other uploader can be running."""
+        with suppress(OSError):
+            if self._descriptor is None:
+                self._descriptor = os.open(self.path, os.O_RDONLY)
+            try:
+                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            finally:
+                fcntl.flock(self._descriptor, fcntl.LOCK_SH)
+            # A network file system has no block device, and hides the locks of other machines.
+            return os.major(os.fstat(self._descriptor).st_dev) != 0
+        return False
+
+    def leave(self) -> None:
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+        self._descriptor = None
 
     def usage(self) -> Usage | None:
         """Return None if the file system reports no size, as some network file systems do."""

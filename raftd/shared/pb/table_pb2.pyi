@@ -859,6 +859,7 @@ class BackupSpace(_message.Message):
     IS_SHORTENED_FIELD_NUMBER: _builtins.int
     IS_PAUSED_FIELD_NUMBER: _builtins.int
     FITTING_LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    KEEPS_DELETED_FIELD_NUMBER: _builtins.int
     size_bytes: _builtins.int
     """What counts towards the limit."""
     limit_bytes: _builtins.int
@@ -869,6 +870,8 @@ class BackupSpace(_message.Message):
     """Changes cannot be stored, for lack of space."""
     fitting_limit_bytes: _builtins.int
     """A lower limit that the volume can hold, and that frees any missing space; 0 if none is needed, or none would."""
+    keeps_deleted: _builtins.bool
+    """The bucket is versioned, so `size_bytes` omits what it keeps of deleted objects."""
     def __init__(
         self,
         *,
@@ -877,10 +880,11 @@ class BackupSpace(_message.Message):
         is_shortened: _builtins.bool = ...,
         is_paused: _builtins.bool = ...,
         fitting_limit_bytes: _builtins.int = ...,
+        keeps_deleted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fitting_limit_bytes", b"fitting_limit_bytes", "is_paused", b"is_paused", "is_shortened", b"is_shortened", "limit_bytes", b"limit_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fitting_limit_bytes", b"fitting_limit_bytes", "is_paused", b"is_paused", "is_shortened", b"is_shortened", "keeps_deleted", b"keeps_deleted", "limit_bytes", b"limit_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -189,6 +189,7 @@ class Memory:
     """A storage. `faults` has the error that a method raises, and `unreadable` the one for an object."""
 
     parallel_reads = 1
+    keeps_deleted = False
 
     def __init__(self):
         self.objects, self.faults, self.unreadable = {}, {}, {}

@@ -1,5 +1,6 @@
 """An uploader tells its own cluster from one that has the same id, or the same revision."""
 
+import os
 from itertools import count
 from types import SimpleNamespace
 
@@ -8,8 +9,12 @@ import pytest
 from clientctl.tools.backup.errors import Diverged
 from clientctl.tools.backup.lineage import check_last_change
 from clientctl.tools.backup.objects import Mark, TimelineId
+from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import rows_of
+from clientctl.tools.backup.storage.directory import Directory
 from clientctl.tools.backup.uploader import clones
+from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.volume import Volume
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 TIMELINE = TimelineId(1, 1)
@@ -49,3 +54,16 @@ async def test_a_backup_that_ends_with_a_deletion_fits_only_a_cluster_that_has_m
     for key in (b"kept", b"never written"):
         with pytest.raises(Diverged):
             await check(key)
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+def test_a_killed_uploaders_mark_counts_only_where_locks_cannot_tell(tmp_path, monkeypatch, is_local):
+    monkeypatch.setattr(os, "major", lambda device: int(is_local))
+    storage = Directory(tmp_path / "backup")
+    volumes = Volume(storage), Volume(storage)
+    first, second = (Presence(Repository(storage), volume) for volume in volumes)
+    first.confirm(TIMELINE, 1, 1)
+    assert second.others_on(TIMELINE)
+    volumes[0].leave()  # as the kernel does
+    assert bool(second.others_on(TIMELINE)) != is_local
+    second.leave()

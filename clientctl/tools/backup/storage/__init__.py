@@ -18,6 +18,8 @@ class Storage(Protocol):
 
     parallel_reads: int
     """How many objects are worth reading at once, each in a thread."""
+    keeps_deleted: bool
+    """True once a deletion has shown that it only hides the object, as in a versioned bucket."""
 
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         """Yield the name and size of each object, or of those in one folder. Names that sort before `start`

@@ -26,6 +26,7 @@ class Directory:
     /etc/fstab names for it, or that it has been on, is not mounted: the backup would go to the wrong disk."""
 
     parallel_reads = 1
+    keeps_deleted = False
 
     def __init__(self, path: Path) -> None:
         self.path = path

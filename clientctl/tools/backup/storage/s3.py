@@ -24,6 +24,7 @@ _CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_v
 
 class Bucket:
     parallel_reads = config.S3_PARALLEL_READS
+    keeps_deleted = False
 
     def __init__(self, url: str, endpoint: str | None) -> None:
         self._url = url
@@ -58,14 +59,10 @@ class Bucket:
                     yield found["Key"].removeprefix(self._prefix), found["Size"]
 
     def exists(self, name: str) -> bool:
-        with self._translated_errors():
-            try:
-                self._client.head_object(Bucket=self._bucket, Key=self._prefix + name)
-            except ClientError as error:
-                if error.response["ResponseMetadata"]["HTTPStatusCode"] != HTTPStatus.NOT_FOUND:
-                    raise
-                return False
+        with self._translated_errors(), _unless_absent():
+            self._client.head_object(Bucket=self._bucket, Key=self._prefix + name)
             return True
+        return False  # type: ignore[unreachable]
 
     def read(self, name: str) -> Iterator[bytes]:
         with self._translated_errors():
@@ -82,8 +79,9 @@ class Bucket:
             self._client.upload_fileobj(content, self._bucket, self._prefix + name, Config=one_part_at_a_time)
 
     def delete(self, name: str) -> None:
-        with self._translated_errors():
-            self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+        with self._translated_errors(), _unless_absent():  # unlike Amazon, Google reports an absent object
+            reply = self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+            self.keeps_deleted = bool(reply.get("DeleteMarker"))
 
     @contextmanager
     def _translated_errors(self) -> Iterator[None]:
@@ -95,6 +93,15 @@ class Bucket:
         # botocore raises a plain RuntimeError if credentials are still expired after a refresh.
         except (Boto3Error, BotoCoreError, ClientError, HTTPError, RuntimeError) as error:
             raise StorageError(f"{self._url}: {' '.join(str(error).split())}") from None
+
+
+@contextmanager
+def _unless_absent() -> Iterator[None]:
+    try:
+        yield
+    except ClientError as error:
+        if error.response["ResponseMetadata"]["HTTPStatusCode"] != HTTPStatus.NOT_FOUND:
+            raise
 
 
 def _connect(session: Any, endpoint: str | None, **options: object) -> Any:

@@ -52,10 +52,9 @@ class Uploader:
         repository = Repository(storage, lambda label, done, total: trio.from_thread.check_cancelled())
         self._client = client
         self._status = status
-        self._context = Context(
-            repository, policy, status, SteadyClock(clock, status.say), Presence(repository)
-        )
-        self._context.volume = Volume(storage) if isinstance(storage, Directory) else None
+        volume = Volume(storage) if isinstance(storage, Directory) else None
+        steady, presence = SteadyClock(clock, status.say), Presence(repository, volume)
+        self._context = Context(repository, policy, status, steady, presence, volume=volume)
         self._attachment = Attachment(self._context, new_timeline)
         self._limit = SizeLimit(self._context, self._attachment)
 

@@ -107,6 +107,11 @@ class SizeLimit:
             status.say(f"to stay within {limit}, the backup now begins at {format_time(status.oldest_ms)}")
         elif plan.limit_bytes and not status.space.limit_bytes:
             status.say(f"the backup takes {format_size(plan.size_bytes)} of {limit}")
+        if context.repository.storage.keeps_deleted and not status.space.keeps_deleted:
+            status.say(
+                "the bucket is versioned: deleting frees space only if a lifecycle rule expires old versions"
+            )
+        status.space.keeps_deleted = context.repository.storage.keeps_deleted
         retained_since_ms = max(0, context.clock.now_ms() - context.policy.retention_s * 1000)
         is_shortened = plan.record.deleted_until_ms > retained_since_ms
         status.measured(plan.size_bytes, plan.limit_bytes or 0, is_shortened=is_shortened)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from clientctl.tools.backup import config
 from clientctl.tools.backup.objects import Mark, TimelineId
 from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.volume import Volume
 
 _NONCE_BYTES = 4
 
@@ -14,7 +15,8 @@ _NONCE_BYTES = 4
 class Presence:
     """All methods block, may raise StorageError, and may be called from several threads."""
 
-    def __init__(self, repository: Repository) -> None:
+    def __init__(self, repository: Repository, volume: Volume | None = None) -> None:
+        self._volume = volume
         self._repository = repository
         self._lock = threading.Lock()
         self._mark: Mark | None = None
@@ -64,6 +66,8 @@ class Presence:
     def others_on(self, timeline: TimelineId) -> set[Mark]:
         """Return the live marks of other uploaders on a timeline."""
         with self._lock:
+            if self._has_left or (self._volume and self._volume.join()):  # any marks are of killed ones
+                return set()
             live = {mark for mark in self._repository.marks() if mark.is_live and mark.timeline == timeline}
             return live - {self._mark}
 
@@ -71,6 +75,8 @@ class Presence:
         """Record that the uploader has stopped for good."""
         with self._lock:
             old, self._mark, self._has_left = self._mark, None, True
+            if self._volume:
+                self._volume.leave()
             if old:
                 self._retire(old, self._revision)
 
@@ -79,6 +85,8 @@ class Presence:
         old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
         self._repository.put_mark(mark)
         self._mark = mark
+        if self._volume and not old:
+            self._volume.join()
         for other in marks:
             has_stopped = other.timeline == mark.timeline and not other.is_live
             if other == old or (has_stopped and other.revision <= mark.revision):
