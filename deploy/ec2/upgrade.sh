@@ -7,6 +7,7 @@
 set -Eeuo pipefail
 readonly stack=${1:?name the stack}
 readonly patience_s=1800
+export AWS_PAGER= # or a terminal shows each answer in a pager, which may wait for a key
 
 fail() {
     echo "upgrade.sh: $1" >&2

@@ -47,7 +47,11 @@ _REMEDIES: Final = (
     ("must have a tty", "remove `Defaults requiretty` there with visudo, or log in as root"),
     ("sudo: .*not found|^sudo(-rs)?: ", "give the user sudo without a password, or log in as root"),
     ("python3: .*not found", "install python3 there"),
-    ("closed by UNKNOWN port", "the jump host is not reached, or does not reach the machine"),
+    (
+        "closed by UNKNOWN port",
+        "the jump host is not reached, or does not reach the machine; if your key has a passphrase, first "
+        "run `ssh-add`, because a jump host may turn an address away after failed logins",
+    ),
     (r"Permission denied \(", "check `clientctl setup --ssh-user USER --ssh-key FILE`"),
     (
         "timed out|No route to host",
