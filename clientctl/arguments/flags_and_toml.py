@@ -18,6 +18,8 @@ INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
 """The machine's settings. Login shells name it in CLIENTCTL_CONFIG_FILE, but sudo and cron do not."""
 WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
 _FORMATS = ("simple", "json", "fields", "protobuf", "table")
+HERE: Final = "%(here)s"
+"""In a path in a file of settings: the directory of that file."""
 
 
 def name_and_password(user: str, password: str) -> tuple[str, str | None]:
@@ -191,6 +193,8 @@ def read_config_file(path: str) -> dict[str, Any]:
             raise ValueError(f"{path}: {key!r} is given twice")
         if isinstance(entry, list) and name in ("endpoints", "plaintext_networks"):
             entry = ",".join(map(str, entry))
+        if FLAGS[name].parse is parse_path:
+            entry = str(entry).replace(HERE, os.path.dirname(os.path.abspath(path)))
         try:
             settings[name] = FLAGS[name].parse(str(entry))
         except ValueError as error:
@@ -260,7 +264,12 @@ FLAGS: Mapping[str, Flag] = {
         "CIDR,…",
     ),
     "debug": Flag(("--debug",), parse_boolean, "Show the settings on standard error."),
-    "config_file": Flag(("--config-file",), read_config_file, "TOML file with these settings.", "FILE"),
+    "config_file": Flag(
+        ("--config-file",),
+        read_config_file,
+        "TOML file with these settings. In its paths, %(here)s is its directory.",
+        "FILE",
+    ),
     "insecure_skip_tls_verify": Flag(("--insecure-skip-tls-verify",), parse_boolean),
     "insecure_discovery": Flag(("--insecure-discovery",), parse_boolean),
     "discovery_srv": Flag(("-d", "--discovery-srv"), parse_domain, metavar="DOMAIN"),

@@ -48,7 +48,7 @@ EXAMPLES: Final[Mapping[str, str]] = {
           --node n1=10.0.1.11 --node n2=10.0.1.12 --node n3=10.0.1.13 \
           --proxy p1=10.0.1.10 --client app=10.0.1.20 \
           --backup /var/lib/raftd-backup --renew-on p1
-        clientctl deliver --enable-auth
+        clientctl deliver
 
         # Upgrade them to the source tree from which clientctl was installed.
         clientctl deliver --upgrade
@@ -59,8 +59,8 @@ EXAMPLES: Final[Mapping[str, str]] = {
         clientctl restore --undo           # the data from before the restore
     """,
     "deliver": """
-        clientctl deliver --dry-run       # see the plan, after `clientctl setup`
-        clientctl deliver --enable-auth   # install, with a user for each client
-        clientctl deliver --upgrade       # upgrade to the release of this clientctl
+        clientctl deliver --dry-run   # see the plan, after `clientctl setup`
+        clientctl deliver             # install, with a user for each client
+        clientctl deliver --upgrade   # upgrade to the release of this clientctl
     """,
 }

@@ -1,1 +1,1 @@
-"""The operator's tools, which the commands run: backup, certificates, machines and members."""
+"""The operator's tools, which the commands run: backup, certificates, machines, members and users."""

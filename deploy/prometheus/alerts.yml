@@ -56,10 +56,12 @@ groups:
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#main-process-exited
           summary: "A disk sync on {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}."
+      # A trend counts only if a day of the last six hours' actual loss fills the disk: a new node has just minutes of samples.
       - alert: RaftdDiskFilling
         expr: |
           raftd_data_free_bytes < 1e9
           or predict_linear(raftd_data_free_bytes[6h], 24 * 3600) < 0
+          and raftd_data_free_bytes < 4 * (max_over_time(raftd_data_free_bytes[6h]) - raftd_data_free_bytes)
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -126,8 +128,26 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
           summary: "{{ $labels.instance }} cannot be scraped: the proxy or its machine is down."
+      - alert: RaftdNginxDown
+        expr: up{job="raftd-nginx"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
+          summary: "NGINX on {{ $labels.instance }} is down: no client gets in there."
+      # An agent dies with its machine, and then reports no target as down.
+      - alert: ProxydAbsent
+        expr: |
+          count by (cluster) (up{job="raftd"})
+          and count by (cluster) (last_over_time(up{job="proxyd"}[1d]))
+          unless count by (cluster) (up{job="proxyd"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
+          summary: "No proxy reports any more: their machines may be down, and then no client gets in."
       - alert: ProxydNoLeader
         expr: proxyd_has_leader == 0
         for: 30s

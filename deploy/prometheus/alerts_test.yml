@@ -191,3 +191,26 @@ tests:
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
               summary: "n1 stands aside, because of its ailment full_disk."
+  - interval: 1m
+    input_series:
+      # A first import of 500 MB.
+      - series: 'raftd_data_free_bytes{instance="n1"}'
+        values: 19e9x2 19e9-1e8x5 18.5e9x60
+      - series: 'up{job="raftd", cluster="lost", instance="n1"}'
+        values: 1x60
+      - series: 'up{job="proxyd", cluster="lost", instance="p1"}'
+        values: 1x10
+      - series: 'up{job="raftd", cluster="without proxies", instance="n1"}'
+        values: 1x60
+      - series: 'up{job="proxyd", cluster="taken down", instance="p1"}'
+        values: 1x10
+    alert_rule_test:
+      - {eval_time: 22m, alertname: RaftdDiskFilling, exp_alerts: []}
+      - {eval_time: 10m, alertname: ProxydAbsent, exp_alerts: []}
+      - eval_time: 20m
+        alertname: ProxydAbsent
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: lost}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
+              summary: "No proxy reports any more: their machines may be down, and then no client gets in."

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @click.option(
     "--enable-auth",
     is_flag=True,
-    help="Give each client machine a user for the keys below NAME/, and turn authentication on.",
+    help="Turn authentication on in a cluster that runs without it.",
 )
 @plans.without_auth_option
 @plans.software_option
@@ -72,9 +72,10 @@ def _deliver(
 
     This checks the machines, and shows its plan. It asks before it removes, revokes, stops or deletes
     anything for good; without a terminal, such a plan needs --yes. It installs raftd where it is missing,
-    adds and removes members one at a time, and restarts nodes in turn. It prints what it did on each machine,
-    and exits with 3 if one failed, if a client machine does not reach the cluster, or if the backup does not
-    work. Run it again to resume. The variable RAFTD_SSH replaces the command ssh.
+    adds and removes members one at a time, restarts nodes in turn, and gives each client and admin its user.
+    It prints what it did on each machine, and exits with 3 if one failed, if a client machine does not reach
+    the cluster, or if the backup does not work. Run it again to resume. The variable RAFTD_SSH replaces the
+    command ssh.
     """
     from clientctl.tools.machines.delivery import Delivery
     from clientctl.tools.machines.observe.software import Choice
@@ -102,7 +103,7 @@ def _deliver(
                 delivery.apply()
         failed.extend(plans.report(delivery.outcomes, only_failures=dry_run))
         if is_first and not (failed or dry_run):
-            has_users = enable_auth or bool(folders.last_seen(()).requires_auth)
+            has_users = bool(folders.last_seen(()).requires_auth)
             say("\n".join(_next_commands(folders.description, made.ssh, given, has_users=has_users)))
 
     status = run_in_directory(plans.find_directory(given), deliver)
@@ -132,5 +133,5 @@ def _next_commands(
         yield f"See its status at http://{address}/status while this runs:"
         yield f"    {ssh.hint(proxy.ssh, '-N', '-L', f'{PROXY_METRICS_PORT}:{address}')}"
     if not has_users:
-        yield "Limit each client machine to its own keys with:"
+        yield "Limit each client to its own keys with:"
         yield f"    clientctl deliver{flag} --enable-auth"

@@ -29,7 +29,9 @@ directory_option: Final = click.option(
 dry_run_option: Final = click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
 yes_option: Final = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 without_auth_option: Final = click.option(
-    "--without-auth", is_flag=True, help="Accept that authentication is off, although the cluster has had it."
+    "--without-auth",
+    is_flag=True,
+    help="Do without authentication in a new cluster, or in one that has lost it.",
 )
 software_option: Final = click.option(
     "--software",

@@ -96,6 +96,7 @@ def _setup(
     The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
     left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
     """
+    from clientctl.tools.certificates.issuing import RENEWED_DAYS_MIN
     from clientctl.tools.machines.describe.preparation import MachineFolders, set_up
     from clientctl.tools.machines.rebuilding import rebuild
 
@@ -113,6 +114,12 @@ def _setup(
         for name, destination in map(_split_destination, ssh):
             file.set_ssh(name, destination)
         description = file.description()
+        is_chosen_now = renew_on is not None or lifetime is not None
+        if is_chosen_now and description.renew_on and description.certificate_days < RENEWED_DAYS_MIN:
+            raise click.UsageError(
+                "certificates must outlast a daily renewal that fails for some days; give --lifetime "
+                f"{RENEWED_DAYS_MIN}d or more"
+            )
         granted_days = days or description.certificate_days
         changes = set_up(certificates, file, granted_days)
         for machine in description.machines:
@@ -120,7 +127,6 @@ def _setup(
         if is_new:
             say(f"Wrote {file.path}. Keep {directory} secret, and back it up.")
         print_changes(changes, only_warnings=is_new)
-        is_chosen_now = renew_on is not None or lifetime is not None
         if is_new or is_chosen_now:
             say(_cost_of_renewal(description, granted_days))
         retiring = MachineFolders(certificates, description, granted_days).retiring()

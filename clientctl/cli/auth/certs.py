@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
 _PASSWORD_BYTES = 12
-_DAYS = click.option("--days", type=DAYS, default="30d", show_default=True, help="Lifetime.")
+_DAYS = click.option("--days", type=DAYS, help="Lifetime.  Default: that of `setup --lifetime`, or 30d.")
 
 
 GROUP = subgroup(root, "certs", "Issue, renew and revoke the certificates of a cluster.")
@@ -86,7 +86,7 @@ def _init(
     proxy: tuple[str, ...],
     client: tuple[str, ...],
     admin: tuple[str, ...],
-    days: float,
+    days: float | None,
     authority_days: float,
 ) -> int:
     """Create the certificate authorities of a new cluster, and issue certificates to the given holders.
@@ -96,7 +96,7 @@ def _init(
     holders = _parse_holders(node, proxy, client, admin)
 
     def init(certificates: "CertificateDirectory") -> None:
-        certificates.init(cluster, holders, days, authority_days)
+        certificates.init(cluster, holders, days or certificates.default_days, authority_days)
         say(f"Keep {directory}/authorities secret, and do not copy it to the cluster's machines.")
         _print_folders(directory, (holder.name for holder in holders))
 
@@ -114,7 +114,7 @@ def _issue(
     proxy: tuple[str, ...],
     client: tuple[str, ...],
     admin: tuple[str, ...],
-    days: float,
+    days: float | None,
 ) -> int:
     """Issue certificates to new holders, or reissue them to existing ones, for example with other hosts.
 
@@ -129,19 +129,19 @@ def _issue(
         raise click.UsageError("give --node, --proxy, --client or --admin")
 
     def issue(certificates: "CertificateDirectory") -> None:
-        file = DescriptionFile(directory)
+        file, granted_days = DescriptionFile(directory), days or certificates.default_days
         if file.exists:
             for holder in holders:
                 if holder.name != OPERATOR:
                     file.add(holder)
             MachineFolders(
-                certificates, file.description(), days
+                certificates, file.description(), granted_days
             ).changes()  # may refuse, before anything changes
         for holder in holders:
-            certificates.issue(holder, days)
+            certificates.issue(holder, granted_days)
             _print_folders(directory, [holder.name])
         if file.exists:
-            print_changes(set_up(certificates, file, days))
+            print_changes(set_up(certificates, file, granted_days))
 
     return run_in_directory(directory, issue)
 
@@ -151,14 +151,16 @@ def _issue(
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--all", "renew_all", is_flag=True, help="Renew all, due or not.")
 @_DAYS
-def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float) -> int:
+def _renew(
+    settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float | None
+) -> int:
     """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left.
 
     They get new keys, so their whole folders must be delivered. `extend` keeps the keys.
     """
 
     def renew(certificates: "CertificateDirectory") -> None:
-        renewed = certificates.renew(names, days, all_of_them=renew_all)
+        renewed = certificates.renew(names, days or certificates.default_days, all_of_them=renew_all)
         certificates.refresh_shared_operator()
         _print_folders(directory, renewed)
         if not renewed:
@@ -172,7 +174,9 @@ def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_al
 @subcommand(GROUP, "extend")
 @_directory
 @click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
-@click.option("--days", type=DAYS, help="Lifetime. Default: 30d, or what is left if that is more.")
+@click.option(
+    "--days", type=DAYS, help="Lifetime.  Default: as for `issue`, but at least 7d and what is left."
+)
 def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days: float | None) -> int:
     """Give the certificates of all holders, or those in each FOLDER, a new lifetime with the same keys.
 

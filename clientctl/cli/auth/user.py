@@ -29,7 +29,12 @@ _INTERACTIVE = click.option(
 )
 
 
-GROUP = subgroup(root, "user", "Show, add, change or delete users.", {"may": "auth.user_permissions"})
+GROUP = subgroup(
+    root,
+    "user",
+    "Show, add, change or delete users.",
+    {"may": "auth.user_permissions", "declare": "auth.user_declaration"},
+)
 
 
 @subcommand(GROUP, "add")

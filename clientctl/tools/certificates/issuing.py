@@ -38,6 +38,8 @@ from raftd.shared.tls.loader import ListVersion, identity_of, version_of
 from raftd.shared.tls.pem import REVOCATION_LIST, pem_blocks, plain_pem
 
 CERTIFICATE_DAYS: Final = 30
+RENEWED_DAYS_MIN: Final = 7
+"""So that the cluster outlives a daily renewal that fails for some days."""
 AUTHORITY_DAYS: Final = 5 * 365
 
 DESCRIPTION_FILE: Final = "cluster.toml"
@@ -246,7 +248,7 @@ class CertificateDirectory:
     def extend(self, folder: Path, days: float | None) -> bool:
         """Give the certificates in a holder's folder a new lifetime, keeping their keys. Returns False, and
         changes nothing, if one is revoked. Needs only `authorities/`. Without `days`, the lifetime is
-        `CERTIFICATE_DAYS`, or what a valid certificate has left if that is more.
+        `default_days`, but at least `RENEWED_DAYS_MIN`, or what a valid certificate has left if that is more.
 
         A revocable certificate also keeps its serial number, so that a revocation covers all its extensions
         without their being in the register.
@@ -254,7 +256,7 @@ class CertificateDirectory:
         paths = {kind: path for kind in AUTHORITIES if is_present(path := folder / f"{kind}.crt")}
         if not paths:
             raise CertificatesRefused(f"{folder} has no certificates; name the folder of a holder")
-        period, extended = Period.from_now(CERTIFICATE_DAYS if days is None else days), {}
+        period, extended = Period.from_now(days or max(self.default_days, RENEWED_DAYS_MIN)), {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
             lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
@@ -274,6 +276,16 @@ class CertificateDirectory:
         if _has_own_operator(folder):
             self.extend(folder / OPERATOR_FOLDER, days)
         return True
+
+    @property
+    def default_days(self) -> float:
+        """The lifetime that `setup` has recorded. The renewing machine has the register, but no
+        description."""
+        is_recorded = is_present(self._register)
+        return float(self._load().get("days", CERTIFICATE_DAYS)) if is_recorded else CERTIFICATE_DAYS
+
+    def record_default_days(self, days: float) -> None:
+        self._save(self._load() | {"days": days})
 
     def folders(self) -> list[Path]:
         """Return the folders of all holders, but for those that were revoked and then deleted."""

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -15,7 +16,6 @@ import trio
 from clientctl.connection.administration import Administration
 from clientctl.tools.machines.apply import renewal
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, Installation
-from clientctl.tools.machines.apply.users import enable_auth
 from clientctl.tools.machines.describe import editions
 from clientctl.tools.machines.describe.configuration import peer_url
 from clientctl.tools.machines.describe.last_seen import LastSeen
@@ -47,6 +47,8 @@ from clientctl.tools.machines.verify import verification
 from clientctl.tools.members.reconciliation import expel, observe, reconcile, until_healthy
 from clientctl.tools.members.steps import Action, Blocked, Step
 from clientctl.tools.members.survey import survey
+from clientctl.tools.users import changes as users
+from clientctl.tools.users.reconciliation import reconcile_users
 from raftd.shared.tls.identity import Role
 
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
@@ -133,7 +135,7 @@ class Delivery:
             Phase.CHANGE_MEMBERS: lambda _: self._change_members(),
             Phase.RESTART_NODES: self._restart_nodes,
             Phase.CHECK_SERVERS: lambda _: self._check_servers(),
-            Phase.ENABLE_AUTH: lambda _: self._enable_auth(),
+            Phase.CHANGE_USERS: lambda _: self._change_users(),
             Phase.RESTART_OTHERS: self._restart_others,
             Phase.ADMIT_USERS: lambda clients: self._each(self._admit_user, clients),
             Phase.ARRANGE_RENEWAL: self._arrange_renewal,
@@ -147,9 +149,11 @@ class Delivery:
         # The operator may have added the lists of a machine without SSH to its folder.
         lists = (read_text(path) or "" for path in self._directory.glob("*/*.crl"))
         self._folders.certificates.recover_revocations("".join(lists))
-        if changes := self._folders.changes():
-            names = ", ".join(dict.fromkeys(change.name for change in changes))
+        changes = self._folders.changes()
+        if names := ", ".join(dict.fromkeys(change.name for change in changes if not change.is_incidental)):
             raise InvalidSetup(f"the folders of {names} are out of date; run `clientctl setup` first")
+        for change in changes:
+            change.make()
         nodes = [machine.name for machine in self._description.of(Role.NODE) if machine.ssh]
         if unknown := [name for name in self._options.replaced if name not in nodes]:
             raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
@@ -160,7 +164,10 @@ class Delivery:
             raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
         delivered = (editions.Edition.parse(claim["edition"]) for claim in self._seen.claims.values())
         editions.save(self._directory, self._seen.edition.following(delivered))
-        self._folders.note_last_seen(self._seen.last_seen)
+        seen = self._seen.last_seen
+        if self.plan.names_in(Phase.FOUND):  # so that the next delivery finishes an interrupted one alike
+            seen = seen._replace(requires_auth=bool(self.plan.names_in(Phase.CHANGE_USERS)))
+        self._folders.note_last_seen(seen)
         if self._options.software.is_pure:
             (self._directory / PURE_FILE).touch()
         else:
@@ -179,7 +186,7 @@ class Delivery:
         if seen.requires_auth is None:
             return
         is_still_required = self._seen.last_seen.requires_auth and not self._options.accepts_open
-        if is_still_required or self.plan.names_in(Phase.ENABLE_AUTH):
+        if is_still_required or self.plan.names_in(Phase.CHANGE_USERS):
             seen = seen._replace(requires_auth=True)
         name = self._description.backup_on
         coming = {} if name in self.outcomes.dropped else self._seen.coming_retention(name)
@@ -387,10 +394,15 @@ class Delivery:
                 proxy.name, "it does not find the cluster; check its way to the nodes' port 2379"
             )
 
-    def _enable_auth(self) -> None:
-        names = [machine.name for machine in self._description.of(Role.CLIENT)]
-        if changes := trio.run(enable_auth, self._client(), names, self._wait_s):
-            self.outcomes.note(CLUSTER, *changes)
+    def _change_users(self) -> None:
+        """Only a missing user needs no step of its own in the plan, which may not have seen the cluster."""
+        planned = {step.text for step in self.plan.steps if step.phase is Phase.CHANGE_USERS}
+
+        def allows(change: users.Change) -> bool:
+            return change.action is users.Action.CREATE or change.text in planned
+
+        change = partial(reconcile_users, allows=allows, report=partial(self.outcomes.note, CLUSTER))
+        trio.run(change, self._client(), self._description.users, self._wait_s)
 
     def _returning(self) -> set[str]:
         """Return the nodes whose data the plan moves aside. It may be another cluster's, so they are neither

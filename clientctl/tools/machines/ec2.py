@@ -24,7 +24,6 @@ import trio
 
 from clientctl.connection.administration import Administration
 from clientctl.tls import Tls
-from clientctl.tools.machines.apply.users import enable_auth
 from clientctl.tools.machines.describe.configuration import (
     CLIENT_PORT,
     TLS_DIRECTORY,
@@ -43,6 +42,8 @@ from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import Refused, read_text, write_text
 from clientctl.tools.members.steps import Blocked
+from clientctl.tools.users.changes import Action, User
+from clientctl.tools.users.reconciliation import reconcile_users
 from raftd.shared.tls.identity import Role
 
 USER_DATA: Final = "/var/lib/cloud/instance/scripts/part-001"
@@ -174,9 +175,11 @@ class Instance:
         settings = self._installed(CLIENT_FILE)
         tls = Tls(settings["cacert"], settings["cert"], settings["key"])
         client = Administration(self._arguments.proxies.split(","), CALL_TIMEOUT_S, tls=tls)
-        self.changes += trio.run(
-            partial(enable_auth, client, (), CLUSTER_WAIT_S, admins=[self._arguments.name])
+        # An instance knows only of its own user.
+        add = partial(
+            reconcile_users, allows=lambda it: it.action is Action.CREATE, report=self.changes.append
         )
+        trio.run(add, client, [User(self._arguments.name, is_admin=True)], CLUSTER_WAIT_S)
 
     def _installed(self, name: str) -> Mapping[str, str]:
         path = self._configuration / name

@@ -1,77 +1,154 @@
-"""Creates the first users of a cluster, and turns authentication on."""
+"""Makes the changes that declared users need, and turns authentication on.
 
-from collections.abc import Sequence
-from typing import Any
+Each change writes its record last, so the next run repeats one that was interrupted.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 import trio
 from google.protobuf.message_factory import GetMessageClass
 
 from clientctl.connection.administration import Administration
 from clientctl.errors import InvalidRequest, KeyValueError
-from clientctl.tools.certificates.issuing import OPERATOR
 from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.steps import Blocked
+from clientctl.tools.users.changes import (
+    RECORD,
+    ROOT,
+    UNFINISHED,
+    Accounts,
+    Action,
+    Change,
+    Permissions,
+    User,
+    changes_for,
+)
 from clientctl.user import AUTH
 from raftd.shared import errors
-from raftd.shared.etcd.key_ranges import prefix_end
-from raftd.shared.pb.auth_pb2 import AuthUserListRequest, Permission
+from raftd.shared.pb.auth_pb2 import Permission
+
+_ALREADY_SO: Final = {
+    "RoleAdd": (errors.ROLE_EXISTS,),
+    "UserAdd": (errors.USER_EXISTS,),
+    "RoleDelete": (errors.ROLE_NOT_FOUND,),
+    "UserDelete": (errors.USER_NOT_FOUND,),
+    "RoleRevokePermission": (errors.PERMISSION_NOT_GRANTED, errors.ROLE_NOT_FOUND),
+}
 
 
-def own_keys(name: str) -> Permission:
-    """Return what a client machine may do."""
-    prefix = f"{name}/".encode()
-    return Permission(permType=Permission.READWRITE, key=prefix, range_end=prefix_end(prefix))
+async def read_accounts(client: Administration, declared: Sequence[User]) -> Accounts:
+    """Raises KeyValueError."""
+    users, roles = set((await _call(client, "UserList")).users), set((await _call(client, "RoleList")).roles)
+    records = {
+        role.removeprefix(RECORD): {
+            (it.key, it.range_end): Permission.Type.Name(it.permType).lower()
+            for it in (await _call(client, "RoleGet", role=role)).perm
+        }
+        for role in sorted(roles)
+        if role.startswith(RECORD)
+    }
+    roles_of = {
+        user.name: list((await _call(client, "UserGet", name=user.name)).roles)
+        for user in declared
+        if user.name in users and user.name not in records
+    }
+    return Accounts((await _call(client, "AuthStatus")).enabled, users, roles, records, roles_of)
 
 
-async def list_users(client: Administration) -> list[str]:
-    """Return no names if the cluster does not tell."""
-    try:
-        return list((await client.call_once(AUTH["UserList"], AuthUserListRequest())).users)
-    except KeyValueError:
-        return []
-
-
-async def enable_auth(
-    client: Administration, names: Sequence[str], timeout_s: float, *, admins: Sequence[str] = ()
-) -> list[str]:
-    """Give each name a user who may read and write the keys below NAME/, and each of the `admins` one with
-    the role root. A user who has a role stays as it is. All sign in by their certificates. Returns what has
-    changed. Raises Blocked."""
-    deadline, changes = trio.current_time() + timeout_s, list[str]()
+async def reconcile_users(
+    client: Administration,
+    declared: Sequence[User],
+    timeout_s: float,
+    *,
+    allows: Callable[[Change], bool],
+    report: Callable[[str], None],
+    adopts_as_is: bool = True,
+) -> None:
+    """Make the changes that `allows` accepts, and `report` each. Raises Blocked."""
+    deadline = trio.current_time() + timeout_s
     while True:
         try:
-            await _complete(client, (OPERATOR, *admins), names, changes)
-            return changes
+            found = await read_accounts(client, declared)
+            if not found.is_enabled:
+                await _prepare_root(client, found, report)
+            for change in filter(allows, changes_for(declared, found, adopts_as_is=adopts_as_is)):
+                await _make(client, change, found)
+                report(change.text_when_done)
+            if not found.is_enabled:
+                await _call(client, "AuthEnable")
+                report("enabled authentication")
+            if not found.is_enabled or UNFINISHED + ROOT in found.roles:
+                await _call(client, "RoleDelete", role=UNFINISHED + ROOT)
+            return
         except KeyValueError as error:
             if isinstance(error, InvalidRequest) or trio.current_time() >= deadline:
-                raise Blocked(f"cannot create the users: {error}") from None
+                raise Blocked(f"cannot change the users: {error}") from None
         await trio.sleep(POLL_S)
 
 
-async def _complete(
-    client: Administration, admins: Sequence[str], names: Sequence[str], changes: list[str]
-) -> None:
-    """Each user gets its role last, so one without is taken to be left over from an interruption."""
+def as_messages(permissions: Permissions) -> list[Permission]:
+    return [
+        Permission(permType=Permission.Type.Value(access.upper()), key=key, range_end=end)
+        for (key, end), access in permissions.items()
+    ]
 
-    async def call(method: str, **fields: object) -> Any:
-        try:
-            return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
-        except KeyValueError as error:
-            if not (errors.USER_EXISTS.matches(error) or errors.ROLE_EXISTS.matches(error)):
-                raise
-            return None
 
-    existing = (await call("UserList")).users
-    for name in (*admins, *names):
-        if name in existing and (await call("UserGet", name=name)).roles:
-            continue
-        role = OPERATOR if name in admins else name
-        await call("RoleAdd", name=role)
-        if name not in admins:
-            await call("RoleGrantPermission", name=name, perm=own_keys(name))
-        await call("UserAdd", name=name, options={"no_password": True})
-        await call("UserGrantRole", user=name, role=role)
-        changes.append(f"created the user {name}{'' if name in admins else f' for the keys below {name}/'}")
-    if not (await call("AuthStatus")).enabled:
-        await call("AuthEnable")
-        changes.append("enabled authentication")
+async def _prepare_root(client: Administration, found: Accounts, report: Callable[[str], None]) -> None:
+    await _call(client, "RoleAdd", name=UNFINISHED + ROOT)
+    await _add(client, User(ROOT, is_admin=True))
+    if ROOT not in found.users:
+        report(f"created the user {ROOT}")
+
+
+async def _make(client: Administration, change: Change, found: Accounts) -> None:
+    user, name = change.user, change.user.name
+    before = found.records.get(name, {})
+    if change.action is Action.DELETE:
+        await _call(client, "UserDelete", name=name)
+        if name in found.roles and not await _is_held(client, name):
+            await _call(client, "RoleDelete", role=name)
+        await _call(client, "RoleDelete", role=RECORD + name)
+    else:
+        if change.action is Action.CREATE:
+            await _call(client, "RoleAdd", name=UNFINISHED + name)
+            await _add(client, user)
+        # A role that somebody has deleted stays deleted.
+        elif change.action is Action.UPDATE and name in found.roles:
+            await _update(client, name, before, user.permissions)
+        await _call(client, "RoleAdd", name=RECORD + name)
+        await _update(client, RECORD + name, before, user.permissions)
+    if change.action is Action.CREATE or UNFINISHED + name in found.roles:
+        await _call(client, "RoleDelete", role=UNFINISHED + name)
+
+
+async def _add(client: Administration, user: User) -> None:
+    await _call(client, "RoleAdd", name=user.role)
+    await _update(client, user.role, {}, user.permissions)
+    options = {"no_password": not user.password}
+    await _call(client, "UserAdd", name=user.name, password=user.password, options=options)
+    await _call(client, "UserGrantRole", user=user.name, role=user.role)
+
+
+async def _update(client: Administration, role: str, before: Permissions, after: Permissions) -> None:
+    """Grant first, so that a narrowed prefix stays accessible throughout."""
+    for permission in as_messages({keys: it for keys, it in after.items() if before.get(keys) != it}):
+        await _call(client, "RoleGrantPermission", name=role, perm=permission)
+    for key, end in sorted(before.keys() - after.keys()):
+        await _call(client, "RoleRevokePermission", role=role, key=key, range_end=end)
+
+
+async def _is_held(client: Administration, role: str) -> bool:
+    for name in (await _call(client, "UserList")).users:
+        if role in (await _call(client, "UserGet", name=name)).roles:
+            return True
+    return False
+
+
+async def _call(client: Administration, method: str, **fields: object) -> Any:
+    try:
+        return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
+    except KeyValueError as error:
+        if not any(known.matches(error) for known in _ALREADY_SO.get(method, ())):
+            raise
+        return None

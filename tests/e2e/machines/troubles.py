@@ -216,5 +216,6 @@ TROUBLES = {
     "expired": Trouble(let_the_certificates_expire, ("`certificate has expired`",), ("expired",)),
     "deleted": Trouble(delete_keys, DELETED, chosen=slice(1)),
     "deleted-and-compacted": Trouble(delete_keys_and_compact, DELETED, chosen=slice(1, None)),
+    "proxy-down": Trouble(lambda site: site["p1"].shell("systemctl stop proxyd"), ("`Connection refused`",)),
     "backup-stopped": Trouble(stop_the_backup, ("The backup is old or unverified",)),
 }

@@ -175,7 +175,7 @@ def test_a_job_acts_only_while_it_is_that_of_the_release(tmp_path, release, stat
 @pytest.mark.parametrize(("release", "enables"), [(("auth.enabled=true",), True), ((), False), (None, False)])
 def test_a_job_that_was_left_behind_does_not_enable_authentication(tmp_path, release, enables):
     status, calls = run_job(tmp_path, "db-raftd-users-", ("auth.enabled=true",), release, 0)
-    assert (status, "clientctl auth enable" in calls) == (0, enables)
+    assert (status, "clientctl user declare" in calls) == (0, enables)
 
 
 def run_job(tmp_path, prefix, settings, release, status):

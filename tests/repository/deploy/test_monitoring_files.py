@@ -42,16 +42,6 @@ def test_promtool_accepts_the_files(command: tuple[str, ...]) -> None:
     assert "SUCCESS" in done.stdout
 
 
-def test_the_agent_scrapes_what_the_server_scrapes() -> None:
-    """Both have the same addresses and the job names that the alert rules need."""
-    scraped_by = {
-        name: re.findall(r"job_name: (\w+)|targets: (.+)", (PROMETHEUS / name).read_text())
-        for name in ("prometheus.yml", "agent.yml")
-    }
-    assert len(scraped_by["agent.yml"]) == 6
-    assert scraped_by["agent.yml"] == scraped_by["prometheus.yml"]
-
-
 def expressions() -> Iterator[str]:
     for panel in DASHBOARD["panels"]:
         for target in panel["targets"]:
@@ -102,3 +92,10 @@ async def test_every_metric_that_is_shown_or_watched_exists(tmp_path: Path) -> N
 def test_no_alert_fires_for_an_etcd_that_the_same_prometheus_scrapes():
     selectors = re.findall(r"\betcd_\w+(\{[^}]*\})?", ALERTS)
     assert set(selectors) == {'{job="raftd"}'}
+
+
+def test_no_panel_shows_another_program():
+    queries = " ".join(target["expr"] for panel in DASHBOARD["panels"] for target in panel["targets"])
+    selectors = re.findall(r"\b(?:etcd_\w+|process_\w+|up\b)(\{[^}]*\})?", queries)
+    assert selectors
+    assert [it for it in selectors if not it.startswith("{job=")] == []

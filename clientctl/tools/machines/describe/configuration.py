@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
+from clientctl.arguments.flags_and_toml import HERE
+from clientctl.tools.certificates.issuing import Holder
 from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.machine import Machine, is_address
 from raftd.shared.tls.identity import Role
@@ -19,15 +21,23 @@ TLS_DIRECTORY: Final = "/etc/raftd/tls"
 
 def settings_of(machine: Machine, description: Description) -> dict[str, dict[str, str]]:
     """Return the settings of a machine's programs, by file name."""
-    nodes, proxies = description.of(Role.NODE), description.of(Role.PROXY)
     if machine.role is Role.CLIENT:
-        endpoints = _urls(proxies, PROXY_PORT) or _urls(nodes, CLIENT_PORT)
-        return {"clientctl.toml": client_settings(endpoints, TLS_DIRECTORY)}
+        return {"clientctl.toml": client_settings(_clients_endpoints(description), TLS_DIRECTORY)}
     files = {"clientctl.toml": operator_settings(description, "/etc/raftd/operator")}
     if machine.role is Role.NODE:
         return files | {f"{machine.name}.toml": node_settings(description, machine)}
     address = _url(listening_host(machine), PROXY_PORT).removeprefix("https://")
     return files | {"proxyd.toml": proxy_settings(description, address, PROXY_METRICS_PORT)}
+
+
+def person_settings(description: Description, person: Holder) -> dict[str, str]:
+    if person.role is Role.ADMIN:
+        return operator_settings(description, HERE)
+    return client_settings(_clients_endpoints(description), HERE)
+
+
+def _clients_endpoints(description: Description) -> list[str]:
+    return _urls(description.of(Role.PROXY), PROXY_PORT) or _urls(description.of(Role.NODE), CLIENT_PORT)
 
 
 def operator_settings(description: Description, folder: str) -> dict[str, str]:

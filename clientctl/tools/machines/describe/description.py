@@ -23,6 +23,7 @@ from clientctl.tools.machines.machine import Machine, canonical, is_address
 from clientctl.tools.machines.raftd_python.nginx import COUNTS
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import read_text
+from clientctl.tools.users.changes import User, below
 from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 from raftd.shared.presence import is_present
 from raftd.shared.settings.units import parse_duration
@@ -97,6 +98,17 @@ class Description:
     @property
     def holders(self) -> list[Holder]:
         return [*(machine.holder for machine in self.machines), *self.people]
+
+    @property
+    def users(self) -> list[User]:
+        """Each client may read and write the keys below NAME/. Servers act as root, and have no users."""
+        return [
+            User(holder.name, is_admin=True)
+            if holder.role is Role.ADMIN
+            else User(holder.name, {below(f"{holder.name}/"): "readwrite"})
+            for holder in self.holders
+            if holder.role in (Role.ADMIN, Role.CLIENT)
+        ]
 
 
 class DescriptionFile:

@@ -8,9 +8,12 @@ Besides its certificates, a machine's folder has:
     backup.env                 on the machine that runs the continuous backup
     backup.env.unused          the operator's lines of a backup.env that no service reads
     proxyd-count               on proxies with NGINX: how many proxyd run behind it
+    prometheus-targets.json    on servers: what Prometheus is to scrape there
     known-host-keys            its SSH host keys, as of the last delivery
     founded                    on nodes: the cluster exists, so `configure.sh` lets this node found none
     ssh-destination            where it is delivered; a revoked machine keeps it until it has been stopped
+
+A person's folder has a `clientctl.toml` too, which works wherever the folder is.
 
 Whoever leaves the description is revoked. A node is first *retiring*: it stays valid, and in the others'
 lists, until `delivery` has removed its member, because the cluster may need its vote until then.
@@ -19,6 +22,7 @@ lists, until `delivery` has removed its member, because the cluster may need its
 import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -34,7 +38,12 @@ from clientctl.tools.certificates.issuing import (
     Holder,
 )
 from clientctl.tools.machines.describe import editions
-from clientctl.tools.machines.describe.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
+from clientctl.tools.machines.describe.configuration import (
+    ADDRESS_SETTINGS,
+    operator_settings,
+    person_settings,
+    settings_of,
+)
 from clientctl.tools.machines.describe.description import (
     HOST_KEYS_FILE,
     Description,
@@ -42,8 +51,10 @@ from clientctl.tools.machines.describe.description import (
     host_keys_in,
 )
 from clientctl.tools.machines.describe.last_seen import LAST_SEEN_FILE, LastSeen
+from clientctl.tools.machines.describe.scrape_targets import scrape_targets
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine, canonical
+from clientctl.tools.machines.raftd_python.folder import PROXY_FILE, TARGETS_FILE
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import (
@@ -75,6 +86,8 @@ class Change(NamedTuple):
     make: Callable[[], object]
     warning: str = ""
     """What happens to the operator's own lines, if the change touches any."""
+    is_incidental: bool = False
+    """No service of the cluster depends on it, so a delivery makes it without asking for `setup`."""
 
 
 class MachineFolders:
@@ -203,6 +216,9 @@ class MachineFolders:
 
     def _certificates(self) -> Iterator[Change]:
         certificates = self.certificates
+        if certificates.default_days != (days := self.description.certificate_days):
+            record = partial(certificates.record_default_days, days)
+            yield Change("authorities", "recorded the lifetime", record, is_incidental=True)
         shared = certificates.shared_operator_folders()
         valid = {
             holder.name: holder
@@ -252,7 +268,16 @@ class MachineFolders:
             wanted[folder / COUNT_FILE] = f"{description.nginx}\n" if has_nginx else None
             if description.backup and machine.name == description.backup_on:
                 wanted[folder / BACKUP_FILE] = self._backup_settings(last)
+        for person in description.people:
+            settings[self._directory / person.name / "clientctl.toml"] = person_settings(description, person)
         wanted |= {path: _with_settings(path, content) for path, content in settings.items()}
+        for server in (machine for machine in description.machines if machine.role in _SERVERS):
+            folder = self._directory / server.name
+            file = folder / (f"{server.name}.toml" if server.role is Role.NODE else PROXY_FILE)
+            # The machine itself says what is wrong with its settings, and the others still get theirs.
+            with suppress(ValueError):
+                wanted[folder / TARGETS_FILE] = scrape_targets(server, description, wanted[file] or "")
+        people = [person.name for person in description.people]
         for path, content in wanted.items():
             if content is None and is_present(path):
                 yield Change(path.parent.name, f"removed {path.name}", path.unlink)
@@ -260,7 +285,8 @@ class MachineFolders:
                 mode = 0o600 if path.name == BACKUP_FILE else 0o644
                 write = partial(write_output, path, content.encode(), mode)
                 warning = ", and ".join(filter(None, self._warnings(path, content, last)))
-                yield Change(path.parent.name, f"wrote {path.name}", write, warning)
+                is_incidental = path.name == TARGETS_FILE or path.parent.name in people
+                yield Change(path.parent.name, f"wrote {path.name}", write, warning, is_incidental)
         names = [machine.name for machine in description.machines]
         for name in dict.fromkeys(filter(None, [*names, str(last.settings.get("backup-on", ""))])):
             if (path := self._directory / name / BACKUP_FILE) not in wanted and is_present(path):
@@ -270,7 +296,7 @@ class MachineFolders:
 
     def _warnings(self, path: Path, content: str, last: editions.Edition) -> Iterator[str]:
         """Say which of the operator's lines a file will lack once it has this content."""
-        name = path.parent.name
+        name, machines = path.parent.name, [machine.name for machine in self.description.machines]
         if path.name == BACKUP_FILE:
             written = "".join(f"{key}={last.settings.get(place)}\n" for key, place in _PLACES.items())
             yield _overwritten(path, content, written)
@@ -281,7 +307,7 @@ class MachineFolders:
             # Only the endpoints count: the other lines name this directory, which may have moved.
             written = operator_settings(self._in_service_at(last), "")["endpoints"]
             yield _overwritten(path, content, with_value(_read(path) or "", ("endpoints",), written))
-        elif path.suffix == ".toml" and name != OPERATOR and editions.is_edited(path, last):
+        elif path.suffix == ".toml" and name in machines and editions.is_edited(path, last):
             earlier = self._in_service_at(last)
             files = next((settings_of(it, earlier) for it in earlier.machines if it.name == name), {})
             yield _overwritten(path, content, as_toml(files.get(path.name, {})))

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from clientctl.errors import KeyValueError
 from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.last_seen import LastSeen
@@ -28,6 +29,8 @@ from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.renewer import digest_of
 from clientctl.tools.members.survey import Survey, survey
 from clientctl.tools.remedies import Command, Place
+from clientctl.tools.users.changes import Accounts
+from clientctl.tools.users.reconciliation import read_accounts
 from raftd.shared.tls.identity import Role
 
 
@@ -65,9 +68,10 @@ class Observation:
     """Of the nodes."""
     last_seen: LastSeen = field(default_factory=LastSeen)
     """Including what the servers report now."""
+    accounts: Accounts | None = None
+    """None if the cluster has not told."""
 
     # Only for a restore
-    users: Sequence[str] = ()
     data: Mapping[str, DataContents] = field(default_factory=dict)
     """What the nodes' present, staged and earlier data directories hold, by their paths."""
 
@@ -141,6 +145,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         claims=claimed,
         previews=previews,
         cluster=cluster,
+        accounts=accounts_of(folders, logins) if cluster.leader else None,
         volumes=read_volumes(in_service, logins, found),
         last_seen=LastSeen.combined(
             [LastSeen.of_survey(cluster), *running, folders.last_seen(claimed[name] for name in previews)]
@@ -153,6 +158,12 @@ def survey_cluster(folders: MachineFolders, logins: Logins) -> Survey:
     with suppress(ValueError):
         return trio.run(survey, operator_client(folders, logins))
     return Survey()
+
+
+def accounts_of(folders: MachineFolders, logins: Logins) -> Accounts | None:
+    with suppress(KeyValueError):
+        return trio.run(read_accounts, operator_client(folders, logins), folders.description.users)
+    return None
 
 
 def read_volumes(description: Description, logins: Logins, found: Inspection) -> dict[str, restorer.Volume]:

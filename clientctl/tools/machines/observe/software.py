@@ -3,11 +3,13 @@
 import hashlib
 import io
 import json
+import re
 import tarfile
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from importlib import metadata
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -30,6 +32,8 @@ PURE_FILE: Final = ".pure"
 """In that directory, from a delivery with --pure until one with --no-pure."""
 BYTES_MAX: Final = 256 * 1024 * 1024
 _DEBIAN_PACKAGE: Final = b"!<arch>\ndebian-binary"
+_CONTROL_OFFSET: Final = 132
+"""In a package, control.tar follows the signature, two headers of 60 bytes, and the format's version."""
 _INSTALLER: Final = "deploy/install.sh"
 
 
@@ -41,6 +45,18 @@ class Software:
     is_package: bool
     content: bytes
     digest: str
+
+    @cached_property
+    def version(self) -> str:
+        """Empty if Python cannot unpack it, as before 3.14 with a package that uses zstd."""
+        archive, file = self.content, "setup.cfg"
+        if self.is_package:
+            archive, file = archive[_CONTROL_OFFSET:], "./control"
+        with suppress(tarfile.TarError), tarfile.open(fileobj=io.BytesIO(archive), mode="r|*") as members:
+            text = next((members.extractfile(it) for it in members if it.name == file), None)
+            if text and (found := re.search(rb"(?im)^version *[=:] *(\S+)", text.read())):
+                return found[1].decode(errors="replace")
+        return ""
 
 
 class Choice(NamedTuple):

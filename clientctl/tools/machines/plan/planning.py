@@ -27,6 +27,7 @@ from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.remedies import Place
+from clientctl.tools.users.changes import ROOT, Accounts, changes_for, deleted_by_hand
 from raftd.shared.tls.identity import Role
 
 
@@ -54,7 +55,8 @@ class Phase(IntEnum):
     CHANGE_MEMBERS = auto()
     RESTART_NODES = auto()
     CHECK_SERVERS = auto()
-    ENABLE_AUTH = auto()
+    CHANGE_USERS = auto()
+    """Leaves authentication on."""
     RESTART_OTHERS = auto()
     ADMIT_USERS = auto()
     ARRANGE_RENEWAL = auto()
@@ -64,7 +66,7 @@ class Phase(IntEnum):
     @property
     def needs_cluster(self) -> bool:
         """If such a phase is blocked, the later ones of this kind are skipped."""
-        return Phase.FOUND <= self <= Phase.ENABLE_AUTH or self >= Phase.CHECK_CLIENTS
+        return Phase.FOUND <= self <= Phase.CHANGE_USERS or self >= Phase.CHECK_CLIENTS
 
 
 class Options(NamedTuple):
@@ -80,12 +82,12 @@ class Options(NamedTuple):
     restores: bool = False
     """The caller adds steps that stop all nodes and give them data."""
     accepts_open: bool = False
-    """The cluster may be without authentication although it has had it."""
+    """The cluster may be without authentication although it is new, or has had it."""
     place: Place = Place()
     """Where the commands that messages suggest will be typed."""
 
 
-ENABLE_AUTH: Final = Step(Phase.ENABLE_AUTH, CLUSTER, "create the missing users, and turn authentication on")
+ENABLE_AUTH: Final = Step(Phase.CHANGE_USERS, CLUSTER, "create the missing users, and turn authentication on")
 
 
 def plan_delivery(seen: Observation, options: Options) -> Plan:
@@ -163,7 +165,7 @@ class _Planner:
         steps.sort(
             key=lambda step: (step.phase.value, step.phase is Phase.RESTART_NODES and step.name == leader)
         )
-        return Plan(steps, self._problems, frozenset(self._excluded), warnings=list(self._warnings()))
+        return Plan(steps, self._problems, frozenset(self._excluded), warnings=list(self._warnings(steps)))
 
     # What is in the way
 
@@ -273,10 +275,17 @@ class _Planner:
             f"aside, stop raftd there, and run {command}"
         )
 
-    def _warnings(self) -> Iterator[str]:
-        is_unprotected = self._requires_auth() and is_open(self._seen.cluster)
-        if is_unprotected and not (self._options.enables_auth or self._options.restores):
-            yield "authentication has been turned off; give --enable-auth, or --without-auth to accept that"
+    def _warnings(self, steps: Sequence[Step]) -> Iterator[str]:
+        if self._requires_auth() and not self._options.restores:
+            found, changes_users = self._seen.accounts, any(it.phase is Phase.CHANGE_USERS for it in steps)
+            if found and found.is_enabled:
+                yield from deleted_by_hand(self._description.users, found)
+            elif is_open(self._seen.cluster) and not changes_users:
+                yield (
+                    "authentication has been turned off; give --enable-auth, or --without-auth to accept that"
+                )
+            elif not (found or changes_users):
+                yield "the users are not checked, because the cluster does not list them; deliver again"
         for path in self._seen.stray_files:
             yield f"{path} is not delivered, because no service reads a file of that name"
         for name, facts in self._with_nginx().items():
@@ -315,8 +324,26 @@ class _Planner:
         nodes = ", ".join(node.name for node in self._description.of(Role.NODE))
         yield Step(Phase.CHANGE_MEMBERS, CLUSTER, f"declare the members {nodes}")
         yield Step(Phase.CHECK_SERVERS, CLUSTER, "check the nodes, and restart any proxy that has lost them")
-        if self._options.enables_auth or (is_new and self._requires_auth()):
-            yield ENABLE_AUTH
+        yield from self._users(is_new=is_new)
+
+    def _users(self, *, is_new: bool) -> Iterator[Step]:
+        options, declared = self._options, self._description.users
+        if options.restores:  # the restored data has its own users
+            yield from [ENABLE_AUTH] if options.enables_auth else []
+            return
+        found = Accounts() if is_new else self._seen.accounts
+        # An interrupted first delivery has left a record that authentication is required.
+        is_owed = self._requires_auth() and found is not None and found.was_never_enabled
+        enables = options.enables_auth or is_owed or (is_new and not options.accepts_open)
+        if found is None:
+            if enables:
+                names = ", ".join((ROOT, *(user.name for user in declared)))
+                yield Step(Phase.CHANGE_USERS, CLUSTER, f"turn authentication on, with users for {names}")
+        elif enables or found.is_enabled:
+            for change in changes_for(declared, found):
+                yield Step(Phase.CHANGE_USERS, CLUSTER, change.text, is_final=change.withdraws)
+            if not found.is_enabled:
+                yield Step(Phase.CHANGE_USERS, CLUSTER, "turn authentication on")
 
     def _retirements(self) -> Iterator[Step]:
         in_use, members = {machine.hosts[0] for machine in self._description.machines}, self._members()
@@ -371,7 +398,9 @@ class _Planner:
             offer = self._seen.software
             is_pure = self._options.software.is_pure and offer.software and not offer.software.is_package
             how = " as plain Python (--no-pure compiles it)" if is_pure else ""
-            yield Step(Phase.INSTALL_SOFTWARE, name, f"install {offer.title}{how}")
+            old, new = self._facts[name]["version"], offer.software and offer.software.version
+            versions = (f", version {new}" if new else "") + (f", in place of {old}" if old else "")
+            yield Step(Phase.INSTALL_SOFTWARE, name, f"install {offer.title}{how}{versions}")
         if preview is None or preview.error or self._recovers or not claim["identity"]:
             yield Step(Phase.INSTALL_FOLDERS, name, "install its certificates and settings")
         elif preview.files:

@@ -15,15 +15,16 @@ from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 
 CLIENT_FILE: Final = "clientctl.toml"
 PROXY_FILE: Final = "proxyd.toml"
+TARGETS_FILE: Final = "prometheus-targets.json"
 
 
 def read_folder(folder: Path) -> dict[str, str]:
     """Return the files that a machine gets of its folder, by relative path. It gets no other names."""
     names = [*NAMES, CLIENT_FILE]
     if (folder / "peer.crt").exists():
-        names += [f"{_node_of(folder)}.toml", BACKUP_FILE]
+        names += [f"{_node_of(folder)}.toml", BACKUP_FILE, TARGETS_FILE]
     elif (folder / "server.crt").exists():
-        names += [PROXY_FILE, COUNT_FILE, BACKUP_FILE]
+        names += [PROXY_FILE, COUNT_FILE, BACKUP_FILE, TARGETS_FILE]
     return {name: text for name in names if (text := read_text(folder / name)) is not None}
 
 

@@ -115,6 +115,20 @@ stream {{
     }}
 }}
 """
+_PROBE: Final = """
+# Prometheus scrapes this empty page to learn that NGINX runs.
+http {{
+    access_log off;
+    # The default directories are read-only here.
+{temporary}
+    server {{
+        listen 127.0.0.1:{port};
+        types {{ }}
+        default_type "text/plain; version=0.0.4";
+        return 200 "";
+    }}
+}}
+"""
 _EXAMPLE_HEADER: Final = """\
 # NGINX in front of several proxyd, passing TLS through: a complete nginx.conf for NGINX >= 1.22 with the
 # stream module (Debian, Ubuntu: libnginx-mod-stream; Amazon Linux: nginx-mod-stream). docs/guides/proxy.md
@@ -143,6 +157,8 @@ class Layout(NamedTuple):
     access_log: str
     log_prefix: str
     has_ipv6: bool
+    probe_port: int = 0
+    """Where monitoring finds NGINX, on loopback; 0 for nowhere."""
 
 
 OWN_NGINX: Final = Layout(
@@ -155,6 +171,7 @@ OWN_NGINX: Final = Layout(
     access_log="syslog:server=unix:/dev/log,nohostname",
     log_prefix="",
     has_ipv6=True,
+    probe_port=5400,
 )
 """A delivery runs NGINX as `UNIT`, apart from any other site's configuration and reloads."""
 SYSTEM_NGINX: Final = Layout(
@@ -260,7 +277,7 @@ def example_configuration() -> str:
 def _render(addresses: Sequence[str], count: int, layout: Layout, memory_bytes: int) -> str:
     ports = range(layout.first_port, layout.first_port + count)
     connections = worker_connections(count, memory_bytes)
-    return _CONFIGURATION.format(
+    text = _CONFIGURATION.format(
         layout=layout,
         process="\n".join(layout.process).format(connections=connections),
         workers=(count + 1) // 2,
@@ -271,3 +288,6 @@ def _render(addresses: Sequence[str], count: int, layout: Layout, memory_bytes: 
             f"        listen {address} backlog={BACKLOG} so_keepalive=30s:10s:3;" for address in addresses
         ),
     )
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    temporary = "\n".join(f"    {kind}_temp_path /run/raftd-nginx;" for kind in kinds)
+    return text + (_PROBE.format(port=layout.probe_port, temporary=temporary) if layout.probe_port else "")

@@ -22,6 +22,7 @@ from clientctl.tools.machines.raftd_python.certificate_files import NAMES, Certi
 from clientctl.tools.machines.raftd_python.folder import (
     CLIENT_FILE,
     PROXY_FILE,
+    TARGETS_FILE,
     proxyd_count,
     read_folder,
     unit_of,
@@ -339,6 +340,8 @@ class Receiver:
         profile = Path(f"{self._root}/etc/profile.d/raftd-clientctl.sh")
         export = f"export CLIENTCTL_CONFIG_FILE=/etc/raftd/{CLIENT_FILE}\n"
         edits = [_Edit(profile, export)] if CLIENT_FILE in self._files else []
+        if TARGETS_FILE in self._files:
+            edits.append(_Edit(self._configuration / TARGETS_FILE, self._files[TARGETS_FILE]))
         for name in (file for file in self._files if file.endswith((".toml", ".env"))):
             try:
                 edits += self._edits_of(name, updates=updates)

@@ -6,8 +6,6 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from clientctl.tools.certificates.issuing import OPERATOR
-from clientctl.tools.machines.apply.users import own_keys
 from clientctl.tools.machines.describe.last_seen import is_open
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.observe.observation import Observation
@@ -15,10 +13,11 @@ from clientctl.tools.machines.plan.planning import Options
 from clientctl.tools.machines.raftd_python.contents import DataContents, HexBuckets, from_hex, in_hex
 from clientctl.tools.machines.restore.observation import Snapshot
 from clientctl.tools.machines.system_python.restorer import earlier_data, present_data
+from clientctl.tools.users.changes import RECORD, ROOT, User
+from clientctl.tools.users.reconciliation import as_messages
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.lineage import ANCESTORS_MAX, SNAPSHOT_KEY, Fork, ancestors_in
 from raftd.shared.pb.auth_pb2 import StoredRole, StoredUser, UserAddOptions
-from raftd.shared.tls.identity import Role
 
 NAMES_SHOWN_MAX: Final = 20
 _ENABLED, _REVISION = b"authEnabled", b"authRevision"
@@ -112,7 +111,7 @@ def of_data(
             notes.insert(
                 0, f"Data: that of cluster {newest['cluster_id']:x}, as of {_moment(newest['written_ms'])}"
             )
-        missing = [name for name in _delivered_users(seen) if has_auth and name not in newest["users"]]
+        missing = [it.name for it in _delivered_users(seen) if has_auth and it.name not in newest["users"]]
         notes.append(_users_note(seen, [*newest["users"], *missing], missing))
     return Adoption([*notes, *_backup_notes(seen, "continues with that data")], has_auth, {})
 
@@ -130,31 +129,34 @@ def _refuse_if_undecided(seen: Observation, options: Options) -> None:
         )
 
 
-def _delivered_users(seen: Observation) -> list[str]:
-    return [OPERATOR, *(machine.name for machine in seen.description.of(Role.CLIENT))]
+def _delivered_users(seen: Observation) -> list[User]:
+    return [User(ROOT, is_admin=True), *seen.description.users]
 
 
 def _add_users(
-    names: Sequence[str], users: dict[bytes, bytes], roles: dict[bytes, bytes], *, is_foreign: bool
+    declared: Sequence[User], users: dict[bytes, bytes], roles: dict[bytes, bytes], *, is_foreign: bool
 ) -> list[str]:
-    """Do to a snapshot's rows what `deliver --enable-auth` does, and return the names that it concerns. A
-    user who has roles keeps just those, unless they were meant for a namesake in another cluster."""
+    """Give a snapshot's rows the declared users that they lack, and return the names that this concerns. A
+    user or a record in the snapshot stays as it is, unless it was meant for a namesake in another cluster."""
     granted = []
-    for name in names:
-        user = StoredUser(name=name.encode(), options=UserAddOptions(no_password=True))
-        if user.name in users:
-            user = StoredUser.FromString(users[user.name])
-        if user.roles and not is_foreign and name != OPERATOR:
+    for it in declared:
+        name, record = it.name.encode(), (RECORD + it.name).encode()
+        if (name in users or record in roles) and not is_foreign and it.name != ROOT:
             continue
-        role = StoredRole(name=user.name, keyPermission=[] if name == OPERATOR else [own_keys(name)])
+        user = StoredUser(name=name, options=UserAddOptions(no_password=True))
+        if name in users:
+            user = StoredUser.FromString(users[name])
+        role = StoredRole(name=it.role.encode(), keyPermission=as_messages(it.permissions))
         # A role of that name with other permissions is somebody else's.
-        while name != OPERATOR and role.name in roles and StoredRole.FromString(roles[role.name]) != role:
+        while not it.is_admin and role.name in roles and StoredRole.FromString(roles[role.name]) != role:
             role.name += b"-machine"
         if role.name.decode() not in user.roles:
             roles.setdefault(role.name, role.SerializeToString())
             user.roles.append(role.name.decode())
-            users[user.name] = user.SerializeToString()
-            granted.append(name)
+            users[name] = user.SerializeToString()
+            granted.append(it.name)
+            if it.name != ROOT:
+                roles[record] = StoredRole(name=record, keyPermission=role.keyPermission).SerializeToString()
     return granted
 
 
@@ -195,8 +197,8 @@ def _users_note(seen: Observation, users: Collection[str], granted: Collection[s
     if restored := set(users) - set(granted):
         parts.append(f"{_listed(restored)} with the passwords and roles in that data")
     if granted:
-        parts.append(f"{_listed(granted)} with the rights that `deliver --enable-auth` gives")
-    if lost := set(seen.users) - set(users):
+        parts.append(f"{_listed(granted)} with the rights that `deliver` gives")
+    if lost := set(seen.accounts.users if seen.accounts else ()) - set(users):
         parts.append(f"{_listed(lost)} will no longer exist")
     return f"Users: {'; '.join(parts) or 'none'}"
 

@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from clientctl.tools.machines.apply.users import list_users
 from clientctl.tools.machines.delivery import Delivery, Phases
 from clientctl.tools.machines.describe.configuration import peer_url
 from clientctl.tools.machines.describe.preparation import MachineFolders
@@ -118,16 +117,13 @@ class Restore(Delivery):
 
     def _with_contents(self) -> Observation:
         """Return the observation with what only a restore needs to know."""
-        seen, data, users = self._seen, {}, []
+        seen, data = self._seen, {}
         for found in self._logins.each(
             lambda node: observation.of_node(self._logins.to(node), node.name, seen.volumes[node.name]),
             [node for node in seen.in_service if node.name in seen.volumes],
         ):
             data.update(found)
-        if seen.cluster.leader:
-            with suppress(Blocked):
-                users = trio.run(list_users, self._client())
-        return adoption.with_evidence_of_auth(replace(seen, data=data, users=users))
+        return adoption.with_evidence_of_auth(replace(seen, data=data))
 
     def _phases(self) -> Phases:
         return super()._phases() | {

@@ -98,6 +98,8 @@ class Facts(TypedDict):
     is_packaged: bool
     is_compiled: bool
     is_configured: bool
+    version: str
+    """Of the installed raftd; empty if unknown."""
     source: str
     """The content of `SOURCE_FILE`."""
     has_nginx: bool
@@ -117,6 +119,7 @@ def facts(units: list[str]) -> Facts:
     """Describe this machine, and the state of these services."""
     release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
     systemd, lost = Systemd(""), lost_python(CURRENT_RELEASE)
+    installed = CURRENT_RELEASE.glob("lib*/python3*/site-packages/raftd-*.dist-info")
     return Facts(
         system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
         processor=platform.machine(),
@@ -136,6 +139,7 @@ def facts(units: list[str]) -> Facts:
         is_packaged=os.path.exists("/opt/raftd/packaged"),
         is_compiled=is_compiled(CURRENT_RELEASE),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
+        version=min((path.stem.removeprefix("raftd-") for path in installed), default=""),
         source=read_text(CURRENT_RELEASE / SOURCE_FILE) or "",
         units=states_of(units),
         running=systemd.services("active"),

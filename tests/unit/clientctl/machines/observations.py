@@ -31,7 +31,7 @@ FACTS |= {
     "has_nginx": False,
 }
 FACTS |= {"is_installed": True, "is_configured": True, "is_compiled": False, "may_read_keys": True}
-FACTS |= {"host_keys": [], "enforces_selinux": False, "update_starts_nginx": False}
+FACTS |= {"version": "", "host_keys": [], "enforces_selinux": False, "update_starts_nginx": False}
 NEWER = Offer(Software(Path(), False, b"", "new"), "the checkout")
 
 

@@ -14,6 +14,7 @@ from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.receiver import EMPTY
 from clientctl.tools.machines.restore import adoption, observation
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.users.changes import Accounts
 from raftd.backup.__main__ import main as fill_directory
 from raftd.backup.auth_buckets import buckets_of, policy_in
 from raftd.kv.auth.policy import Access, Permission, Policy, User
@@ -31,7 +32,7 @@ CUSTOM = Policy(True, 5, {"root": User(b"hash", ("root",)), "app": User(b"", ("a
 
 
 def protected():
-    seen = observed(last_seen=LastSeen(True, [OURS, ORIGIN]), users=["root", "app", "ann"])
+    seen = observed(last_seen=LastSeen(True, [OURS, ORIGIN]), accounts=Accounts(True, {"root", "app", "ann"}))
     seen.cluster.leader.table.policy = 1
     return seen
 
@@ -96,7 +97,7 @@ def test_only_the_operator_opens_a_cluster(file):
     with pytest.raises(InvalidSetup, match="would be open"):
         adoption.of_data(protected(), Options(), [], is_in_use=False)
     assert not adoption.of_data(protected(), Options(accepts_open=True), [], is_in_use=False).has_auth
-    assert plan(observed(EMPTY, last_seen=LastSeen(True)), founds_again=True).names_in(Phase.ENABLE_AUTH)
+    assert plan(observed(EMPTY, last_seen=LastSeen(True)), founds_again=True).names_in(Phase.CHANGE_USERS)
 
 
 def test_any_readable_record_of_authentication_counts():

@@ -4,14 +4,18 @@ from dataclasses import replace
 
 import pytest
 
+from clientctl.tools.certificates.issuing import Holder
 from clientctl.tools.machines import teardown
 from clientctl.tools.machines.describe.editions import Edition
-from clientctl.tools.machines.observe.software import SOFTWARE, Choice, offer_for
+from clientctl.tools.machines.describe.last_seen import LastSeen
+from clientctl.tools.machines.observe.software import SOFTWARE, Choice, Offer, offer_for, read_software
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.members.survey import Survey
+from clientctl.tools.users.changes import Accounts
+from raftd.shared.tls.identity import Role
 from tests.unit.clientctl.machines.observations import (
     DESCRIPTION,
     EDITION,
@@ -193,3 +197,46 @@ def test_enforcing_selinux_gets_a_warning_before_nginx_starts(nginx, warns):
     seen = observed(description=replace(DESCRIPTION, nginx=nginx))
     seen.inspection.facts["p1"]["enforces_selinux"] = True
     assert ("p1 enforces SELinux" in str(plan(seen).warnings), plan(seen).problems) == (warns, [])
+
+
+def of_users(seen, **options):
+    steps = plan(seen, **options).steps
+    return [f"{'! ' * it.is_final}{it.text}" for it in steps if it.phase is Phase.CHANGE_USERS]
+
+
+FIRST_USERS = ["create the user app for the keys below app/", "turn authentication on"]
+
+
+def test_only_a_new_cluster_gets_authentication_unasked():
+    new, running = observed(EMPTY, is_founded=False), observed(accounts=Accounts())
+    assert (of_users(new), of_users(new, accepts_open=True)) == (FIRST_USERS, [])
+    assert (of_users(running), of_users(running, enables_auth=True)) == ([], FIRST_USERS)
+
+
+def test_an_interrupted_first_delivery_is_told_from_a_cluster_that_was_opened():
+    seen = observed(accounts=Accounts(), last_seen=LastSeen(True))
+    assert (of_users(seen), plan(seen).warnings) == (FIRST_USERS, [])
+    opened = replace(seen, accounts=Accounts(users={"root"}))
+    assert of_users(opened) == []
+    assert "has been turned off" in plan(opened).warnings[0]
+
+
+def test_the_plan_names_each_user_and_marks_a_withdrawal():
+    people = [Holder("alice", Role.ADMIN), Holder("bob", Role.CLIENT)]
+    found = Accounts(True, {"root", "app", "old", "ann"}, records={"old": {}}, roles_of={"app": ["app"]})
+    assert of_users(observed(description=replace(DESCRIPTION, people=people), accounts=found)) == [
+        "adopt the user app, which exists already, as it is (roles: app)",
+        "create the user alice with the role root",
+        "create the user bob for the keys below bob/",
+        "! delete the user old",
+    ]
+
+
+def test_the_plan_of_an_upgrade_names_both_versions(tmp_path):
+    (tmp_path / "deploy").mkdir()
+    (tmp_path / "deploy/install.sh").touch()
+    (tmp_path / "setup.cfg").write_text("[metadata]\nname = raftd\nversion = 1.2.0\n")
+    seen = observed(software=Offer(read_software(tmp_path), "it"))
+    seen.inspection.facts["n1"]["version"] = "1.1.0"
+    first = plan(seen, software=Choice(upgrades=True)).steps[0]
+    assert first.text == "install it, version 1.2.0, in place of 1.1.0"

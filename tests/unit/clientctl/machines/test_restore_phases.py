@@ -98,11 +98,10 @@ def apply(nodes, monkeypatch, failing=None, seen=None):
                 lost_proxies=AsyncMock(return_value=[]), until_backup_is_reported=AsyncMock()
             ),
             "operator_client": Mock(),
-            **dict.fromkeys(("reconcile", "until_healthy", "enable_auth"), AsyncMock(return_value=[])),
+            **dict.fromkeys(("reconcile", "until_healthy", "reconcile_users"), AsyncMock(return_value=[])),
         },
         application: {
             "time": SimpleNamespace(time=lambda: 1, monotonic=time.monotonic),
-            "list_users": AsyncMock(return_value=[]),
             "until_healthy": logins.until_healthy,
         },
         observation: {"of_file": lambda _: snapshot, "of_node": lambda *_: {}, "call_installed": Mock()},

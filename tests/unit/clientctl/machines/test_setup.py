@@ -1,5 +1,6 @@
 """`clientctl setup`: the folders follow the description, the first time and every later one."""
 
+import json
 import os
 import re
 import shutil
@@ -12,11 +13,14 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
+from clientctl.arguments.flags_and_toml import read_config_file
 from clientctl.main import run
+from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.members.survey import Survey
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import load
+from raftd.shared.tls.identity import Role
 from tests.support.programs import environment_of, unpack_release
 from tests.unit.clientctl.machines.conftest import NODES, certificate
 
@@ -550,3 +554,38 @@ def test_an_emptied_gitignore_stays_empty(made):
     (made / ".gitignore").write_text("")
     assert setup(made, "--node=n4=10.0.0.14") == 0
     assert (made / ".gitignore").read_text() == ""
+
+
+@pytest.mark.parametrize(("flag", "endpoints"), [("--admin", 4), ("--client", 1)])
+def test_a_persons_settings_work_wherever_the_folder_is(made, tmp_path, flag, endpoints):
+    assert run(["setup", f"--dir={made}", flag, "ann"]) == 0
+    settings = read_config_file(str((made / "ann").rename(tmp_path / "moved") / "clientctl.toml"))
+    assert len(settings["endpoints"]) == endpoints
+    assert all(Path(settings[name]).is_file() for name in ("cacert", "cert", "key"))
+
+
+def test_each_server_lists_what_there_is_to_scrape(made):
+    def targets(name):
+        groups = json.loads((made / name / "prometheus-targets.json").read_text())
+        assert len({tuple(it["labels"].values()) for it in groups}) == len(groups)
+        return [f"{it['labels']['job']} {it['targets'][0].removeprefix('127.0.0.1:')}" for it in groups]
+
+    assert (targets("n1"), targets("p1")) == (["raftd 2381"], ["proxyd 5381", "raftd-backup 6381"])
+    file = made / "n1/n1.toml"
+    file.write_text(file.read_text().replace("http://127.0.0.1:2381", "https://[::1]:1,http://0.0.0.0:9000"))
+    assert run(["setup", f"--dir={made}", "--nginx", "--backup-on=n1"]) == 0
+    assert targets("n1") == ["raftd 9000", "raftd-backup 6381"]
+    assert targets("p1") == ["proxyd 5381", "proxyd 5382", "raftd-nginx 5400"]
+
+
+@pytest.mark.parametrize("command", ["extend", "renew --all", "issue --node=n1=10.0.0.1"])
+@pytest.mark.parametrize("days", [7, 365])
+def test_later_certificates_have_the_chosen_lifetime(tmp_path, command, days):
+    directory = f"--dir={tmp_path}/certs"
+    assert run(["setup", directory, "--node=n1=10.0.0.1", f"--lifetime={days}d", "--days=1d"]) == 0
+    assert run(["certs", *command.split(), directory]) == 0
+    assert round(CertificateDirectory(tmp_path / "certs").lifetime_days("n1", Role.NODE)) == days
+
+
+def test_a_lifetime_that_one_failed_renewal_would_end_is_refused(made):
+    assert run(["setup", f"--dir={made}", "--renew-on=n1", "--lifetime=1d"]) == 2

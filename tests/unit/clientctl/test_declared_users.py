@@ -1,0 +1,189 @@
+"""Declared users at a real node: what is granted, what is withdrawn, and what stays."""
+
+import itertools
+import json
+from contextlib import suppress
+
+import pytest
+import trio
+
+from clientctl import Client
+from clientctl.main import run
+from clientctl.tools.users import reconciliation
+from clientctl.tools.users.changes import Accounts, User, below, changes_for, deleted_by_hand
+from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
+from raftd.testing import Cluster
+from tests.support.waiting import BOUND_S
+
+call = reconciliation._call
+
+
+def user(name, **access_by_prefix):
+    return User(name, {below(f"{prefix}/"): access for prefix, access in access_by_prefix.items()})
+
+
+APP, ALICE = user("app", app="readwrite"), User("alice", is_admin=True)
+
+
+@pytest.fixture(scope="module")
+def endpoint():
+    with Cluster() as cluster:
+        yield cluster.endpoint
+
+
+@pytest.fixture
+async def root(endpoint):
+    """A client of a node without authentication, whose only user is root."""
+    async with Client(endpoint, timeout=BOUND_S) as anybody:
+        await call(anybody, "UserAdd", name="root", password="secret")
+    async with Client(endpoint, timeout=BOUND_S, user="root", password="secret") as client:
+        yield client
+        await empty(client)
+        await call(client, "UserDelete", name="root")
+
+
+async def empty(client):
+    await call(client, "AuthDisable")
+    for name in set((await call(client, "UserList")).users) - {"root"}:
+        await call(client, "UserDelete", name=name)
+    for role in (await call(client, "RoleList")).roles:
+        await call(client, "RoleDelete", role=role)
+
+
+async def declare(client, *users, **options):
+    said = []
+    await reconcile_users(client, users, BOUND_S, allows=lambda _: True, report=said.append, **options)
+    return said
+
+
+async def access(client):
+    """Return what each user but root may do."""
+    found = {}
+    for name in set((await call(client, "UserList")).users) - {"root"}:
+        found[name] = set()
+        for role in (await call(client, "UserGet", name=name)).roles:
+            permissions = [] if role == "root" else (await call(client, "RoleGet", role=role)).perm
+            found[name] |= {"root"} if role == "root" else set()
+            found[name] |= {f"{it.Type.Name(it.permType).lower()} {it.key.decode()}" for it in permissions}
+    return found
+
+
+async def by_hand(client, name, role, prefix):
+    await call(client, "RoleAdd", name=role)
+    await reconciliation._update(client, role, {}, {below(prefix): "read"})
+    await call(client, "UserAdd", name=name, options={"no_password": True})
+    await call(client, "UserGrantRole", user=name, role=role)
+
+
+async def test_each_gets_its_user_once(root):
+    assert await declare(root, APP, ALICE) == [
+        "created the user app for the keys below app/",
+        "created the user alice with the role root",
+        "enabled authentication",
+    ]
+    assert await access(root) == {"app": {"readwrite app/"}, "alice": {"root"}}
+    assert await declare(root, APP, ALICE) == []
+
+
+async def test_only_what_the_declaration_has_lost_is_withdrawn(root):
+    await declare(root, user("app", a="readwrite", b="readwrite", c="read"), user("old", a="read"), ALICE)
+    await by_hand(root, "app", "app", "own/")
+    await by_hand(root, "ann", "old", "ann/")
+    await declare(root, user("app", b="read", c="read", d="write"))
+    assert await access(root) == {
+        "app": {"read b/", "read c/", "write d/", "read own/"},
+        "ann": {"read a/", "read ann/"},
+    }
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+@pytest.mark.parametrize(
+    ("method", "fields"),
+    [
+        ("UserRevokeRole", {"name": "app", "role": "app"}),
+        ("RoleRevokePermission", {"role": "app", "key": b"app/", "range_end": b"app0"}),
+        ("RoleDelete", {"role": "app"}),
+    ],
+)
+async def test_a_user_that_was_locked_out_stays_so(root, method, fields, has_record):
+    await declare(root, APP)
+    await call(root, method, **fields)
+    if not has_record:
+        await call(root, "RoleDelete", role="declared/app")
+    await declare(root, APP, ALICE)
+    assert await access(root) == {"app": set(), "alice": {"root"}}
+
+
+async def test_a_deleted_user_returns_only_by_the_advice(root):
+    await declare(root, APP)
+    await call(root, "UserDelete", name="app")
+    assert await declare(root, APP) == []
+    (advice,) = deleted_by_hand([APP], await read_accounts(root, [APP]))
+    assert advice.endswith("`clientctl role delete declared/app`")
+    await call(root, "RoleDelete", role="declared/app")
+    await declare(root, APP)
+    assert await access(root) == {"app": {"readwrite app/"}}
+
+
+async def test_a_namesake_is_named_and_gains_nothing(root):
+    await by_hand(root, "alice", "payroll", "payroll/")
+    assert "adopted the user alice, which exists already, as it is (roles: payroll)" in await declare(
+        root, ALICE
+    )
+    assert await access(root) == {"alice": {"read payroll/"}}
+
+
+class Interrupted(Exception):
+    pass
+
+
+async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatch):
+    first, second = [user("app", a="read", b="read"), user("old", a="read")], [user("app", b="write"), ALICE]
+    wanted = [{"app": {"read a/", "read b/"}, "old": {"read a/"}}, {"app": {"write b/"}, "alice": {"root"}}]
+    for last in itertools.count():
+        is_complete = True
+        for declared, result in zip((first, second), wanted, strict=True):
+            changes = itertools.count()
+
+            async def interrupted(client, method, changes=changes, last=last, **fields):
+                if not method.endswith(("List", "Get", "Status")) and next(changes) == last:
+                    raise Interrupted
+                return await call(client, method, **fields)
+
+            with monkeypatch.context() as patch, suppress(Interrupted):
+                patch.setattr(reconciliation, "_call", interrupted)
+                await declare(root, *declared)
+            is_complete &= next(changes) <= last
+            found = await read_accounts(root, declared)
+            assert found.is_enabled or found.was_never_enabled or last == 0
+            await declare(root, *declared)
+            assert await access(root) == result, last
+            assert not [role for role in (await call(root, "RoleList")).roles if role.startswith("creating/")]
+        if is_complete:
+            break
+        await empty(root)
+    assert last > 20
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "withdraws"),
+    [("read", "readwrite", False), ("readwrite", "read", True), ("read", "write", True)],
+)
+def test_less_access_is_a_withdrawal(before, after, withdraws):
+    found = Accounts(True, {"app"}, records={"app": user("app", a=before).permissions})
+    assert [it.withdraws for it in changes_for([user("app", a=after)], found)] == [withdraws]
+
+
+async def test_the_charts_command(root, endpoint, monkeypatch):
+    await by_hand(root, "app", "app", "own/")
+    monkeypatch.setenv("PASSWORD_1", "pass word\r\n")
+    permissions = [{"access": "read", "prefix": "it's/"}]
+    users = [
+        {"name": name, "permissions": permissions, "passwordVariable": variable}
+        for name, variable in (("app", ""), ("ann", "PASSWORD_1"))
+    ]
+    arguments = [f"--endpoints={endpoint}", f"--timeout={BOUND_S}", "user", "declare", json.dumps(users)]
+    assert await trio.to_thread.run_sync(run, [*arguments, "--user=root:secret"]) == 0
+    assert await access(root) == {"app": {"read own/", "read it's/"}, "ann": {"read it's/"}}
+    async with Client(endpoint, timeout=BOUND_S, user="ann", password="pass word") as ann:
+        assert not (await ann.get("it's/x")).kvs
