@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
-from clientctl.cli.global_flags import global_options, settings_of
+from clientctl.cli.global_flags import directory_option, global_options, settings_of, take_directory
 from clientctl.cli.output.streams import DONE, Interrupted, drain, is_interrupt, spooled
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
@@ -47,13 +47,19 @@ def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Ha
             context = click.get_current_context()
             if context.command_path.partition(" ")[2].startswith(_NOT_ON_WINDOWS):
                 refuse_on_windows("this command", click.UsageError)
+            if own_directory and (directory := take_directory(context)):
+                name = str(own_directory.name)
+                if context.get_parameter_source(name) is not click.core.ParameterSource.COMMANDLINE:
+                    parameters[name] = own_directory.type_cast_value(context, directory)
             return function(settings_of(context), **parameters)
 
         command: click.Command = group.command(name, epilog=_EPILOG, **{"cls": Command, **arguments})(run)
         for option in command.params:
             if isinstance(option, click.Option) and _has_notable_default(option):
                 option.show_default = True
+        own_directory = next((option for option in command.params if "--dir" in option.opts), None)
         command.params[:0] = global_options(is_root=False)
+        command.params += [] if own_directory else [directory_option(is_root=False)]
         return command
 
     return decorate
@@ -71,7 +77,7 @@ def subgroup(
 ) -> click.Group:
     """Add a command group, such as `lease`, and return it. `modules` is as in `CommandGroup`."""
     added = CommandGroup(name, help=about, epilog=_EPILOG, no_args_is_help=False, modules=modules)
-    added.params += global_options(is_root=False)
+    added.params += (*global_options(is_root=False), directory_option(is_root=False))
     group.add_command(added)
     return added
 

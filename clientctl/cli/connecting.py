@@ -118,12 +118,17 @@ def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | Non
         )
     if uses_system_cas and "http" in schemes:
         raise ValueError("--insecure-transport=false excludes endpoints that begin with http://")
-    if not uses_system_cas and user is None:
+    if not (uses_system_cas or user or settings.directory):
         return None
     networks = networks_of(settings.plaintext_networks)
     if not uses_system_cas:
         check_transport(settings.endpoints, tls, networks)
-    dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls, networks)
+    if settings.directory:
+        from clientctl.cli import over_ssh
+
+        dial = over_ssh.dialling(settings)
+    else:
+        dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls, networks)
     return dial if user is None else user.dialling(dial, has_other_endpoints=len(settings.endpoints) > 1)
 
 

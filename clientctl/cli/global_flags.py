@@ -19,6 +19,7 @@ from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 
 _GIVEN = "clientctl.given"
 _VARIABLES = "clientctl.variables"
+_DIRECTORY = "clientctl.directory"
 
 
 @cache
@@ -47,6 +48,33 @@ def global_options(*, is_root: bool) -> tuple[click.Option, ...]:
     )
 
 
+@cache
+def directory_option(*, is_root: bool) -> click.Option:
+    """Return --dir. No variable or file sets it, so that no command turns to a production cluster unseen."""
+    return click.Option(
+        ["--dir", "_directory"],
+        metavar="DIR",
+        help="Reach the cluster of this directory of `setup` over SSH, as root.",
+        expose_value=False,
+        allow_from_autoenv=False,
+        hidden=not is_root,
+        callback=_store_directory,
+    )
+
+
+def _store_directory(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    if value == "":
+        raise click.BadParameter("names no directory", context, parameter)
+    if value is not None:
+        context.meta[_DIRECTORY] = value
+
+
+def take_directory(context: click.Context) -> str | None:
+    """Return a --dir from before the command, for a command that has its own."""
+    directory: str | None = context.meta.pop(_DIRECTORY, None)
+    return directory
+
+
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Store a flag's value. Parsing starts at the root, so a flag after the command overrides one before it,
     which overrides the environment variable."""
@@ -67,6 +95,13 @@ def settings_of(context: click.Context, default_file: str = "") -> Settings:
     """Return the effective settings for a command. `default_file` is read if it names no cluster."""
     root = context.find_root()
     variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
+    if directory := root.meta.get(_DIRECTORY):
+        from clientctl.cli.over_ssh import operator_values
+
+        # The variables and the machine's file are about another cluster.
+        shown = {name: variables[name] for name in ("write_out", "hex", "debug") if name in variables}
+        values = merged(operator_values(directory) | shown, merged(given.get("config_file", {}), given))
+        return settings_from(values, as_etcdctl=root.info_name == ETCDCTL)
     try:
         if default_file and not names_cluster(context):
             variables["config_file"] = read_config_file(default_file)
@@ -83,4 +118,4 @@ def names_cluster(context: click.Context) -> bool:
     if os.environ.get("CLIENTCTL_CONFIG_FILE") == INSTALLED_FILE:  # a delivery sets it for all login shells
         names.discard("config_file")
     names.update(meta.get(_GIVEN, ()))
-    return not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))
+    return _DIRECTORY in meta or not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))

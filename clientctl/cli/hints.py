@@ -1,5 +1,6 @@
 """Says what to do about a failed call. Servers cannot, because etcd's clients match on their messages."""
 
+import os
 import re
 from typing import Final
 
@@ -35,6 +36,10 @@ def hint_for(error: KeyValueError) -> str:
         case Reason.CERTIFICATE_REQUIRED:
             return "The server requires a client certificate: give --cert and --key."
         case Reason.CONNECTION_REFUSED if cause.details.get("address") == _DEFAULT_ADDRESS:
+            from clientctl.cli.admin.plans import find_directory
+
+            if os.path.exists((directory := find_directory(None)) / "cluster.toml"):
+                return f"No server listens there. To reach your cluster over SSH, give --dir {directory}."
             return (
                 "No server listens there. Start one with `raftd`, "
                 "or name your cluster with --endpoints HOST:PORT."

@@ -4,7 +4,7 @@ import inspect
 
 import click
 
-from clientctl.cli.global_flags import global_options
+from clientctl.cli.global_flags import directory_option, global_options
 from clientctl.cli.output.streams import write_line
 from clientctl.cli.parsing import CommandGroup, is_etcdctl, summary
 
@@ -123,4 +123,4 @@ def root() -> None:
     """
 
 
-root.params += global_options(is_root=True)
+root.params += (*global_options(is_root=True), directory_option(is_root=True))

@@ -37,6 +37,8 @@ class Settings(NamedTuple):
     plaintext_networks: str = ""
     insecure_skip_tls_verify: bool = False
     debug: bool = False
+    directory: str = ""
+    """That of `setup`, if the servers are to be reached over SSH."""
     as_etcdctl: bool = False
     """True if the program was invoked as etcdctl, and so uses its exit statuses and messages."""
 
@@ -63,6 +65,8 @@ class Settings(NamedTuple):
 
     def cluster_flags(self) -> list[str]:
         """Return the flags that direct another command to this cluster. They omit the password."""
+        if self.directory:
+            return [f"--dir={self.directory}"]
         values = {
             "--endpoints": ",".join(self.endpoints),
             "--user": self.user_name,

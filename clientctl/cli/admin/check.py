@@ -129,6 +129,10 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
     The loads are 10000, 100000, 1000000 and 3000000 keys of 1 KiB from 50, 200, 500 and 1000 clients. The
     keys are deleted afterwards.
     """
+    if settings.directory:
+        raise click.UsageError(
+            "this check reads a server's metrics directly; run it on a node, without --dir"
+        )
     workload = DATASCALE_LOADS[_LOADS[load]]
 
     async def check(client: "Client") -> bool:

@@ -122,6 +122,7 @@ def _default_directory(settings: Settings) -> Path | None:
         with suppress(OSError), socket.create_connection(address, settings.dial_timeout):
             say(f"saving from {endpoint}; for the delivered cluster, give --dir {directory}")
             return None
+    say(f"saving from the cluster of {directory}, because no server runs here")
     return directory
 
 

@@ -67,6 +67,7 @@ def _attempts(
     """Yield an attempt for each IP address of each endpoint. A name is resolved only when its turn comes."""
     if (
         settings.debug
+        or settings.directory
         or settings.insecure_skip_tls_verify
         or not (settings.tls or settings.insecure_transport)
     ):

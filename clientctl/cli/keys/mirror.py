@@ -126,6 +126,7 @@ def _destination_client(
 
     dest_settings = settings._replace(
         endpoints=tuple(destination),
+        directory="",
         cacert=dest_cacert,
         cert=dest_cert,
         key=dest_key,

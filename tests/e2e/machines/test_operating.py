@@ -61,6 +61,29 @@ def test_users_come_and_go_with_the_description(site):
     assert site["n1"].shell("clientctl user list") == "app\nroot\n"
 
 
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("--dir certs user list", "app"),
+        ("member list --dir certs", "https://10.0.1.13:2380"),
+        ("endpoint --dir certs status --cluster", "10.0.1.12:2379"),
+        ("top --once --dir certs", "root"),
+        ("get app/key --dir certs", "value"),
+        ("lock --dir certs name echo held", "held"),
+        ("export app/ --dir certs", '"app/key"'),
+        ("defrag --dir certs --endpoints https://10.0.1.12:2379", "10.0.1.12"),
+        ("--dir certs doctor", "All is well"),
+    ],
+)
+def test_the_laptop_administers(site, line, text):
+    assert text in site.laptop.shell(f"CLIENTCTL_ENDPOINTS=127.0.0.1:1 CLIENTCTL_USER=x:y clientctl {line}")
+
+
+def test_only_the_flag_turns_to_the_cluster(site):
+    done = site.laptop.attempt("CLIENTCTL_DIR=certs clientctl put key value")
+    assert (done.returncode, "--dir certs" in done.stderr) == (3, True), done
+
+
 @pytest.fixture
 def query(site, tmp_path):
     """An agent on each server, and a central Prometheus on app. The files are as shipped, but quicker."""

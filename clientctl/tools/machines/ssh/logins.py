@@ -89,6 +89,10 @@ class Logins:
         failures = [self.to(server).failure for server in self._gateways()]
         return failures[0] if failures and all(failures) else ""
 
+    def failure_of_all(self) -> str:
+        """Return why the login to the first server has failed, if all have."""
+        return self._failures[self._servers[0].ssh] if self._servers and not self._gateways() else ""
+
     def close(self) -> None:
         for connection in list(self._connections.values()):
             connection.close()

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
@@ -16,9 +17,11 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from clientctl.arguments.flags_and_toml import read_config_file
 from clientctl.main import run
 from clientctl.tools.certificates.issuing import CertificateDirectory
+from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.members.survey import Survey
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
+from raftd.shared import errors
 from raftd.shared.settings.configuration import load
 from raftd.shared.tls.identity import Role
 from tests.support.programs import environment_of, unpack_release
@@ -573,7 +576,9 @@ def test_each_server_lists_what_there_is_to_scrape(made):
     assert (targets("n1"), targets("p1")) == (["raftd 2381"], ["proxyd 5381", "raftd-backup 6381"])
     file = made / "n1/n1.toml"
     file.write_text(file.read_text().replace("http://127.0.0.1:2381", "https://[::1]:1,http://0.0.0.0:9000"))
-    assert run(["setup", f"--dir={made}", "--nginx", "--backup-on=n1"]) == 0
+    file = made / "cluster.toml"
+    file.write_text(file.read_text().replace('backup-on = "p1"', 'backup-on = "n1"'))
+    assert run(["setup", f"--dir={made}", "--nginx"]) == 0
     assert targets("n1") == ["raftd 9000", "raftd-backup 6381"]
     assert targets("p1") == ["proxyd 5381", "proxyd 5382", "raftd-nginx 5400"]
 
@@ -589,3 +594,20 @@ def test_later_certificates_have_the_chosen_lifetime(tmp_path, command, days):
 
 def test_a_lifetime_that_one_failed_renewal_would_end_is_refused(made):
     assert run(["setup", f"--dir={made}", "--renew-on=n1", "--lifetime=1d"]) == 2
+
+
+def test_a_directory_may_precede_a_command_that_has_its_own(made, capsys):
+    capsys.readouterr()
+    assert run([f"--dir={made}", "certs", "show"]) == 0
+    assert "n1" in capsys.readouterr().out
+
+
+def test_a_command_with_a_directory_dials_through_its_servers(made, monkeypatch, capsys):
+    monkeypatch.setenv("CLIENTCTL_ENDPOINTS", "127.0.0.1:1")
+    monkeypatch.setattr(Logins, "open", Mock())
+    dial = Mock(side_effect=errors.Status(errors.UNAVAILABLE, "no tunnel"))
+    monkeypatch.setattr(Logins, "dialling", Mock(return_value=dial))
+    assert run(["member", "list", f"--dir={made}", "--timeout=100ms"]) == 3
+    assert dial.call_args_list[0].args[0].endswith(":5379")
+    assert run(["get", "key", f"--dir={made}/absent"]) == 2
+    assert "cluster.toml does not exist" in capsys.readouterr().err
