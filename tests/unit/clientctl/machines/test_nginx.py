@@ -32,7 +32,9 @@ def directives(text):
 def test_deliver_writes_what_is_shipped():
     shipped = (CONFIGURATIONS / "passthrough.conf").read_text()
     assert shipped == nginx.example_configuration(), "run: make reference"
-    assert directives(nginx.configuration("2379", 2)) == directives(shipped)
+    for_clients, _, probe = nginx.configuration("2379", 2).partition("\nhttp {")
+    assert directives(for_clients) == directives(shipped)
+    assert re.findall(r"listen (.*);", probe) == ["127.0.0.1:5400"]
     assert "limit_conn" not in directives(shipped)
 
 
