@@ -8,12 +8,15 @@ from typing import NamedTuple
 import trio
 
 from clientctl.config import SUSPENSION_MIN_S
+from raftd.shared.systems import IS_WINDOWS
 
 _known_s = 0.0
 
 
 def _measure_s() -> float:
     """The clock that stops is read last, so that a delay between the two is not taken for a suspension."""
+    if IS_WINDOWS:
+        return 0.0
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
     elif sys.platform == "darwin":  # noqa: RET505 (for type checkers)
