@@ -58,7 +58,7 @@ _PROGRESS_S = 0.5
 QUIET_S = 0.25
 """How long to wait for more events if the server may report progress too early. etcd sends past events every
 0.1 s."""
-_FIRST_SPAN_MIN = 64
+_FIRST_SPAN = 8
 _SPAN_GROWTH = 4
 """`history` reads backwards in spans of revisions, each this many times as long as the last."""
 
@@ -115,7 +115,7 @@ async def history(
 
     async def read(oldest: int, latest: int, follow: _Follow) -> None:
         events.clear()
-        until, span = latest, max(limit, _FIRST_SPAN_MIN)
+        until, span = latest, _FIRST_SPAN
         while until > oldest and len(events) < limit:
             # A server scans from a watch's start to the present, so a short remainder is not worth a watch.
             after = until - span if until - oldest > _SPAN_GROWTH * span else oldest

@@ -70,7 +70,6 @@ async def test_the_changes_of_keys(tmp_path, via):
 @pytest.mark.sample("node")
 @each_path
 async def test_the_newest_changes_cost_no_replay_of_the_others(tmp_path, monkeypatch, via):
-    monkeypatch.setattr("clientctl.history._FIRST_SPAN_MIN", 1)
     async with a_client(tmp_path, via) as client:
         changes, starts, watch = [], [], client.watch
         for number in range(120):
@@ -90,6 +89,10 @@ async def test_the_newest_changes_cost_no_replay_of_the_others(tmp_path, monkeyp
             for limit in (1, 7, 30, 100):
                 found = await history(client, "a/", prefix=True, limit=limit)
                 assert (found.changes, found.oldest_revision) == (changes[-limit:], oldest)
+        revision = (await client.delete("a/", prefix=True)).header.revision
+        starts.clear()
+        assert len((await history(client, "a/", prefix=True, limit=40)).changes) == 40
+        assert starts[-1] > revision - 20, "one revision has all of them"
 
 
 @pytest.mark.sample(first=1)
