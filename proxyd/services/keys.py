@@ -3,7 +3,8 @@
 It uses etcd's API with the caller's credentials, so it can read and change only what the caller may.
 """
 
-from clientctl.arguments.durations import Duration
+from datetime import timedelta
+
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
 from clientctl.keys import Keys
@@ -30,12 +31,14 @@ class _CallersKeys(Keys):
         self.has_written = False
 
     async def execute_range(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
+        self, request: RangeRequest, *, min_revision: int = 0, timeout: float | timedelta | None = None
     ) -> RangeResponse:
         reply = await invoke(self._kv.range, request.SerializeToString(), self._call)
         return RangeResponse.FromString(bytes(reply))
 
-    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
+    async def execute_txn(
+        self, request: TxnRequest, *, timeout: float | timedelta | None = None
+    ) -> TxnResponse:
         reply = TxnResponse.FromString(
             bytes(await invoke(self._kv.txn, request.SerializeToString(), self._call))
         )

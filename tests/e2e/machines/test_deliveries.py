@@ -135,7 +135,7 @@ def test_a_package_is_delivered_to_machines_without_pypi(admin, fleet, images):
         admin.shell("clientctl deliver --upgrade --software /root/raftd.deb").count("installed raftd.deb")
         == 4
     )
-    assert new.shell("clientctl get key --print-value-only") == "value\n"
+    assert new.shell("clientctl put app/key value") == "OK\n"
     assert (
         "it has the Debian package"
         in admin.attempt("clientctl deliver --upgrade --software /releases/present").stdout

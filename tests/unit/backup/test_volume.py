@@ -185,7 +185,7 @@ async def test_no_moment_is_given_up_for_temporary_files_on_another_volume(
 @pytest.mark.parametrize("is_bucket", [False, True])
 async def test_a_chosen_limit_shortens_the_retention_and_doctor_says_so(client, roomy, is_bucket):
     if is_bucket:
-        roomy.storage = Mock(wraps=roomy.storage)
+        roomy.storage = Mock(wraps=roomy.storage, parallel_reads=1, keeps_deleted=False)
     async with roomy.running(client, max_size_bytes=MIB) as status:
         await diagnosis_with(client, "of its limit of 1.0 MB.")
         first = roomy.timeline().snapshots[0]
@@ -195,6 +195,12 @@ async def test_a_chosen_limit_shortens_the_retention_and_doctor_says_so(client, 
     assert first not in roomy.timeline().snapshots
     assert (roomy.path / LIMIT_FILE).exists() != is_bucket
     await roomy.assert_is_current(client)
+
+
+async def test_doctor_says_what_the_size_of_a_versioned_bucket_omits(client, roomy):
+    roomy.storage = Mock(wraps=roomy.storage, parallel_reads=1, keeps_deleted=True)
+    async with roomy.running(client, max_size_bytes=MIB):
+        assert "Its current objects take" in str(await diagnosis_with(client, "The bucket is versioned"))
 
 
 async def test_doctor_names_a_limit_that_the_volume_can_hold(client, roomy):

@@ -422,8 +422,8 @@ async def test_a_clock_that_jumps_ends_no_connection(
         connect(listener.address, credentials=credentials, isolated=True) as channel,
     ):
         await channel.unary(UNARY, PUT, timeout=BOUND_S)
-        for module in ("access_control", "steady_clock"):
-            monkeypatch.setattr(f"raftd.shared.tls.{module}.datetime", clock)
+        for module in ("serving.tls.access_control", "shared.tls.steady_clock"):
+            monkeypatch.setattr(f"raftd.{module}.datetime", clock)
         for _ in range(3):
             steady.follow()
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
