@@ -30,7 +30,7 @@ _CLAIM: Final = ("tls/*-ca.crt", "delivered/identity", "delivered/edition.json",
 _SETTINGS: Final = (
     *(f"tls/{kind}.{suffix}" for kind in ("client", "peer", "server") for suffix in ("key", "cr[tl]")),
     *("operator", "clientctl.toml", "proxyd.toml", "proxyd-54??.toml", "raftd-nginx.conf", "backup.env"),
-    *("delivered/*.toml", "delivered/backup.env", "delivered/proxyd-count"),
+    *("delivered/*.toml", "delivered/backup.env", "delivered/proxyd-count", "prometheus-targets.json"),
 )
 _OF_PROGRAMS: Final = (
     "/var/lib/systemd/timers/stamp-raftd-renewal.timer",

@@ -6,6 +6,7 @@ import pytest
 
 from clientctl.tools.backup.objects import MARKS
 from clientctl.tools.backup.volume import LIMIT_FILE
+from clientctl.tools.machines.raftd_python.folder import CLIENT_FILE, PROXY_FILE, TARGETS_FILE
 from clientctl.tools.machines.system_python import claim, removal
 
 
@@ -17,12 +18,14 @@ def test_the_inventory_has_all_records_of_the_cluster_and_its_backup(tmp_path, m
         tmp_path / "delivered" / Path(path).name for path in (claim.EDITION_FILE, claim.LAST_SEEN_PATH)
     ]
     backup = [tmp_path / "backup" / name for name in (MARKS, "capacity", LIMIT_FILE)]
-    for path in (*records, *backup, tmp_path / "backup/notes"):
+    settings = [tmp_path / name for name in (CLIENT_FILE, PROXY_FILE, TARGETS_FILE)]
+    for path in (*records, *backup, *settings, tmp_path / "backup/notes"):
         path.parent.mkdir(exist_ok=True)
         path.touch()
     found = removal.inventory("p1", str(tmp_path / "backup"))
     assert set(map(Path, found["claim"])) == set(records)
     assert set(map(Path, found["backup"])) == set(backup)
+    assert set(map(Path, found["settings"])) == set(settings)
 
 
 @pytest.mark.parametrize("state", ["masked", "disabled"])
