@@ -21,7 +21,7 @@ from clientctl.tools.machines.plan.deletions import deletions
 from clientctl.tools.machines.plan.installation import lacks_software, obstacles
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.steps import Plan, Step
-from clientctl.tools.machines.raftd_python.nginx import lack_of_memory
+from clientctl.tools.machines.raftd_python.nginx import OWN_NGINX, lack_of_memory
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
@@ -288,11 +288,13 @@ class _Planner:
                 yield "the users are not checked, because the cluster does not list them; deliver again"
         for path in self._seen.stray_files:
             yield f"{path} is not delivered, because no service reads a file of that name"
+        upgraded = {machine.name for machine in self._gets_software}
         for name, facts in self._with_nginx().items():
-            if facts["enforces_selinux"] and NGINX_UNIT not in facts["running"]:
+            if facts["enforces_selinux"] and (NGINX_UNIT not in facts["running"] or name in upgraded):
                 yield (
                     f"{name} enforces SELinux, which may deny NGINX its ports; if so, run these there: "
                     f"`semanage port --add --type http_port_t --proto tcp {PROXY_PORT}`, "
+                    f"`semanage port --add --type http_port_t --proto tcp {OWN_NGINX.probe_port}`, "
                     "`setsebool -P httpd_can_network_connect on`"
                 )
         servers = (machine.name for machine in self._gets_software if machine.role is not Role.CLIENT)

@@ -199,6 +199,14 @@ def test_enforcing_selinux_gets_a_warning_before_nginx_starts(nginx, warns):
     assert ("p1 enforces SELinux" in str(plan(seen).warnings), plan(seen).problems) == (warns, [])
 
 
+@pytest.mark.parametrize("upgrades", [True, False])
+def test_an_upgrade_under_selinux_names_each_port_of_nginx(upgrades):
+    seen = observed(description=replace(DESCRIPTION, nginx=2), software=NEWER)
+    seen.inspection.facts["p1"] |= {"enforces_selinux": True, "running": ["raftd-nginx"]}
+    warnings = str(plan(seen, software=Choice(upgrades=upgrades)).warnings)
+    assert ("tcp 5379`" in warnings, "tcp 5400`" in warnings) == (upgrades, upgrades)
+
+
 def of_users(seen, **options):
     steps = plan(seen, **options).steps
     return [f"{'! ' * it.is_final}{it.text}" for it in steps if it.phase is Phase.CHANGE_USERS]
