@@ -152,7 +152,7 @@ class Delivery:
         changes = self._folders.changes()
         if names := ", ".join(dict.fromkeys(change.name for change in changes if not change.is_incidental)):
             raise InvalidSetup(f"the folders of {names} are out of date; run `clientctl setup` first")
-        for change in changes:
+        for change in (change for change in changes if not change.warning):
             change.make()
         nodes = [machine.name for machine in self._description.of(Role.NODE) if machine.ssh]
         if unknown := [name for name in self._options.replaced if name not in nodes]:

@@ -87,7 +87,8 @@ class Change(NamedTuple):
     warning: str = ""
     """What happens to the operator's own lines, if the change touches any."""
     is_incidental: bool = False
-    """No service of the cluster depends on it, so a delivery makes it without asking for `setup`."""
+    """No service of the cluster depends on it, so a delivery does not ask for `setup`. It makes the change
+    itself, unless that has a warning."""
 
 
 class MachineFolders:
@@ -307,6 +308,8 @@ class MachineFolders:
             # Only the endpoints count: the other lines name this directory, which may have moved.
             written = operator_settings(self._in_service_at(last), "")["endpoints"]
             yield _overwritten(path, content, with_value(_read(path) or "", ("endpoints",), written))
+        elif person := next((it for it in self.description.people if it.name == name), None):
+            yield _overwritten(path, content, as_toml(person_settings(self._in_service_at(last), person)))
         elif path.suffix == ".toml" and name in machines and editions.is_edited(path, last):
             earlier = self._in_service_at(last)
             files = next((settings_of(it, earlier) for it in earlier.machines if it.name == name), {})

@@ -567,6 +567,19 @@ def test_a_persons_settings_work_wherever_the_folder_is(made, tmp_path, flag, en
     assert all(Path(settings[name]).is_file() for name in ("cacert", "cert", "key"))
 
 
+def test_only_setup_replaces_a_persons_own_endpoints_and_says_so(made, monkeypatch, capsys):
+    assert run(["setup", f"--dir={made}", "--admin=ann"]) == 0
+    (file := made / "ann/clientctl.toml").write_text(text := 'endpoints = "https://public.example:5379"\n')
+    monkeypatch.setattr(Logins, "open", Mock(side_effect=OSError("no machine answers")))
+    run(["deliver", f"--dir={made}", "--dry-run"])
+    assert "checking the machines" in capsys.readouterr().err
+    assert file.read_text() == text
+    assert run(["setup", f"--dir={made}"]) == 0
+    assert re.search(r"Warning: .*ann/clientctl.toml", "".join(capsys.readouterr()))
+    assert run(["setup", f"--dir={made}", "--proxy=p2=10.0.0.22"]) == 0
+    assert "ann/clientctl.toml" not in "".join(capsys.readouterr())
+
+
 def test_each_server_lists_what_there_is_to_scrape(made):
     def targets(name):
         groups = json.loads((made / name / "prometheus-targets.json").read_text())
