@@ -12,6 +12,8 @@ RECORD: Final = "declared/"
 """With a user's name, the role that has the permissions of the user's last declaration."""
 UNFINISHED: Final = "creating/"
 """With a user's name, a role that exists until the user is complete."""
+AS_ADMIN: Final = (b"root", b"")
+"""In a record, it stands for the role root. Declared permissions are for ranges, so none looks like it."""
 
 Permissions = Mapping[tuple[bytes, bytes], str]
 """`read`, `write` or `readwrite`, by `key` and `range_end`."""
@@ -29,6 +31,10 @@ class User(NamedTuple):
     @property
     def role(self) -> str:
         return ROOT if self.is_admin else self.name
+
+    @property
+    def record(self) -> Permissions:
+        return {AS_ADMIN: "readwrite"} if self.is_admin else self.permissions
 
 
 class Accounts(NamedTuple):
@@ -87,10 +93,8 @@ def changes_for(declared: Sequence[User], found: Accounts, *, adopts_as_is: bool
             changes.append(Change(Action.ADOPT, user, f", which exists already, as it is (roles: {roles})"))
         elif name not in found.records:
             changes.append(Change(Action.CREATE, user, f"{_access(user)}, keeping what it had"))
-        elif user.permissions != (before := found.records[name]):
-            withdraws = any(
-                user.permissions.get(keys) not in (it, "readwrite") for keys, it in before.items()
-            )
+        elif user.record != (before := found.records[name]):
+            withdraws = any(user.record.get(keys) not in (it, "readwrite") for keys, it in before.items())
             changes.append(Change(Action.UPDATE, user, f", now{_access(user)}", withdraws))
     unfinished = (role.removeprefix(UNFINISHED) for role in found.roles if role.startswith(UNFINISHED))
     lost = {*found.records, *unfinished} - {ROOT, *(user.name for user in declared)}

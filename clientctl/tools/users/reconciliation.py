@@ -14,6 +14,7 @@ from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.steps import Blocked
 from clientctl.tools.users.changes import (
+    AS_ADMIN,
     RECORD,
     ROOT,
     UNFINISHED,
@@ -33,6 +34,7 @@ _ALREADY_SO: Final = {
     "UserAdd": (errors.USER_EXISTS,),
     "RoleDelete": (errors.ROLE_NOT_FOUND,),
     "UserDelete": (errors.USER_NOT_FOUND,),
+    "UserRevokeRole": (errors.ROLE_NOT_GRANTED,),
     "RoleRevokePermission": (errors.PERMISSION_NOT_GRANTED, errors.ROLE_NOT_FOUND),
 }
 
@@ -113,11 +115,15 @@ async def _make(client: Administration, change: Change, found: Accounts) -> None
         if change.action is Action.CREATE:
             await _call(client, "RoleAdd", name=UNFINISHED + name)
             await _add(client, user)
-        # A role that somebody has deleted stays deleted.
-        elif change.action is Action.UPDATE and name in found.roles:
-            await _update(client, name, before, user.permissions)
+        elif change.action is Action.UPDATE:
+            if name in found.users and (user.is_admin or AS_ADMIN in before):  # it was of the other kind
+                await _add(client, user)
+                if not user.is_admin:
+                    await _call(client, "UserRevokeRole", name=name, role=ROOT)
+            if name in found.roles:  # a role that somebody has deleted stays deleted
+                await _update(client, name, before, user.permissions)
         await _call(client, "RoleAdd", name=RECORD + name)
-        await _update(client, RECORD + name, before, user.permissions)
+        await _update(client, RECORD + name, before, user.record)
     if change.action is Action.CREATE or UNFINISHED + name in found.roles:
         await _call(client, "RoleDelete", role=UNFINISHED + name)
 

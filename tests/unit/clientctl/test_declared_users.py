@@ -133,6 +133,17 @@ async def test_a_namesake_is_named_and_gains_nothing(root):
     assert await access(root) == {"alice": {"read payroll/"}}
 
 
+async def test_a_name_that_is_declared_as_another_kind_has_only_the_new_access(root):
+    await declare(root, APP, ALICE)
+    declared = [User("app", is_admin=True), user("alice", alice="readwrite")]
+    assert all(it.withdraws for it in changes_for(declared, await read_accounts(root, declared)))
+    await declare(root, *declared)
+    assert await access(root) == {"app": {"root"}, "alice": {"readwrite alice/"}}
+    assert await declare(root, *declared) == []
+    await declare(root, APP, ALICE)
+    assert await access(root) == {"app": {"readwrite app/"}, "alice": {"root"}}
+
+
 class Interrupted(Exception):
     pass
 

@@ -156,7 +156,8 @@ def _add_users(
             users[name] = user.SerializeToString()
             granted.append(it.name)
             if it.name != ROOT:
-                roles[record] = StoredRole(name=record, keyPermission=role.keyPermission).SerializeToString()
+                recorded = StoredRole(name=record, keyPermission=as_messages(it.record))
+                roles[record] = recorded.SerializeToString()
     return granted
 
 
