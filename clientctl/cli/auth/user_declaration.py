@@ -9,7 +9,7 @@ import click
 
 from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.output.streams import DONE, NOT_DONE, say_error, write_line
+from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write_line
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -24,8 +24,8 @@ WAIT_S: Final = 20.0
 def _declare(settings: Settings, users: str) -> int:
     """Give the cluster the chart's users, which are listed in JSON, and enable authentication."""
     from clientctl.tools.members.steps import Blocked
-    from clientctl.tools.users.changes import User, below
-    from clientctl.tools.users.reconciliation import reconcile_users
+    from clientctl.tools.users.changes import User, below, deleted_by_hand
+    from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
 
     try:
         declared = [
@@ -48,6 +48,8 @@ def _declare(settings: Settings, users: str) -> int:
         except Blocked as blocked:
             say_error(str(blocked))
             return NOT_DONE
+        for text in deleted_by_hand(declared, await read_accounts(client, declared)):
+            say(f"Warning: {text}.")
         return DONE
 
     return with_client(settings, change, writes=True, waits=True)

@@ -198,3 +198,12 @@ async def test_the_charts_command(root, endpoint, monkeypatch):
     assert await access(root) == {"app": {"read own/", "read it's/"}, "ann": {"read it's/"}}
     async with Client(endpoint, timeout=BOUND_S, user="ann", password="pass word") as ann:
         assert not (await ann.get("it's/x")).kvs
+
+
+async def test_the_charts_command_names_a_user_that_stays_deleted(root, endpoint, capfd):
+    await declare(root, User("ann"))
+    await call(root, "UserDelete", name="ann")
+    users = json.dumps([{"name": "ann", "permissions": [], "passwordVariable": ""}])
+    arguments = [f"--endpoints={endpoint}", f"--timeout={BOUND_S}", "user", "declare", users]
+    assert await trio.to_thread.run_sync(run, [*arguments, "--user=root:secret"]) == 0
+    assert "Warning: the user ann was deleted by hand" in capfd.readouterr().err
