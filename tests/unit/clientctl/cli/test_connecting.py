@@ -9,6 +9,7 @@ import pytest
 from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.arguments.flags_and_toml import merged, name_and_password
+from clientctl.cli import passwords
 from clientctl.cli.connecting import CommandClient, _dial_with_system_cas, dialling
 from clientctl.cli.settings import Settings
 from clientctl.connection import link
@@ -141,3 +142,11 @@ def test_a_colon_belongs_to_the_name_if_the_password_comes_with_it(monkeypatch, 
     monkeypatch.setenv("ETCDCTL_PASSWORD", "etcdctl's")
     values = merged(lower, higher)
     assert name_and_password(values["user"], values.get("password", "")) == meant
+
+
+def test_the_password_is_asked_once_for_each_cluster(monkeypatch):
+    answers = iter(["first", "second"])
+    monkeypatch.setattr(passwords, "ask", lambda _: next(answers))
+    with click.Context(click.Command("get")):
+        asked = [passwords.password_of(Settings(tuple(it), user="ann")) for it in ("ab", "ba", "c")]
+    assert asked == ["first", "first", "second"]
