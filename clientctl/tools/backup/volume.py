@@ -31,18 +31,24 @@ class Volume:
         self._unpacked_bytes: dict[Entry, int] = {}
         self._descriptor: int | None = None
 
-    def join(self) -> bool:
-        """Hold a shared lock on the directory until `leave`. True if no other uploader can be running."""
+    def join(self) -> None:
+        """Hold a shared lock on the directory until `leave`, unless some program has locked it just now."""
+        self._lock(fcntl.LOCK_SH)
+
+    def is_alone(self) -> bool:
+        """True if no other uploader can be running."""
+        descriptor = self._lock(fcntl.LOCK_EX)
+        self.join()
+        # A network file system has no block device, and hides the locks of other machines.
+        return descriptor is not None and os.major(os.fstat(descriptor).st_dev) != 0
+
+    def _lock(self, mode: int) -> int | None:
         with suppress(OSError):
             if self._descriptor is None:
                 self._descriptor = os.open(self.path, os.O_RDONLY)
-            try:
-                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            finally:
-                fcntl.flock(self._descriptor, fcntl.LOCK_SH)
-            # A network file system has no block device, and hides the locks of other machines.
-            return os.major(os.fstat(self._descriptor).st_dev) != 0
-        return False
+            fcntl.flock(self._descriptor, mode | fcntl.LOCK_NB)
+            return self._descriptor
+        return None
 
     def leave(self) -> None:
         if self._descriptor is not None:

@@ -1,5 +1,6 @@
 """An uploader tells its own cluster from one that has the same id, or the same revision."""
 
+import fcntl
 import os
 from itertools import count
 from types import SimpleNamespace
@@ -67,3 +68,11 @@ def test_a_killed_uploaders_mark_counts_only_where_locks_cannot_tell(tmp_path, m
     volumes[0].leave()  # as the kernel does
     assert bool(second.others_on(TIMELINE)) != is_local
     second.leave()
+
+
+def test_another_programs_lock_holds_no_uploader_up(tmp_path):
+    volume, descriptor = Volume(Directory(tmp_path)), os.open(tmp_path, os.O_RDONLY)
+    fcntl.flock(descriptor, fcntl.LOCK_EX)
+    assert not volume.is_alone()
+    volume.leave()
+    os.close(descriptor)

@@ -66,7 +66,7 @@ class Presence:
     def others_on(self, timeline: TimelineId) -> set[Mark]:
         """Return the live marks of other uploaders on a timeline."""
         with self._lock:
-            if self._has_left or (self._volume and self._volume.join()):  # any marks are of killed ones
+            if self._has_left or (self._volume and self._volume.is_alone()):  # any marks are of killed ones
                 return set()
             live = {mark for mark in self._repository.marks() if mark.is_live and mark.timeline == timeline}
             return live - {self._mark}
@@ -85,7 +85,7 @@ class Presence:
         old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
         self._repository.put_mark(mark)
         self._mark = mark
-        if self._volume and not old:
+        if self._volume:
             self._volume.join()
         for other in marks:
             has_stopped = other.timeline == mark.timeline and not other.is_live
