@@ -12,6 +12,8 @@ RECORD: Final = "declared/"
 """With a user's name, the role that has the permissions of the user's last declaration."""
 UNFINISHED: Final = "creating/"
 """With a user's name, a role that exists until the user is complete."""
+GRANTING: Final = "granting/"
+"""With a user's name, a role with the permissions that may have been granted, but are not recorded yet."""
 AS_ADMIN: Final = (b"root", b"")
 """In a record, it stands for the role root. Declared permissions are for ranges, so none looks like it."""
 

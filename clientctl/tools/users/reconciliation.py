@@ -15,6 +15,7 @@ from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.steps import Blocked
 from clientctl.tools.users.changes import (
     AS_ADMIN,
+    GRANTING,
     RECORD,
     ROOT,
     UNFINISHED,
@@ -50,6 +51,12 @@ async def read_accounts(client: Administration, declared: Sequence[User]) -> Acc
         for role in sorted(roles)
         if role.startswith(RECORD)
     }
+    for role in sorted(role for role in roles if role.startswith(GRANTING)):
+        # No declaration matches this, so each is either granted again or revoked.
+        attempted = {
+            (it.key, it.range_end): "unknown" for it in (await _call(client, "RoleGet", role=role)).perm
+        }
+        records.setdefault(role.removeprefix(GRANTING), {}).update(attempted)
     roles_of = {
         user.name: list((await _call(client, "UserGet", name=user.name)).roles)
         for user in declared
@@ -106,6 +113,9 @@ async def _prepare_root(client: Administration, found: Accounts, report: Callabl
 async def _make(client: Administration, change: Change, found: Accounts) -> None:
     user, name = change.user, change.user.name
     before = found.records.get(name, {})
+    gained = {keys: it for keys, it in user.permissions.items() if before.get(keys) != it}
+    if change.action is Action.ADOPT:
+        gained = {}
     if change.action is Action.DELETE:
         await _call(client, "UserDelete", name=name)
         if name in found.roles and not await _is_held(client, name):
@@ -114,16 +124,22 @@ async def _make(client: Administration, change: Change, found: Accounts) -> None
     else:
         if change.action is Action.CREATE:
             await _call(client, "RoleAdd", name=UNFINISHED + name)
+        if gained:
+            await _call(client, "RoleAdd", name=GRANTING + name)
+            await _update(client, GRANTING + name, {}, gained)
+        if change.action is Action.CREATE:
             await _add(client, user)
-        elif change.action is Action.UPDATE:
-            if name in found.users and (user.is_admin or AS_ADMIN in before):  # it was of the other kind
-                await _add(client, user)
-                if not user.is_admin:
-                    await _call(client, "UserRevokeRole", name=name, role=ROOT)
-            if name in found.roles:  # a role that somebody has deleted stays deleted
-                await _update(client, name, before, user.permissions)
+        elif change.action is Action.UPDATE and name in found.users and (user.is_admin or AS_ADMIN in before):
+            await _add(client, user)  # it was of the other kind
+            if not user.is_admin:
+                await _call(client, "UserRevokeRole", name=name, role=ROOT)
+        # A role that somebody has deleted stays deleted.
+        if change.action is not Action.ADOPT and name in found.roles:
+            await _update(client, name, before, user.permissions)
         await _call(client, "RoleAdd", name=RECORD + name)
         await _update(client, RECORD + name, before, user.record)
+    if gained or GRANTING + name in found.roles:
+        await _call(client, "RoleDelete", role=GRANTING + name)
     if change.action is Action.CREATE or UNFINISHED + name in found.roles:
         await _call(client, "RoleDelete", role=UNFINISHED + name)
 

@@ -176,6 +176,23 @@ async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatc
     assert last > 20
 
 
+async def test_a_rollback_withdraws_what_an_interrupted_run_has_granted(root, monkeypatch):
+    async def interrupted(client, method, **fields):
+        reply = await call(client, method, **fields)
+        if (method, fields.get("name")) == ("RoleGrantPermission", "app"):
+            raise Interrupted
+        return reply
+
+    for earlier in ([], [APP]):
+        await declare(root, *earlier)
+        with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012
+            patch.setattr(reconciliation, "_call", interrupted)
+            await declare(root, user("app", secret="read", app="readwrite"))
+        await declare(root, APP)
+        assert await access(root) == {"app": {"readwrite app/"}}
+        assert await declare(root, APP) == []
+
+
 @pytest.mark.parametrize(
     ("before", "after", "withdraws"),
     [("read", "readwrite", False), ("readwrite", "read", True), ("read", "write", True)],

@@ -143,6 +143,8 @@ def _add_users(
         name, record = it.name.encode(), (RECORD + it.name).encode()
         if (name in users or record in roles) and not is_foreign and it.name != ROOT:
             continue
+        if name in users and it.is_admin and it.name != ROOT:  # its password is somebody else's
+            continue
         user = StoredUser(name=name, options=UserAddOptions(no_password=True))
         if name in users:
             user = StoredUser.FromString(users[name])

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from clientctl.tools.backup.snapshot_file import META, VERSIONS, SnapshotFile, rows_of, write_snapshot
+from clientctl.tools.certificates.issuing import Holder
 from clientctl.tools.machines.describe.last_seen import LastSeen
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.plan.planning import Options, Phase
@@ -21,6 +22,7 @@ from raftd.kv.auth.policy import Access, Permission, Policy, User
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.table_pb2 import ServerReport
+from raftd.shared.tls.identity import Role
 from tests.support.programs import TESTS
 from tests.unit.clientctl.machines.observations import NODES, observed, plan, survey
 
@@ -187,3 +189,13 @@ def test_the_data_of_one_node_is_evidence_of_authentication(recorded, directory,
 def test_the_record_of_an_earlier_release_is_read():
     text = (TESTS / "releases/d6846621-last-seen.json").read_text()
     assert LastSeen.of_texts([text]) == LastSeen(True, [0x9F8405433283BA7B, 0x2108094220ED5C71])
+
+
+def test_an_admins_namesake_in_foreign_data_gains_nothing(file):
+    seen = protected()
+    seen = replace(seen, description=replace(seen.description, people=[Holder("ann", Role.ADMIN)]))
+    ann = User(b"hash", ("app",))
+    adopted = adopt(file, seen, replace(CUSTOM, users=CUSTOM.users | {"ann": ann}), OTHER)
+    contents.replace_buckets(str(file), adopted.buckets)
+    with SnapshotFile(file) as rewritten:
+        assert policy_in(rewritten.rows).users["ann"] == ann
