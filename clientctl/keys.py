@@ -2,7 +2,7 @@
 
 from abc import abstractmethod
 
-from clientctl.arguments.durations import Duration
+from clientctl.arguments.durations import Duration as Duration
 from clientctl.connection.pagination import PagedReads
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 

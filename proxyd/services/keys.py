@@ -3,11 +3,9 @@
 It uses etcd's API with the caller's credentials, so it can read and change only what the caller may.
 """
 
-from datetime import timedelta
-
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
-from clientctl.keys import Keys
+from clientctl.keys import Duration, Keys
 from clientctl.undelete import Parts, Scope, Selection, take_back_part
 from raftd.serving.frontend.kv import KV
 from raftd.serving.transport.local_calls import invoke
@@ -31,14 +29,12 @@ class _CallersKeys(Keys):
         self.has_written = False
 
     async def execute_range(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: float | timedelta | None = None
+        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> RangeResponse:
         reply = await invoke(self._kv.range, request.SerializeToString(), self._call)
         return RangeResponse.FromString(bytes(reply))
 
-    async def execute_txn(
-        self, request: TxnRequest, *, timeout: float | timedelta | None = None
-    ) -> TxnResponse:
+    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
         reply = TxnResponse.FromString(
             bytes(await invoke(self._kv.txn, request.SerializeToString(), self._call))
         )

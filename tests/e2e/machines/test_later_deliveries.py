@@ -60,7 +60,11 @@ def test_a_cluster_of_the_last_release_is_adopted_without_a_question(site):
     site.laptop.shell(f"{old}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
     site.load.start()
     status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
-    assert (status, shown.splitlines()[-len(FIVE) :]) == (0, UP_TO_DATE.splitlines()), shown
+    report = [
+        *UP_TO_DATE.splitlines(),
+        "(cluster): adopted the user app, which exists already, as it is (roles: app)",
+    ]
+    assert (status, shown.splitlines()[-len(report) :]) == (0, report), shown
     assert site.laptop.shell(DELIVER) == UP_TO_DATE
     assert "No backup is set up" in site.follow(USE)
 

@@ -39,7 +39,7 @@ async def test_a_compiled_cluster_serves_puts_gets_watches_transactions_and_user
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
     monkeypatch.delenv("PYTHONPATH", raising=False)
     programs = INSTALLED / "opt/raftd/venv/bin"
-    for program in ("raftd", "proxyd", "clientctl", "bench"):
+    for program in ("raftd", "proxyd", "clientctl", "raftd-bench"):
         assert "(compiled)" in (await run(str(programs / program), "--version")).stdout
     with trio.fail_after(BOUND_S):
         async with running_cluster(tmp_path, python=str(programs / "python")) as cluster:

@@ -100,7 +100,7 @@ def test_what_the_manual_names_is_in_the_source(source):
 
 
 def test_commands_and_files_are_installed(environment, tmp_path):
-    for command in ("raftd", "proxyd", "clientctl", "bench"):
+    for command in ("raftd", "proxyd", "clientctl", "raftd-bench"):
         assert command in run(environment / command, "--help", cwd=tmp_path)
     run(environment / "python", "-c", INSTALLED, cwd=tmp_path)
     share = environment.parent / "share" / "raftd"

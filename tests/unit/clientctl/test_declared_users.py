@@ -148,6 +148,7 @@ class Interrupted(Exception):
     pass
 
 
+@pytest.mark.slow
 async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatch):
     first, second = [user("app", a="read", b="read"), user("old", a="read")], [user("app", b="write"), ALICE]
     wanted = [{"app": {"read a/", "read b/"}, "old": {"read a/"}}, {"app": {"write b/"}, "alice": {"root"}}]

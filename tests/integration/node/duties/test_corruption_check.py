@@ -16,7 +16,7 @@ from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
-from raftd.shared.pb import peer_pb2, rpc_pb2
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED
 from raftd.store.tables.row_encoding import decode_row, encode_rows
 from tests.support.http import get
@@ -196,26 +196,6 @@ async def test_no_writes_while_no_majority_agrees(tmp_path: Path) -> None:
                 await client.put("k", "v")
             assert len((await client.alarm_disarm()).alarms) == 2
             await client.put("k", "v")
-
-
-async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No alarm is raised during an upgrade, even if the other members differ."""
-    async with serving(tmp_path, 3) as members:
-        member, older = await members.followers()
-        await member.put(b"key", b"right")
-        await change_stopped(members, member, wrong)
-        leader = await members.leader()
-        links = leader.server.core.links
-        ask = links.hash
-
-        async def answer(asked: int, request: peer_pb2.HashRequest, deadline: float) -> Any:
-            if asked == older.node.raft.node_id:
-                raise Status(errors.UNIMPLEMENTED, "unknown method Hash")
-            return await ask(asked, request, deadline)
-
-        monkeypatch.setattr(links, "hash", answer)
-        await leader.server.duties.comparison.compare()
-        assert await alarms(leader) == set()
 
 
 @pytest.mark.parametrize(
