@@ -51,6 +51,7 @@ class Guardian:
         if self._shell is not None and self._shell.stdin is not None:
             line = " ".join(f"{pid}:{started}" for pid, started in roots)
             with suppress(OSError):  # somebody has killed or stopped it
+                # The pipe has a descriptor, which its declared type lacks.
                 os.write(self._shell.stdin.fileno(), f"{line}\n".encode())  # type: ignore[attr-defined]
 
     async def stop(self) -> None:

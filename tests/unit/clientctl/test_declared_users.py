@@ -186,7 +186,7 @@ async def test_a_rollback_withdraws_what_an_interrupted_run_has_granted(root, mo
 
     for earlier in ([], [APP]):
         await declare(root, *earlier)
-        with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012
+        with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012 (it patches)
             patch.setattr(reconciliation, "_call", interrupted)
             await declare(root, user("app", secret="read", app="readwrite"))
         await declare(root, APP)

@@ -62,7 +62,7 @@ class Bucket:
         with self._translated_errors(), _unless_absent():
             self._client.head_object(Bucket=self._bucket, Key=self._prefix + name)
             return True
-        return False  # type: ignore[unreachable]
+        return False  # type: ignore[unreachable]  # `_unless_absent` swallows the error
 
     def read(self, name: str) -> Iterator[bytes]:
         with self._translated_errors():
