@@ -1,4 +1,4 @@
-"""Times whole commands of clientctl and etcdctl, and writes them into the benchmarks page.
+"""Times whole commands of clientctl and etcdctl, and writes them into the benchmarks page and the README.
 
 The argument is the path of `clientctl`. All commands take turns, so that other load affects them alike.
 """
@@ -18,8 +18,9 @@ from tempfile import TemporaryDirectory
 import trio
 
 from bench.clusters.certificates import ADMIN, CLIENT, client_tls
-from docs.generators.figures import COMMANDS, LINE_WIDTH, publish
+from docs.generators.figures import COMMANDS, LINE_WIDTH, README, fill, publish
 from docs.generators.markup import table
+from docs.generators.reference import ROOT
 from tests.support.processes.cluster import lasting_cluster
 
 ROUNDS = 21
@@ -111,8 +112,11 @@ def main(clientctl):
         f"and the clientctl of {release} on {python}. "
         f"The machine has {os.cpu_count()} cores, and had a load average of {load:.1f} before."
     )
-    block = f"{table(headings, measure(clientctl, ROUNDS))}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
-    publish(COMMANDS, block)
+    rows = measure(clientctl, ROUNDS)
+    publish(COMMANDS, f"{table(headings, rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}")
+    theirs, ours = (cell.split()[0] for cell in rows[-1][1:3])
+    times = f"with TLS and users, `clientctl put` takes {ours} ms, and `etcdctl put` {theirs} ms"
+    fill(ROOT / README, COMMANDS, f"Commands are slower, because Python must start: {times}.")
 
 
 if __name__ == "__main__":
