@@ -12,21 +12,21 @@ from clientctl.cli.settings import Settings
 from raftd.shared.systems import refuse_on_windows
 
 if TYPE_CHECKING:
+    from clientctl.connection.administration import Administration
     from clientctl.connection.link import Dial
     from clientctl.tools.machines.describe.preparation import MachineFolders
+    from clientctl.tools.machines.ssh.logins import Logins
 
 _LOGINS: Final = "clientctl.logins"
 
 
 def operator_values(directory: str) -> dict[str, Any]:
     """Return the flags' defaults for this directory. No machine is contacted yet. Raises UsageError."""
-    refuse_on_windows("--dir", click.UsageError)
-    from clientctl.tools.certificates.issuing import OPERATOR
-    from clientctl.tools.machines.describe.configuration import operator_settings
-    from clientctl.tools.machines.observe.operator_client import CALL_TIMEOUT_S, refresh_operator
-
     with _folders(directory) as folders:
-        refresh_operator(folders.certificates)
+        from clientctl.tools.certificates.issuing import OPERATOR
+        from clientctl.tools.machines.describe.configuration import operator_settings
+        from clientctl.tools.machines.observe.operator_client import CALL_TIMEOUT_S
+
         values = operator_settings(folders.in_service(), str(Path(directory, OPERATOR)))
     endpoints = tuple(values["endpoints"].split(","))
     timeouts = dict.fromkeys(("timeout", "dial_timeout"), CALL_TIMEOUT_S)
@@ -35,28 +35,43 @@ def operator_values(directory: str) -> dict[str, Any]:
 
 def dialling(settings: Settings) -> "Dial":
     """Log in to the servers, until the command ends. Raises UsageError."""
+    with _folders(settings.directory) as folders:
+        return _logins(folders).dialling(settings.tls)
+
+
+def client_of_nodes(directory: str) -> "Administration":
+    """Like `dialling`, but return a client that ignores the flags, and calls no proxy."""
+    with _folders(directory) as folders:
+        from clientctl.tools.machines.observe.operator_client import operator_client
+
+        return operator_client(folders, _logins(folders), only_nodes=True)
+
+
+def _logins(folders: "MachineFolders") -> "Logins":
     from clientctl.tools.machines.ssh.logins import logins
     from raftd.shared.tls.identity import Role
 
     context = click.get_current_context().find_root()
-    with _folders(settings.directory) as folders:
-        if (made := context.meta.get(_LOGINS)) is None:
-            made = context.with_resource(logins(folders.description.ssh_key, plans.progress))
-            context.meta[_LOGINS] = made
-            made.open(it for it in folders.in_service().machines if it.role is not Role.CLIENT)
-            if failure := made.failure_of_all():
-                plans.progress(
-                    f"Warning: SSH reaches no server, so the cluster is dialled directly: {failure}"
-                )
-        return made.dialling(settings.tls)
+    made: Logins | None = context.meta.get(_LOGINS)
+    if made is None:
+        made = context.with_resource(logins(folders.description.ssh_key, plans.progress))
+        context.meta[_LOGINS] = made
+        made.open(it for it in folders.in_service().machines if it.role is not Role.CLIENT)
+        if failure := made.failure_of_all():
+            plans.progress(f"Warning: SSH reaches no server, so the cluster is dialled directly: {failure}")
+    return made
 
 
 @contextmanager
 def _folders(directory: str) -> Iterator["MachineFolders"]:
+    refuse_on_windows("--dir", click.UsageError)  # before the imports that fail there
     from clientctl.tools.certificates.authority import CertificatesRefused
     from clientctl.tools.certificates.issuing import CertificateDirectory
+    from clientctl.tools.machines.observe.operator_client import refresh_operator
 
     try:
-        yield plans.folders_of(CertificateDirectory(Path(directory)))
+        folders = plans.folders_of(CertificateDirectory(Path(directory)))
+        refresh_operator(folders.certificates)
+        yield folders
     except (CertificatesRefused, OSError, ValueError) as error:
         raise click.UsageError(str(error)) from None

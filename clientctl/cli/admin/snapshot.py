@@ -2,7 +2,7 @@
 
 import os
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,7 +23,7 @@ from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.units import format_size
-from raftd.shared.systems import IS_WINDOWS, refuse_on_windows, refuse_without_lmdb
+from raftd.shared.systems import IS_WINDOWS, refuse_without_lmdb
 
 if TYPE_CHECKING:
     from clientctl.requests import Consistency
@@ -128,25 +128,12 @@ def _default_directory(settings: Settings) -> Path | None:
 
 def _save_over_ssh(directory: Path, file: Path, consistency: "Consistency") -> int | None:
     """Like `Client.save_snapshot`."""
-    refuse_on_windows("--dir", click.UsageError)
     import trio
 
-    from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.observe.operator_client import operator_client, refresh_operator
-    from clientctl.tools.machines.ssh.logins import logins
+    from clientctl.cli.over_ssh import client_of_nodes
 
-    with ExitStack() as stack:
-        try:
-            folders = plans.folders_of(CertificateDirectory(directory))
-            refresh_operator(folders.certificates)
-            made = stack.enter_context(logins(folders.description.ssh_key, plans.progress))
-            made.open(folders.description.machines)
-            client = operator_client(folders, made, only_nodes=True)
-        except (CertificatesRefused, OSError, ValueError) as error:
-            raise click.UsageError(str(error)) from None
-        save = partial(client.save_snapshot, file, consistency=consistency)
-        return trio.run(save, restrict_keyboard_interrupt_to_checkpoints=True)
+    save = partial(client_of_nodes(str(directory)).save_snapshot, file, consistency=consistency)
+    return trio.run(save, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
 @subcommand(GROUP, "restore")

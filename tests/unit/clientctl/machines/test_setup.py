@@ -622,5 +622,9 @@ def test_a_command_with_a_directory_dials_through_its_servers(made, monkeypatch,
     monkeypatch.setattr(Logins, "dialling", Mock(return_value=dial))
     assert run(["member", "list", f"--dir={made}", "--timeout=100ms"]) == 3
     assert dial.call_args_list[0].args[0].endswith(":5379")
+    dial.reset_mock()
+    monkeypatch.setattr("clientctl.tools.machines.observe.operator_client.CALL_TIMEOUT_S", 0.1)
+    assert run(["snapshot", "save", f"{made}/saved.db", f"--dir={made}"]) == 3
+    assert {it.args[0][-5:] for it in dial.call_args_list} == {":2379"}
     assert run(["get", "key", f"--dir={made}/absent"]) == 2
     assert "cluster.toml does not exist" in capsys.readouterr().err
