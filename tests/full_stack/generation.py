@@ -104,6 +104,30 @@ def script_of(seed: int) -> Script:
     random, features = Random(seed), features_of(seed)
     scale = random.choice(SCALES)
     length_s = scale * random.uniform(*LENGTH_S)
+    steps, faults = _single_steps(random, features, scale, length_s)
+    steps = _with_plots(steps, random, features, faults, length_s)
+    steps = _compatible(steps)
+    if scale == 1:
+        steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
+    if "long leases" in features:
+        steps = [*Script.parse(AGEING).steps, *_later(steps, AGE_S - 0.1)]
+    switches = tuple(Setting(name, 1) for name in ("users", "priorities", "moves") if name in features)
+    if "slow revision" in features and "long leases" not in features:
+        prologue = _plot(random, (SLOW_REVISION,))
+        steps = prologue + _later(steps, prologue[-1].at)
+        switches += (Setting("fragment_bytes", SLOW_REVISION_FRAGMENT_BYTES),)
+    # A declaration is not applied while another cluster answers in the place of a member.
+    if "stranger" in features and "declared members" not in features:
+        switches += (Setting("stranger", 1),)
+    if "recoveries" in features:
+        switches += (Setting("recoveries", random.choice(RECOVERIES)),)
+    return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))
+
+
+def _single_steps(
+    random: Random, features: list[str], scale: int, length_s: float
+) -> tuple[list[Step], list[float]]:
+    """Return calls, changes and faults, and the times of the faults."""
     times = {
         subject: [random.uniform(0, length_s) for _ in range(random.randint(*counts))]
         for subject, (wanted, counts) in EVENTS.items()
@@ -133,6 +157,13 @@ def script_of(seed: int) -> Script:
         steps.append(Step(0.0, random.choice(possible_clients), "watches a..z"))
     for subject, its_times in times.items():
         steps += _steps(random, features, [subject], its_times)
+    return steps, faults
+
+
+def _with_plots(
+    steps: list[Step], random: Random, features: list[str], faults: list[float], length_s: float
+) -> list[Step]:
+    """Add sequences that chance alone would hardly draw."""
     if random.random() < PLOT_SHARE:
         plot = _plot(random)
         if random.random() < PROLOGUE_SHARE:
@@ -149,22 +180,7 @@ def script_of(seed: int) -> Script:
         steps = _plot(random, (SCALING_ONTO_A_HUNG_DISK,)) + _later(steps, 1.2)
     if "moves" in features:
         steps += _later(_plot(random, MOVES), random.uniform(0, length_s / 2))
-    steps = _compatible(steps)
-    if scale == 1:
-        steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
-    if "long leases" in features:
-        steps = [*Script.parse(AGEING).steps, *_later(steps, AGE_S - 0.1)]
-    switches = tuple(Setting(name, 1) for name in ("users", "priorities", "moves") if name in features)
-    if "slow revision" in features and "long leases" not in features:
-        prologue = _plot(random, (SLOW_REVISION,))
-        steps = prologue + _later(steps, prologue[-1].at)
-        switches += (Setting("fragment_bytes", SLOW_REVISION_FRAGMENT_BYTES),)
-    # A declaration is not applied while another cluster answers in the place of a member.
-    if "stranger" in features and "declared members" not in features:
-        switches += (Setting("stranger", 1),)
-    if "recoveries" in features:
-        switches += (Setting("recoveries", random.choice(RECOVERIES)),)
-    return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))
+    return steps
 
 
 def _compatible(steps: list[Step]) -> list[Step]:

@@ -18,6 +18,7 @@ from raftd.shared.settings.units import format_duration
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
     from clientctl.tools.machines.describe.description import Description, DescriptionFile
+    from clientctl.tools.machines.describe.preparation import MachineFolders
 
 
 @subcommand(root, "setup")
@@ -129,15 +130,23 @@ def _setup(
         print_changes(changes, only_warnings=is_new)
         if is_new or is_chosen_now:
             say(_cost_of_renewal(description, granted_days))
-        retiring = MachineFolders(certificates, description, granted_days).retiring()
-        for node in retiring:
-            say(f"{node.name}: stays valid until `clientctl deliver` has removed its member")
-        if not changes and not retiring and not is_chosen_now:
-            say(f"The folders match {file.path}.")
-        elif any(machine.ssh for machine in description.machines):
-            say(f"The machines get this from: clientctl deliver --dir {shlex.quote(str(directory))}")
+        _say_what_is_next(
+            MachineFolders(certificates, description, granted_days),
+            file.path,
+            has_changed=bool(changes) or is_chosen_now,
+        )
 
     return run_in_directory(directory, write)
+
+
+def _say_what_is_next(folders: "MachineFolders", file: Path, *, has_changed: bool) -> None:
+    retiring = folders.retiring()
+    for node in retiring:
+        say(f"{node.name}: stays valid until `clientctl deliver` has removed its member")
+    if not has_changed and not retiring:
+        say(f"The folders match {file}.")
+    elif any(machine.ssh for machine in folders.description.machines):
+        say(f"The machines get this from: clientctl deliver --dir {shlex.quote(str(file.parent))}")
 
 
 def _split_destination(text: str) -> tuple[str, str]:
