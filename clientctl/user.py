@@ -38,7 +38,7 @@ class SignInFailed(InvalidRequest):
 
 
 class _Caller(Protocol):
-    async def call_once(self, method: MethodDescriptor, request: Any) -> Any: ...
+    async def call_auth(self, method: str, /, **fields: object) -> Any: ...
 
 
 class User:
@@ -68,9 +68,11 @@ class User:
     async def sign_in(self, client: _Caller) -> None:
         """Get a token. Raises `SignInFailed`, or `NotDone` if no server answers."""
         try:
-            await self.metadata(lambda request: client.call_once(AUTH["Authenticate"], request))
+            await self.metadata(
+                lambda it: client.call_auth("Authenticate", name=it.name, password=it.password)
+            )
         except InvalidRequest as error:
-            raise SignInFailed.from_status(explained(error)) from None
+            raise SignInFailed.from_status(error.as_status()) from None
         except KeyValueError as error:
             raise NotDone.from_status(error.as_status()) from None
 
@@ -231,10 +233,3 @@ class _UserLink(WrappedLink):
         return await self.wrapped.unary(
             AUTH["Authenticate"], request, timeout=SIGN_IN_S, metadata=self._for_sign_in(metadata)
         )
-
-
-def explained(error: KeyValueError) -> Status:
-    """Return the failure for an error from the Auth service, which some servers do not implement."""
-    if error.code == errors.UNIMPLEMENTED:
-        return Status(error.code, f"the server has no users, roles and permissions ({error.text})")
-    return error.as_status()

@@ -8,10 +8,11 @@ from typing import Any, TypeVar
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from clientctl.arguments.durations import Duration
 from clientctl.connection import link as links
-from clientctl.errors import KeyValueError, not_done
+from clientctl.errors import InvalidRequest, KeyValueError, not_done
 from clientctl.requests import Consistency
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import (
@@ -169,6 +170,22 @@ class ClusterCalls(ABC):
         """Promote a learner that has caught up to a voter."""
         request = MemberPromoteRequest(ID=member_id)
         return await self._change_membership("MemberPromote", request, MemberPromoteResponse, timeout)
+
+    async def call_auth(self, method: str, /, **fields: object) -> Any:
+        """Like `call_once`, for a method of the Auth service and the fields of its request.
+
+        :meta private:
+        """
+        from raftd.shared.pb.auth_pb2 import DESCRIPTOR  # other short commands do without it
+
+        called = DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
+        try:
+            return await self.call_once(called, GetMessageClass(called.input_type)(**fields))
+        except InvalidRequest as error:
+            if error.code != errors.UNIMPLEMENTED:
+                raise
+            text = f"the server has no users, roles and permissions ({error.text})"
+            raise InvalidRequest(error.code, text) from None
 
     async def _change_membership(
         self, method: str, request: Any, kind: type[_Reply], timeout: Duration | None

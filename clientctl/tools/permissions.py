@@ -3,8 +3,7 @@
 import trio
 
 from clientctl.client import Client
-from clientctl.user import AUTH
-from raftd.shared.pb.auth_pb2 import AuthRoleGetRequest, AuthUserGetRequest, Permission
+from raftd.shared.pb.auth_pb2 import Permission
 
 
 async def user_name(user: str, certificate_file: str) -> str:
@@ -20,10 +19,10 @@ async def user_name(user: str, certificate_file: str) -> str:
 async def permissions_of(client: Client, name: str) -> list[Permission] | None:
     """Return the permissions of all of a user's roles, or None for the role root, which needs none. Raises
     KeyValueError."""
-    roles = (await client.call_once(AUTH["UserGet"], AuthUserGetRequest(name=name))).roles
+    roles = (await client.call_auth("UserGet", name=name)).roles
     if "root" in roles:
         return None
     permissions: list[Permission] = []
     for role in roles:
-        permissions += (await client.call_once(AUTH["RoleGet"], AuthRoleGetRequest(role=role))).perm
+        permissions += (await client.call_auth("RoleGet", role=role)).perm
     return permissions

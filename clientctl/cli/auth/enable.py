@@ -11,33 +11,15 @@ from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.cli.fast_start.client import FastStartClient
-    from clientctl.connection.cluster_calls import ClusterCalls
 
 
 GROUP = subgroup(root, "auth", "Enable or disable authentication.")
 
 
-async def call(client: "ClusterCalls", method: str, **fields: object) -> Any:
-    """Call a method of the Auth service once, with these request fields. Raises the same errors as
-    `Client.call_once`."""
-    from google.protobuf.message_factory import GetMessageClass
-
-    from clientctl.errors import InvalidRequest
-    from raftd.shared.pb.auth_pb2 import DESCRIPTOR
-
-    called = DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
-    try:
-        return await client.call_once(called, GetMessageClass(called.input_type)(**fields))
-    except InvalidRequest as error:
-        from clientctl.user import explained
-
-        raise InvalidRequest.from_status(explained(error)) from None
-
-
 def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:
     """Run a read-only auth command. `simple` formats the reply."""
     refuse_formats(settings, "table")
-    reply = with_fast_start(settings, lambda client: call(client, method, **fields))
+    reply = with_fast_start(settings, lambda client: client.call_auth(method, **fields))
     write_reply(settings, reply, lambda: simple(reply))
     return DONE
 
@@ -45,7 +27,7 @@ def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fiel
 def change(settings: Settings, method: str, done: str, **fields: object) -> int:
     """Run an auth command that makes one change, and print `done`."""
     refuse_formats(settings, "table")
-    reply = with_fast_start(settings, lambda client: call(client, method, **fields), writes=True)
+    reply = with_fast_start(settings, lambda client: client.call_auth(method, **fields), writes=True)
     write_reply(settings, reply, lambda: f"{done}\n".encode("utf-8", "surrogateescape"))
     return DONE
 
@@ -64,7 +46,7 @@ def _enable(settings: Settings) -> int:
 
     async def enable(client: "FastStartClient") -> None:
         try:
-            await call(client, "AuthEnable")
+            await client.call_auth("AuthEnable")
         except InvalidRequest as error:
             if errors.ROOT_USER_NOT_EXIST.matches(error):
                 error.add_note(
@@ -72,9 +54,9 @@ def _enable(settings: Settings) -> int:
                 )
             if not errors.ROOT_ROLE_NOT_EXIST.matches(error):
                 raise
-            await call(client, "RoleAdd", name="root")
-            await call(client, "UserGrantRole", user="root", role="root")
-            await call(client, "AuthEnable")
+            await client.call_auth("RoleAdd", name="root")
+            await client.call_auth("UserGrantRole", user="root", role="root")
+            await client.call_auth("AuthEnable")
 
     with_fast_start(settings, enable, writes=True)
     write(b"Authentication Enabled\n")
@@ -84,7 +66,7 @@ def _enable(settings: Settings) -> int:
 @subcommand(GROUP, "disable")
 def _disable(settings: Settings) -> int:
     """Disable authentication."""
-    with_fast_start(settings, lambda client: call(client, "AuthDisable"), writes=True)
+    with_fast_start(settings, lambda client: client.call_auth("AuthDisable"), writes=True)
     write(b"Authentication Disabled\n")
     return DONE
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.cli import passwords
-from clientctl.cli.auth.enable import call, change, one_per_line, show
+from clientctl.cli.auth.enable import change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
 from clientctl.cli.command import subcommand, subgroup, with_fast_start
 from clientctl.cli.options import parse_text
@@ -75,10 +75,10 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
     refuse_formats(settings, "table")
 
     async def get(client: "FastStartClient") -> "tuple[AuthUserGetResponse, bytes]":
-        found = await call(client, "UserGet", name=user)
+        found = await client.call_auth("UserGet", name=user)
         roles = []
         for role in found.roles if detail else ():
-            reply = await call(client, "RoleGet", role=role)
+            reply = await client.call_auth("RoleGet", role=role)
             roles += [b"\n", simple_role(settings, role, reply)]
         return found, b"".join(roles)
 

@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.auth.enable import call
 from clientctl.cli.auth.role import KEYS, key_and_end, shown_keys
 from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand, with_fast_start
@@ -33,10 +32,10 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
     start, end = key_and_end(key, range_end, prefix, from_key)
 
     async def roles_of_user(client: "FastStartClient") -> "dict[str, list[Permission]]":
-        found = await call(client, "UserGet", name=user)
+        found = await client.call_auth("UserGet", name=user)
         return {
             # The role root has all permissions, and need not exist as a stored role.
-            role: [] if role == _ROOT else list((await call(client, "RoleGet", role=role)).perm)
+            role: [] if role == _ROOT else list((await client.call_auth("RoleGet", role=role)).perm)
             for role in found.roles
         }
 

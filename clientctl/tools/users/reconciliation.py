@@ -4,10 +4,9 @@ Each change writes its record last, so the next run repeats one that was interru
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 import trio
-from google.protobuf.message_factory import GetMessageClass
 
 from clientctl.connection.administration import Administration
 from clientctl.errors import InvalidRequest, KeyValueError
@@ -26,7 +25,6 @@ from clientctl.tools.users.changes import (
     User,
     changes_for,
 )
-from clientctl.user import AUTH
 from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
 
@@ -42,11 +40,14 @@ _ALREADY_SO: Final = {
 
 async def read_accounts(client: Administration, declared: Sequence[User]) -> Accounts:
     """Raises KeyValueError."""
-    users, roles = set((await _call(client, "UserList")).users), set((await _call(client, "RoleList")).roles)
+    users, roles = (
+        set((await client.call_auth("UserList")).users),
+        set((await client.call_auth("RoleList")).roles),
+    )
     records = {
         role.removeprefix(RECORD): {
             (it.key, it.range_end): Permission.Type.Name(it.permType).lower()
-            for it in (await _call(client, "RoleGet", role=role)).perm
+            for it in (await client.call_auth("RoleGet", role=role)).perm
         }
         for role in sorted(roles)
         if role.startswith(RECORD)
@@ -54,15 +55,15 @@ async def read_accounts(client: Administration, declared: Sequence[User]) -> Acc
     for role in sorted(role for role in roles if role.startswith(GRANTING)):
         # No declaration matches this, so each is either granted again or revoked.
         attempted = {
-            (it.key, it.range_end): "unknown" for it in (await _call(client, "RoleGet", role=role)).perm
+            (it.key, it.range_end): "unknown" for it in (await client.call_auth("RoleGet", role=role)).perm
         }
         records.setdefault(role.removeprefix(GRANTING), {}).update(attempted)
     roles_of = {
-        user.name: list((await _call(client, "UserGet", name=user.name)).roles)
+        user.name: list((await client.call_auth("UserGet", name=user.name)).roles)
         for user in declared
         if user.name in users and user.name not in records
     }
-    return Accounts((await _call(client, "AuthStatus")).enabled, users, roles, records, roles_of)
+    return Accounts((await client.call_auth("AuthStatus")).enabled, users, roles, records, roles_of)
 
 
 async def reconcile_users(
@@ -85,10 +86,10 @@ async def reconcile_users(
                 await _make(client, change, found)
                 report(change.text_when_done)
             if not found.is_enabled:
-                await _call(client, "AuthEnable")
+                await _change(client, "AuthEnable")
                 report("enabled authentication")
             if not found.is_enabled or UNFINISHED + ROOT in found.roles:
-                await _call(client, "RoleDelete", role=UNFINISHED + ROOT)
+                await _change(client, "RoleDelete", role=UNFINISHED + ROOT)
             return
         except KeyValueError as error:
             if isinstance(error, InvalidRequest) or trio.current_time() >= deadline:
@@ -104,7 +105,7 @@ def as_messages(permissions: Permissions) -> list[Permission]:
 
 
 async def _prepare_root(client: Administration, found: Accounts, report: Callable[[str], None]) -> None:
-    await _call(client, "RoleAdd", name=UNFINISHED + ROOT)
+    await _change(client, "RoleAdd", name=UNFINISHED + ROOT)
     await _add(client, User(ROOT, is_admin=True))
     if ROOT not in found.users:
         report(f"created the user {ROOT}")
@@ -113,64 +114,83 @@ async def _prepare_root(client: Administration, found: Accounts, report: Callabl
 async def _make(client: Administration, change: Change, found: Accounts) -> None:
     user, name = change.user, change.user.name
     before = found.records.get(name, {})
-    gained = {keys: it for keys, it in user.permissions.items() if before.get(keys) != it}
-    if change.action is Action.ADOPT:
-        gained = {}
     if change.action is Action.DELETE:
-        await _call(client, "UserDelete", name=name)
-        if name in found.roles and not await _is_held(client, name):
-            await _call(client, "RoleDelete", role=name)
-        await _call(client, "RoleDelete", role=RECORD + name)
+        await _delete(client, name, found)
+    elif change.action is Action.ADOPT:
+        await _record(client, user, before)
     else:
-        if change.action is Action.CREATE:
-            await _call(client, "RoleAdd", name=UNFINISHED + name)
-        if gained:
-            await _call(client, "RoleAdd", name=GRANTING + name)
-            await _update(client, GRANTING + name, {}, gained)
-        if change.action is Action.CREATE:
-            await _add(client, user)
-        elif change.action is Action.UPDATE and name in found.users and (user.is_admin or AS_ADMIN in before):
-            await _add(client, user)  # it was of the other kind
-            if not user.is_admin:
-                await _call(client, "UserRevokeRole", name=name, role=ROOT)
-        # A role that somebody has deleted stays deleted.
-        if change.action is not Action.ADOPT and name in found.roles:
-            await _update(client, name, before, user.permissions)
-        await _call(client, "RoleAdd", name=RECORD + name)
-        await _update(client, RECORD + name, before, user.record)
-    if gained or GRANTING + name in found.roles:
-        await _call(client, "RoleDelete", role=GRANTING + name)
-    if change.action is Action.CREATE or UNFINISHED + name in found.roles:
-        await _call(client, "RoleDelete", role=UNFINISHED + name)
+        await _grant(client, change, before, found)
+    for marker in (GRANTING + name, UNFINISHED + name):
+        if marker in found.roles:  # of an interrupted run
+            await _change(client, "RoleDelete", role=marker)
+
+
+async def _delete(client: Administration, name: str, found: Accounts) -> None:
+    await _change(client, "UserDelete", name=name)
+    if name in found.roles and not await _is_held(client, name):
+        await _change(client, "RoleDelete", role=name)
+    await _change(client, "RoleDelete", role=RECORD + name)
+
+
+async def _grant(client: Administration, change: Change, before: Permissions, found: Accounts) -> None:
+    """Create or update a user. Meanwhile, roles mark what an interruption could leave half done."""
+    user, name, is_new = change.user, change.user.name, change.action is Action.CREATE
+    if is_new:
+        await _change(client, "RoleAdd", name=UNFINISHED + name)
+    if gained := _gained(before, user.permissions):
+        await _change(client, "RoleAdd", name=GRANTING + name)
+        await _update(client, GRANTING + name, {}, gained)
+    if is_new:
+        await _add(client, user)
+    elif name in found.users and (user.is_admin or AS_ADMIN in before):
+        await _add(client, user)  # it was of the other kind
+        if not user.is_admin:
+            await _change(client, "UserRevokeRole", name=name, role=ROOT)
+    if name in found.roles:  # one that somebody has deleted stays deleted
+        await _update(client, name, before, user.permissions)
+    await _record(client, user, before)
+    if gained:
+        await _change(client, "RoleDelete", role=GRANTING + name)
+    if is_new:
+        await _change(client, "RoleDelete", role=UNFINISHED + name)
+
+
+async def _record(client: Administration, user: User, before: Permissions) -> None:
+    await _change(client, "RoleAdd", name=RECORD + user.name)
+    await _update(client, RECORD + user.name, before, user.record)
 
 
 async def _add(client: Administration, user: User) -> None:
-    await _call(client, "RoleAdd", name=user.role)
+    await _change(client, "RoleAdd", name=user.role)
     await _update(client, user.role, {}, user.permissions)
     options = {"no_password": not user.password}
-    await _call(client, "UserAdd", name=user.name, password=user.password, options=options)
-    await _call(client, "UserGrantRole", user=user.name, role=user.role)
+    await _change(client, "UserAdd", name=user.name, password=user.password, options=options)
+    await _change(client, "UserGrantRole", user=user.name, role=user.role)
 
 
 async def _update(client: Administration, role: str, before: Permissions, after: Permissions) -> None:
     """Grant first, so that a narrowed prefix stays accessible throughout."""
-    for permission in as_messages({keys: it for keys, it in after.items() if before.get(keys) != it}):
-        await _call(client, "RoleGrantPermission", name=role, perm=permission)
+    for permission in as_messages(_gained(before, after)):
+        await _change(client, "RoleGrantPermission", name=role, perm=permission)
     for key, end in sorted(before.keys() - after.keys()):
-        await _call(client, "RoleRevokePermission", role=role, key=key, range_end=end)
+        await _change(client, "RoleRevokePermission", role=role, key=key, range_end=end)
+
+
+def _gained(before: Permissions, after: Permissions) -> Permissions:
+    return {keys: it for keys, it in after.items() if before.get(keys) != it}
 
 
 async def _is_held(client: Administration, role: str) -> bool:
-    for name in (await _call(client, "UserList")).users:
-        if role in (await _call(client, "UserGet", name=name)).roles:
+    for name in (await client.call_auth("UserList")).users:
+        if role in (await client.call_auth("UserGet", name=name)).roles:
             return True
     return False
 
 
-async def _call(client: Administration, method: str, **fields: object) -> Any:
+async def _change(client: Administration, method: str, **fields: object) -> None:
+    """Make a change, unless an earlier run has made it."""
     try:
-        return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
+        await client.call_auth(method, **fields)
     except KeyValueError as error:
         if not any(known.matches(error) for known in _ALREADY_SO.get(method, ())):
             raise
-        return None

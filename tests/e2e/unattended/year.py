@@ -10,7 +10,6 @@ from statistics import median
 import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
-from clientctl.cli.auth.enable import call
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
 from clientctl.tools.members.survey import survey
@@ -61,13 +60,13 @@ class Year:
     async def _set_up(self) -> None:
         """The operator's last commands."""
         await self._until_whole()
-        await call(self._operator, "RoleAdd", name="app")
+        await self._operator.call_auth("RoleAdd", name="app")
         permission = {"permType": "READWRITE", "key": b"app/", "range_end": b"app0"}
-        await call(self._operator, "RoleGrantPermission", name="app", perm=permission)
+        await self._operator.call_auth("RoleGrantPermission", name="app", perm=permission)
         for user in ("root", "app"):
-            await call(self._operator, "UserAdd", name=user, options={"no_password": True})
-            await call(self._operator, "UserGrantRole", user=user, role=user)
-        await call(self._operator, "AuthEnable")
+            await self._operator.call_auth("UserAdd", name=user, options={"no_password": True})
+            await self._operator.call_auth("UserGrantRole", user=user, role=user)
+        await self._operator.call_auth("AuthEnable")
         # An uploader exits if it finds no cluster at its start, and there is no systemd here to restart it.
         uploader = self._site.uploader
         uploader.start()

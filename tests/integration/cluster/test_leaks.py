@@ -16,7 +16,6 @@ from typing import NamedTuple
 import pytest
 import trio
 
-from clientctl.cli.auth.enable import call
 from clientctl.client import Client
 from clientctl.errors import KeyValueError, WaitTimeout
 from raftd.core.log import Log
@@ -146,8 +145,8 @@ async def json_connection(way, name):
 
 
 async def user(way, name):
-    await call(way.client, "UserAdd", name=name, options={"no_password": True})
-    await call(way.client, "UserDelete", name=name)
+    await way.client.call_auth("UserAdd", name=name, options={"no_password": True})
+    await way.client.call_auth("UserDelete", name=name)
 
 
 async def token(way, name):
@@ -223,9 +222,9 @@ def small_caches(monkeypatch):
 async def enable_users(members):
     """Return the credentials of root."""
     async with Client([members.all[0].address], timeout=BOUND_S) as admin:
-        await call(admin, "UserAdd", name="root", password=PASSWORD)
-        await call(admin, "UserGrantRole", user="root", role="root")
-        await call(admin, "AuthEnable")
+        await admin.call_auth("UserAdd", name="root", password=PASSWORD)
+        await admin.call_auth("UserGrantRole", user="root", role="root")
+        await admin.call_auth("AuthEnable")
     return {"user": "root", "password": PASSWORD}
 
 

@@ -15,7 +15,7 @@ from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S
 
-call = reconciliation._call
+change = reconciliation._change
 
 
 def user(name, **access_by_prefix):
@@ -35,19 +35,19 @@ def endpoint():
 async def root(endpoint):
     """A client of a node without authentication, whose only user is root."""
     async with Client(endpoint, timeout=BOUND_S) as anybody:
-        await call(anybody, "UserAdd", name="root", password="secret")
+        await change(anybody, "UserAdd", name="root", password="secret")
     async with Client(endpoint, timeout=BOUND_S, user="root", password="secret") as client:
         yield client
         await empty(client)
-        await call(client, "UserDelete", name="root")
+        await change(client, "UserDelete", name="root")
 
 
 async def empty(client):
-    await call(client, "AuthDisable")
-    for name in set((await call(client, "UserList")).users) - {"root"}:
-        await call(client, "UserDelete", name=name)
-    for role in (await call(client, "RoleList")).roles:
-        await call(client, "RoleDelete", role=role)
+    await change(client, "AuthDisable")
+    for name in set((await client.call_auth("UserList")).users) - {"root"}:
+        await change(client, "UserDelete", name=name)
+    for role in (await client.call_auth("RoleList")).roles:
+        await change(client, "RoleDelete", role=role)
 
 
 async def declare(client, *users, **options):
@@ -59,20 +59,20 @@ async def declare(client, *users, **options):
 async def access(client):
     """Return what each user but root may do."""
     found = {}
-    for name in set((await call(client, "UserList")).users) - {"root"}:
+    for name in set((await client.call_auth("UserList")).users) - {"root"}:
         found[name] = set()
-        for role in (await call(client, "UserGet", name=name)).roles:
-            permissions = [] if role == "root" else (await call(client, "RoleGet", role=role)).perm
+        for role in (await client.call_auth("UserGet", name=name)).roles:
+            permissions = [] if role == "root" else (await client.call_auth("RoleGet", role=role)).perm
             found[name] |= {"root"} if role == "root" else set()
             found[name] |= {f"{it.Type.Name(it.permType).lower()} {it.key.decode()}" for it in permissions}
     return found
 
 
 async def by_hand(client, name, role, prefix):
-    await call(client, "RoleAdd", name=role)
+    await change(client, "RoleAdd", name=role)
     await reconciliation._update(client, role, {}, {below(prefix): "read"})
-    await call(client, "UserAdd", name=name, options={"no_password": True})
-    await call(client, "UserGrantRole", user=name, role=role)
+    await change(client, "UserAdd", name=name, options={"no_password": True})
+    await change(client, "UserGrantRole", user=name, role=role)
 
 
 async def test_each_gets_its_user_once(root):
@@ -107,20 +107,20 @@ async def test_only_what_the_declaration_has_lost_is_withdrawn(root):
 )
 async def test_a_user_that_was_locked_out_stays_so(root, method, fields, has_record):
     await declare(root, APP)
-    await call(root, method, **fields)
+    await change(root, method, **fields)
     if not has_record:
-        await call(root, "RoleDelete", role="declared/app")
+        await change(root, "RoleDelete", role="declared/app")
     await declare(root, APP, ALICE)
     assert await access(root) == {"app": set(), "alice": {"root"}}
 
 
 async def test_a_deleted_user_returns_only_by_the_advice(root):
     await declare(root, APP)
-    await call(root, "UserDelete", name="app")
+    await change(root, "UserDelete", name="app")
     assert await declare(root, APP) == []
     (advice,) = deleted_by_hand([APP], await read_accounts(root, [APP]))
     assert advice.endswith("`clientctl role delete declared/app`")
-    await call(root, "RoleDelete", role="declared/app")
+    await change(root, "RoleDelete", role="declared/app")
     await declare(root, APP)
     assert await access(root) == {"app": {"readwrite app/"}}
 
@@ -158,19 +158,21 @@ async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatc
             changes = itertools.count()
 
             async def interrupted(client, method, changes=changes, last=last, **fields):
-                if not method.endswith(("List", "Get", "Status")) and next(changes) == last:
+                if next(changes) == last:
                     raise Interrupted
-                return await call(client, method, **fields)
+                await change(client, method, **fields)
 
             with monkeypatch.context() as patch, suppress(Interrupted):
-                patch.setattr(reconciliation, "_call", interrupted)
+                patch.setattr(reconciliation, "_change", interrupted)
                 await declare(root, *declared)
             is_complete &= next(changes) <= last
             found = await read_accounts(root, declared)
             assert found.is_enabled or found.was_never_enabled or last == 0
             await declare(root, *declared)
             assert await access(root) == result, last
-            assert not [role for role in (await call(root, "RoleList")).roles if role.startswith("creating/")]
+            assert not [
+                role for role in (await root.call_auth("RoleList")).roles if role.startswith("creating/")
+            ]
         if is_complete:
             break
         await empty(root)
@@ -179,15 +181,14 @@ async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatc
 
 async def test_a_rollback_withdraws_what_an_interrupted_run_has_granted(root, monkeypatch):
     async def interrupted(client, method, **fields):
-        reply = await call(client, method, **fields)
+        await change(client, method, **fields)
         if (method, fields.get("name")) == ("RoleGrantPermission", "app"):
             raise Interrupted
-        return reply
 
     for earlier in ([], [APP]):
         await declare(root, *earlier)
         with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012 (it patches)
-            patch.setattr(reconciliation, "_call", interrupted)
+            patch.setattr(reconciliation, "_change", interrupted)
             await declare(root, user("app", secret="read", app="readwrite"))
         await declare(root, APP)
         assert await access(root) == {"app": {"readwrite app/"}}
@@ -220,7 +221,7 @@ async def test_the_charts_command(root, endpoint, monkeypatch):
 
 async def test_the_charts_command_names_a_user_that_stays_deleted(root, endpoint, capfd):
     await declare(root, User("ann"))
-    await call(root, "UserDelete", name="ann")
+    await change(root, "UserDelete", name="ann")
     users = json.dumps([{"name": "ann", "permissions": [], "passwordVariable": ""}])
     arguments = [f"--endpoints={endpoint}", f"--timeout={BOUND_S}", "user", "declare", users]
     assert await trio.to_thread.run_sync(run, [*arguments, "--user=root:secret"]) == 0

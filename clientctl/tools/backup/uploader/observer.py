@@ -1,18 +1,14 @@
 """Polls what no watch reports: leases, members, users and roles."""
 
 import zlib
-from typing import Any, Final
+from typing import Any
 
 import trio
-from google.protobuf.message import Message
 
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.tools.backup.config import LEASE_LOOKUPS_IN_FLIGHT, LEASE_LOOKUPS_S
 from raftd.shared import errors
-from raftd.shared.pb import auth_pb2
-
-_AUTH: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
 
 
 async def read_leases(client: Client, known: dict[int, int]) -> dict[int, int]:
@@ -45,21 +41,21 @@ async def read_members(client: Client) -> str:
 async def read_auth(client: Client) -> int:
     """Return a positive number that changes whenever users or roles do."""
 
-    async def call(method: str, request: Message) -> Any:
-        reply = await client.call_once(_AUTH[method], request)
+    async def call(method: str, **fields: object) -> Any:
+        reply = await client.call_auth(method, **fields)
         reply.ClearField("header")
         return reply
 
     try:
-        status = await call("AuthStatus", auth_pb2.AuthStatusRequest())
+        status = await call("AuthStatus")
         return int(1 + 2 * status.authRevision + status.enabled)
     except InvalidRequest as refused:
         if refused.code != errors.UNIMPLEMENTED:
             raise
     # etcd 3.4 does not tell its auth revision. Its listings show every change but that of a password.
-    users = await call("UserList", auth_pb2.AuthUserListRequest())
-    roles = await call("RoleList", auth_pb2.AuthRoleListRequest())
+    users = await call("UserList")
+    roles = await call("RoleList")
     replies = [users, roles]
-    replies += [await call("UserGet", auth_pb2.AuthUserGetRequest(name=name)) for name in users.users]
-    replies += [await call("RoleGet", auth_pb2.AuthRoleGetRequest(role=name)) for name in roles.roles]
+    replies += [await call("UserGet", name=name) for name in users.users]
+    replies += [await call("RoleGet", role=name) for name in roles.roles]
     return 1 + zlib.crc32(b"\0".join(reply.SerializeToString() for reply in replies))
