@@ -13,7 +13,7 @@ from clientctl.cli.admin.remedies import place_beside
 from clientctl.errors import NotDone
 from clientctl.tools.machines.system_python import inspection
 from clientctl.tools.machines.system_python.inspection import lost_python
-from clientctl.tools.machines.verify.doctor import examine
+from clientctl.tools.machines.verify.doctor import _of_units, examine
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared import errors
@@ -59,6 +59,18 @@ def test_a_python_that_has_gone_or_changed_is_named(tmp_path, present, lost):
         (tmp_path / "bin/python").write_text(f"#!/bin/sh\necho Python {present}")
         (tmp_path / "bin/python").chmod(0o755)
     assert lost_python(tmp_path) == lost
+
+
+@pytest.mark.parametrize(
+    ("state", "doing"), [("active", ["runs"]), ("activating", ["keeps restarting"]), ("failed", [])]
+)
+def test_a_lone_proxyd_beside_nginx_is_noticed(monkeypatch, state, doing):
+    def state_of(unit):
+        return {"state": state if unit == "proxyd" else "active", "is_enabled": True, "last_words": ""}
+
+    monkeypatch.setattr(inspection, "state_of", state_of)
+    problems = _of_units("p1", inspection.states_of(["raftd-nginx", "proxyd@5401"]))
+    assert [str(it).partition("a lone proxyd ")[2].partition(",")[0] for it in problems] == doing
 
 
 def test_the_only_remedy_for_expired_certificates_is_their_renewal():

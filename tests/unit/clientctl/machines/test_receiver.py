@@ -229,6 +229,18 @@ def test_the_proxyd_behind_nginx_follow_the_machines_own_settings(made, tmp_path
     assert deliver("--nginx=0") == list(etc.parent.rglob("*nginx*")) == []
 
 
+@pytest.mark.parametrize("state", ["is_running", "is_starting", "is_enabled"])
+def test_a_lone_proxyd_beside_nginx_is_stopped(made, tmp_path, monkeypatch, state):
+    calls = []
+    monkeypatch.setattr(receiver.Systemd, "control", lambda _self, *words: calls.append(words) or "")
+    monkeypatch.setattr(receiver.Systemd, state, lambda _self, unit: unit == "proxyd")
+    assert run(["setup", f"--dir={made}", "--nginx", "--backup="]) == 0
+    machine = receiver.Receiver(receiver.read_folder(made / "p1"), str(tmp_path / "machine"))
+    machine.install(updates=True)
+    machine.start()
+    assert ("disable", "--now", "proxyd") in calls
+
+
 @pytest.mark.parametrize(("before", "after", "failing"), [(0, 2, "raftd-nginx"), (2, 0, "proxyd")])
 def test_all_that_served_returns_if_turning_nginx_on_or_off_fails(
     made, tmp_path, monkeypatch, before, after, failing
