@@ -30,7 +30,7 @@ NEXT_VERSION = f"{VERSION}.1"
 """That of `Images.next`."""
 EARLIER = "7c876be1"
 """A checkout whose `setup` wrote no description."""
-FIRST_VERSION = "0.1.0"
+LAST_VERSION = "0.2.0"
 PYTHON = Path("/usr/bin/python3")
 """The host's own builds the layers, because earlier releases may not support the one that runs the tests."""
 INSTALL = """

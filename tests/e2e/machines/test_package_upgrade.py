@@ -6,23 +6,23 @@ import json
 import pytest
 
 from tests.e2e.machines import WITH_PACKAGE
-from tests.e2e.machines.images import FIRST_VERSION, VERSION
+from tests.e2e.machines.images import LAST_VERSION, VERSION
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import NODES
 from tests.e2e.machines.site import FIVE, INSTALL, Site
-from tests.support.programs import FIRST
+from tests.support.programs import LAST
 
 pytestmark = WITH_PACKAGE
 
 _, SETUP, *_ = INSTALL["Five machines"]
-INSTALL_FIRST = f"apt-get install --yes --allow-downgrades /checkout/{FIRST}/raftd_*.deb"
+INSTALL_LAST = f"apt-get install --yes --allow-downgrades /checkout/{LAST}/raftd_*.deb"
 INSTALL_PRESENT = "apt-get install --yes /checkout/raftd_*.deb"
 RESTART = "/opt/raftd/venv/share/raftd/rolling-restart.sh && systemctl try-restart raftd-backup"
 
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images, images.packaged(), images.package_of(FIRST), installer=INSTALL_FIRST)
+    made = Site(fleet, images, images.packaged(), images.package_of(LAST), installer=INSTALL_LAST)
     made.launch(FIVE)
     made.pause_daily_renewal()
     made.trust_host_keys()
@@ -54,12 +54,12 @@ def test_the_upgrade(site):
     for machine in site.machines.values():
         machine.run("sh", "-c", INSTALL_PRESENT)
     reports = [site.laptop.attempt("clientctl doctor").stdout for _ in restart_in_turn(site, VERSION)]
-    assert [(VERSION in it, FIRST_VERSION in it) for it in reports] == [*[(True, True)] * 3, (True, False)]
+    assert [(VERSION in it, LAST_VERSION in it) for it in reports] == [*[(True, True)] * 3, (True, False)]
     site.check_that_all_is_well()
 
 
 def test_the_rollback(site):
     for machine in site.machines.values():
-        machine.run("sh", "-c", INSTALL_FIRST)
-    assert sorted(restart_in_turn(site, FIRST_VERSION)) == [*NODES, "p1"]
+        machine.run("sh", "-c", INSTALL_LAST)
+    assert sorted(restart_in_turn(site, LAST_VERSION)) == [*NODES, "p1"]
     site.check_that_all_is_well()

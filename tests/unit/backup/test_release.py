@@ -36,6 +36,7 @@ def unpacked(tmp_path, release):
         "815443fa",
         "d6846621",
         "4172837c",
+        "c6501ba4",
     ],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
@@ -53,7 +54,8 @@ def test_it_is_restored(backup, revision):
 
 
 @pytest.mark.parametrize(
-    "release", ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621", "4172837c"]
+    "release",
+    ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621", "4172837c", "c6501ba4"],
 )
 async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
     (old,) = backup.repository.timelines()
@@ -66,9 +68,9 @@ async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
     assert [timeline.origin for timeline in backup.repository.timelines()] == [old.id.cluster_id] * 2
 
 
-@pytest.mark.parametrize("release", ["4172837c"])
-def test_its_default_size_limit_is_kept(backup):
-    assert Volume(backup.storage).read_record() == (36_963_571_712, 16_126, 0)
+@pytest.mark.parametrize(("release", "limit"), [("4172837c", 36_963_571_712), ("c6501ba4", 38_560_251_904)])
+def test_its_default_size_limit_is_kept(backup, limit):
+    assert Volume(backup.storage).read_record() == (limit, 16_126, 0)
 
 
 @pytest.mark.parametrize("release", ["7c876be1"])

@@ -186,9 +186,12 @@ def test_the_data_of_one_node_is_evidence_of_authentication(recorded, directory,
     assert adoption.with_evidence_of_auth(seen).last_seen.requires_auth == requires_auth
 
 
-def test_the_record_of_an_earlier_release_is_read():
+def test_the_records_of_earlier_releases_are_read():
     text = (TESTS / "releases/d6846621-last-seen.json").read_text()
     assert LastSeen.of_texts([text]) == LastSeen(True, [0x9F8405433283BA7B, 0x2108094220ED5C71])
+    text = (TESTS / "releases/c6501ba4-last-seen.json").read_text()
+    backup = {"url": "/var/lib/raftd-backup", "max-size": "20GiB", "keep": "48h", "keep-daily": "30"}
+    assert LastSeen.of_texts([text]) == LastSeen(True, [0xE440EC6CE74B062E] * 2, backup)
 
 
 def test_an_admins_namesake_in_foreign_data_gains_nothing(file):
