@@ -65,7 +65,6 @@ RESTORED_KEY: Final = b"restored"
 _COMPACTION_KEYS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
 _DATA_BUCKETS: Final = (b"key", b"lease", b"auth", b"authUsers", b"authRoles")
 _READ_BYTES: Final = 1 << 20
-_DIGEST_BYTES: Final = 32
 _REVISION_BYTES: Final = 17
 _NO_SUB: Final = b"_" + bytes(8)
 _is_revision: Final = re.compile(rb".{8}_.{8}t?", re.DOTALL).fullmatch

@@ -1,6 +1,5 @@
-"""Writes to the tables while there is no `Writer`: restoring a backup, beginning a new lineage, migrating
-data of an earlier release, and emptying the change buffer. All functions may raise
-`StoreRefused`, `DiskFull` or `Fenced`."""
+"""Writes to the tables while there is no `Writer`: restoring a backup, beginning a new lineage, and migrating
+data of an earlier release. All functions may raise `StoreRefused`, `DiskFull` or `Fenced`."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

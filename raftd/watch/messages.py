@@ -3,8 +3,9 @@ fields are encoded around it by hand."""
 
 from typing import Final
 
+from raftd.shared.encoding.protobuf_wire import varint
 from raftd.shared.http2.chunks import Chunks, Serialized, pieces_of
-from raftd.shared.session.fast_codec import header_only, varint
+from raftd.shared.session.fast_codec import header_only
 
 _WATCH_ID_TAG: Final = b"\x10"
 _FRAGMENT: Final = b"\x38\x01"

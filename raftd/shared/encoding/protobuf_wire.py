@@ -23,32 +23,6 @@ def encoded(fields: Iterable[tuple[int, int | bytes]]) -> bytes:
     return b"".join(parts)
 
 
-def fields_of(message: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yield (field number, value) for each field of a serialized message. Varints are ints, all else is
-    bytes.
-
-    Raises ValueError if the message is malformed.
-    """
-    at = 0
-    while at < len(message):
-        tag, at = read_varint(message, at)
-        number, wire_type = tag >> 3, tag & 7
-        if wire_type == _VARINT:
-            value, at = read_varint(message, at)
-            yield number, value
-            continue
-        if wire_type == _BYTES:
-            size, at = read_varint(message, at)
-        elif wire_type in _FIXED_SIZES:
-            size = _FIXED_SIZES[wire_type]
-        else:
-            raise ValueError(f"wire type {wire_type}")
-        if at + size > len(message):
-            raise ValueError("the message ends within a field")
-        yield number, message[at : at + size]
-        at += size
-
-
 class Span(NamedTuple):
     """Consecutive occurrences of one field in a serialized message. `value_start` is that of the first."""
 

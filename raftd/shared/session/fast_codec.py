@@ -11,8 +11,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftd.shared.encoding.protobuf_wire import read_varint
-from raftd.shared.encoding.protobuf_wire import varint as varint  # its old import path too
+from raftd.shared.encoding.protobuf_wire import read_varint, varint
 from raftd.shared.pb import rpc_pb2
 
 _HEADER_TAG: Final = b"\x0a"  # field 1, length-delimited: `header` of every etcd response

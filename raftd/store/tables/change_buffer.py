@@ -9,10 +9,8 @@ the more rows have gathered for each page when the sweep reaches it.
 Buffered rows are flushed like all others: they are durable, and every reader sees them, from a copy in memory
 (`raftd.store.tables.buffered_rows`). Only the table checksums and blocks leave them out.
 
-Earlier releases refuse tables whose buffer has rows. So it is emptied for a snapshot, and when a node stops.
-
 The price is about 12 MB for each such table, five flushes per second while any rows are left, and a merge of
-all before a stop or a follower's snapshot.
+all before a defragmentation or a follower's snapshot.
 """
 
 import math
