@@ -70,6 +70,21 @@ def test_a_killed_uploaders_mark_counts_only_where_locks_cannot_tell(tmp_path, m
     second.leave()
 
 
+def test_an_uploader_that_was_alone_notices_the_next_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "major", lambda device: 1)
+    storage = Directory(tmp_path / "backup")
+    first, second = (Presence(Repository(storage), Volume(storage)) for _ in range(2))
+    first.confirm(TIMELINE, 1, 1)
+    assert not first.others_on(TIMELINE)
+    second.confirm(TIMELINE, 1, 1)
+    assert first.others_on(TIMELINE)
+    first.leave()
+    second.leave()
+    later = Volume(storage)
+    assert later.is_alone()
+    later.leave()
+
+
 def test_another_programs_lock_holds_no_uploader_up(tmp_path):
     volume, descriptor = Volume(Directory(tmp_path)), os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(descriptor, fcntl.LOCK_EX)

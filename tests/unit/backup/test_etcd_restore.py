@@ -117,23 +117,6 @@ def test_a_restore_in_etcds_default_directory_is_not_overlooked(tmp_path, snapsh
     refuse_overlooked_restore(NodeConfiguration(data_dir=tmp_path / "default.etcd"))
 
 
-def test_a_node_does_not_start_empty_beside_the_data_of_an_etcd(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / "default.etcd/member/snap").mkdir(parents=True)
-    (tmp_path / "default.etcd/member/snap/db").touch()
-    with pytest.raises(StoreRefused, match=r"data of an etcd: .* --data-dir default\.raftd to start empty"):
-        refuse_overlooked_restore(NodeConfiguration())
-    for meant in (
-        {"data_dir": tmp_path / "new"},
-        {"restore": "etcd.db"},
-        {"initial_cluster_state": "existing"},
-    ):
-        refuse_overlooked_restore(NodeConfiguration(**meant))
-    (tmp_path / "default.raftd").mkdir()
-    (tmp_path / "default.raftd/log.mdb").touch()
-    refuse_overlooked_restore(NodeConfiguration())
-
-
 async def test_the_members_start_with_the_restored_data_once(tmp_path, snapshot):
     async with serving(tmp_path, 2, started=0) as members:
         for member in members.all:  # the files differ, by the member's name

@@ -3,15 +3,19 @@
 import itertools
 import json
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from clientctl import Client
+from clientctl.errors import NotDone
 from clientctl.main import run
+from clientctl.tools.members.steps import Blocked
 from clientctl.tools.users import reconciliation
 from clientctl.tools.users.changes import Accounts, User, below, changes_for, deleted_by_hand
 from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
+from raftd.shared import errors
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S
 
@@ -94,6 +98,26 @@ async def test_only_what_the_declaration_has_lost_is_withdrawn(root):
         "app": {"read b/", "read c/", "write d/", "read own/"},
         "ann": {"read a/", "read ann/"},
     }
+
+
+async def test_whoever_leaves_leaves_no_role_and_returns_as_a_new_user(root):
+    await declare(root, user("app", old="read"))
+    await declare(root)
+    assert (await root.call_auth("RoleList")).roles == ["root"]
+    await declare(root, APP)
+    assert await access(root) == {"app": {"readwrite app/"}}
+
+
+async def test_a_refusal_ends_the_run_at_once(root):
+    with pytest.raises(Blocked, match=r"cannot change the users: .*name is empty"):
+        await declare(root, User(""))
+
+
+async def test_an_outage_is_waited_out_until_the_timeout(autojump_clock):
+    client = AsyncMock(**{"call_auth.side_effect": NotDone(*errors.NO_LEADER)})
+    with pytest.raises(Blocked, match="no leader"):
+        await declare(client, APP)
+    assert BOUND_S <= trio.current_time() < 2 * BOUND_S
 
 
 @pytest.mark.parametrize("has_record", [True, False])

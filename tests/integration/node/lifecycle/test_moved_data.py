@@ -1,4 +1,4 @@
-"""The configuration file names another data directory than a flag or a variable does."""
+"""A node's data is in another directory than the one that it is given."""
 
 from contextlib import nullcontext
 
@@ -6,6 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftd.lifecycle.moved_data import refuse_overlooked_data
+from raftd.lifecycle.restored_cluster import refuse_overlooked_restore
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import load
 from raftd.store import StoreRefused
@@ -41,3 +42,20 @@ def test_a_node_does_not_start_empty_beside_its_data(tmp_path, monkeypatch, sour
     with capture_logs() as lines, nullcontext() if starts else pytest.raises(StoreRefused, match=outcome):
         refuse_overlooked_data(configuration)
     assert ("in n1.toml" in str(lines)) == (outcome != "silence")
+
+
+def test_a_node_does_not_start_empty_beside_the_data_of_an_etcd(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "default.etcd/member/snap").mkdir(parents=True)
+    (tmp_path / "default.etcd/member/snap/db").touch()
+    with pytest.raises(StoreRefused, match=r"data of an etcd: .* --data-dir default\.raftd to start empty"):
+        refuse_overlooked_restore(NodeConfiguration())
+    for meant in (
+        {"data_dir": tmp_path / "new"},
+        {"restore": "etcd.db"},
+        {"initial_cluster_state": "existing"},
+    ):
+        refuse_overlooked_restore(NodeConfiguration(**meant))
+    (tmp_path / "default.raftd").mkdir()
+    (tmp_path / "default.raftd/log.mdb").touch()
+    refuse_overlooked_restore(NodeConfiguration())

@@ -248,6 +248,27 @@ def test_a_rival_write_is_replaced_only_with_overwrite(clientctl, monkeypatch, k
     assert values(clientctl)["b"] == value
 
 
+def test_an_import_gives_way_to_a_rival_that_never_stops(clientctl, monkeypatch):
+    def rival(puts, can_run):
+        unary("Put", rpc.PutRequest(key=b"a", value=b"rival"))
+
+    monkeypatch.setattr(loading, "IMPORT_ATTEMPTS_MAX", 3)
+    unary = intercept(clientctl, monkeypatch, rival)
+    assert clientctl("import", "-", "--overwrite", stdin=lines(a="1"))[0] == 3
+    assert "another program keeps writing it" in clientctl.stderr
+
+
+def test_an_import_ends_in_an_outage_that_lasts(clientctl, monkeypatch):
+    def fail(puts, can_run):
+        if can_run:
+            raise Status(errors.UNAVAILABLE, "the connection was lost")
+
+    monkeypatch.setattr(loading, "IMPORT_RETRY_S", 0)
+    intercept(clientctl, monkeypatch, fail)
+    assert clientctl("import", "-", stdin=lines(a="1"))[0] != 0
+    assert "the connection was lost" in clientctl.stderr
+
+
 def test_lower_limits_and_lost_replies_fail_nothing(clientctl, monkeypatch):
     unary, calls = clientctl.node.unary, iter(range(10_000))
 

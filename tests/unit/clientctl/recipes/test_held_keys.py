@@ -22,6 +22,7 @@ class Holders:
 
     def __init__(self, nursery):
         self.keys, self.lost_at, self.calls = {}, {}, 0
+        self.released = set()
         self.refusal = lambda request: None
         self._nursery = nursery
         outages = Outages(lambda: True, LeaseLimits(), cluster_failures())
@@ -32,8 +33,9 @@ class Holders:
         self._nursery.start_soon(self._hold, key, seconds)
 
     async def _hold(self, key, seconds):
+        lease = SimpleNamespace(ttl=TTL_S, has_ended=False)
         try:
-            with self._held.guard(HeldKey(is_held(key, 1), SimpleNamespace(ttl=TTL_S, has_ended=False))):
+            with self._held.guard(HeldKey(is_held(key, 1), lease, lambda: key in self.released)):
                 await trio.sleep(seconds)
         except LeaseLost:
             self.lost_at[key] = trio.current_time()
@@ -68,6 +70,26 @@ async def test_only_the_deleted_key_is_lost_within_a_third_of_the_ttl(
     holders.keys |= {b"key": 2} if is_recreated else {}
     await trio.sleep(TTL_S / 3)
     assert list(holders.lost_at) == [b"key"]
+
+
+async def test_a_hold_after_a_pause_is_checked_too(autojump_clock, holders):
+    holders.start(b"first", 1)
+    await trio.sleep(TTL_S)
+    holders.start(b"key")
+    del holders.keys[b"key"]
+    await trio.sleep(TTL_S)
+    assert list(holders.lost_at) == [b"key"]
+
+
+async def test_a_release_that_overtakes_a_check_is_no_loss(autojump_clock, holders):
+    def release(_request):
+        holders.released.add(b"key")
+        holders.keys.clear()
+
+    holders.refusal = release
+    holders.start(b"key")
+    await trio.sleep(TTL_S)
+    assert (holders.lost_at, holders.calls) == ({}, 1)
 
 
 async def test_short_holds_cost_no_call(autojump_clock, holders):

@@ -2,6 +2,7 @@
 
 import itertools
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -181,3 +182,19 @@ async def test_a_refused_renewal_ends_the_mirror_with_that_error(source, copies,
     copies.lease_keep_alive = refuse
     with pytest.raises(InvalidRequest, match="denied"):
         await Mirror(source, copies).run()
+
+
+async def test_a_refused_write_ends_the_mirror_with_that_error(source, copies, autojump_clock):
+    async def refuse(request):
+        raise InvalidRequest(errors.PERMISSION_DENIED, "denied")
+
+    copies.execute_txn = refuse
+    with trio.fail_after(TTL_S), pytest.raises(InvalidRequest, match="denied"):
+        await Mirror(source, copies).run()
+
+
+async def test_a_copy_is_renewed_a_few_times_in_its_ttl(source, copies, autojump_clock):
+    copies.lease_keep_alive = AsyncMock(side_effect=copies.lease_keep_alive)
+    async with mirroring(source, copies):
+        await trio.sleep(TTL_S)
+    assert 2 <= copies.lease_keep_alive.await_count <= 4
