@@ -90,7 +90,7 @@ async def test_a_lease_that_was_never_observed_keeps_its_key(client, backup):
         pass
     path, restored = backup.restore(revision)
     with SnapshotFile(path) as file:
-        assert file.leases() == restored.guessed_ttls == {9: config.DAY_S}
+        assert (file.leases(), restored.guessed_ttls) == ({9: config.ENDED_TTL_MIN_S}, {})
         assert KeyValue.FromString(file.last_row()[1]).lease == 9
 
 
