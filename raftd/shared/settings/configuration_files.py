@@ -52,10 +52,18 @@ def read_toml(file: Path) -> dict[str, Any]:
 def read_yaml(file: Path) -> dict[str, Any]:
     """Read a YAML file, omitting keys without a value, as found in etcd's sample. Raises
     ConfigurationError."""
+    import unicodedata
+
     import yaml  # most programs have no such file
 
     class Loader(yaml.SafeLoader):
-        pass
+        def scan_plain(self) -> yaml.ScalarToken:
+            """YAML would take an invisible character for a part of an unquoted key or value."""
+            line, token = self.line + 1, super().scan_plain()
+            if stray := next((it for it in token.value if not (it.isascii() or it.isprintable())), None):
+                what = f"{unicodedata.name(stray, 'character').lower()} (U+{ord(stray):04X})"
+                raise ConfigurationError(f"--config-file {file} has a {what} in line {line}; retype it")
+            return token
 
     def unquoted(loader: Loader, node: yaml.ScalarNode) -> Unquoted:
         return Unquoted(node.value, yaml.SafeLoader.yaml_constructors[node.tag](loader, node))
@@ -63,15 +71,8 @@ def read_yaml(file: Path) -> dict[str, Any]:
     for kind in ("bool", "int", "float", "timestamp"):
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", unquoted)
     Loader.add_implicit_resolver("tag:yaml.org,2002:float", _EXPONENT, list("0123456789"))
-    text = _text(file)
-    before, space, _ = text.partition("\N{NO-BREAK SPACE}")
-    if space:  # YAML would take it for a part of a key or a value
-        line = len(before.split("\n"))
-        raise ConfigurationError(
-            f"--config-file {file} has a no-break space (U+00A0) in line {line}; retype it"
-        )
     try:
-        found = yaml.load(text, Loader)
+        found = yaml.load(_text(file), Loader)
     except (yaml.YAMLError, *_PARSER_ERRORS) as error:
         raise ConfigurationError(f"--config-file {file} is not valid YAML: {_one_line(error)}") from None
     if not isinstance(found or {}, dict):

@@ -1,5 +1,5 @@
-"""Extracts the blocks of a PEM file as people save it: with comments, byte-order marks, CRLF or
-indentation, or concatenated from files that differ in these."""
+"""Extracts the blocks of a PEM file as people save it: with comments, byte-order marks, CRLF,
+indentation or no-break spaces, or concatenated from files that differ in these."""
 
 import codecs
 import re
@@ -44,6 +44,7 @@ def plain_pem(content: bytes, kind: bytes = b"") -> bytes:
 def _lines(content: bytes) -> Iterator[bytes]:
     if b"\0" in content:  # no block in a wider encoding would be found, not even a revocation list
         raise UnicodeError
+    plain = content.replace(codecs.BOM_UTF8, b"").replace("\N{NO-BREAK SPACE}".encode(), b" ")
     # An END line is followed by more if a file lacked its last newline.
-    separated = _END.sub(rb"\g<0>\n", content.replace(codecs.BOM_UTF8, b""))
+    separated = _END.sub(rb"\g<0>\n", plain)
     return filter(None, map(bytes.strip, separated.splitlines()))

@@ -269,11 +269,19 @@ def test_text_in_yaml_stays_as_it_is_written(tmp_path, name):
     assert (found.name, found.verify, found.election_timeout_ms) == (name, True, 1000)
 
 
+def test_comments_and_quotes_in_yaml_may_have_any_character(tmp_path):
+    file = tmp_path / "raftd.yaml"
+    file.write_text('#\u00a0a comment\nname: "n\u00a01" # \u200b\n')
+    assert demo("--data-dir", "d", "--config-file", str(file)).name == "n\u00a01"
+
+
 @pytest.mark.parametrize(
     ("name", "content", "cause"),
     [
         ("raftd.conf", "# a comment\nname: [n1", "is not valid YAML"),
         ("raftd.yaml", "verify: true\nname:\u00a0n1", "no-break space (U+00A0) in line 2"),
+        ("raftd.yaml", "verify: true\n\u00a0\nname: n1", "no-break space (U+00A0) in line 2"),
+        ("raftd.yaml", "name: n1\u200b", "zero width space (U+200B) in line 1"),
         ("raftd.toml", 'name\u00a0= "n1"', "line 1, column 5"),
     ],
 )

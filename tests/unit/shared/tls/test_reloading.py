@@ -29,6 +29,7 @@ AS_SAVED = {
     "CRLF": lambda pem: pem.replace(b"\n", b"\r\n"),
     "indented, with blank lines": lambda pem: b"  " + pem.replace(b"\n", b" \n\n  "),
     "no last newline": bytes.strip,
+    "no-break spaces": lambda pem: pem.replace(b"\n", "\N{NO-BREAK SPACE}\n".encode()),
 }
 DAMAGE = {
     "empty": lambda pem: b"",
@@ -41,7 +42,6 @@ DAMAGE = {
     "UTF-16": lambda pem: (COMMENT + pem.decode()).replace("\n", "\r\n").encode("utf-16"),
     "UTF-16 without a mark": lambda pem: pem.decode().encode("utf-16-be"),
     "UTF-16 appended to UTF-8": lambda pem: pem + pem.decode().encode("utf-16"),
-    "no-break spaces": lambda pem: pem.replace(b"\n", "\N{NO-BREAK SPACE}\n".encode()),
     "commented out": lambda pem: b"# " + pem.replace(b"\n", b"\n# "),
 }
 each_file = pytest.mark.parametrize("file", ["certificate", "key", "authorities", "revoked"])
