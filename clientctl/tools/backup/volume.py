@@ -3,7 +3,9 @@ space that a restore would need there. That last figure is an estimate, and is u
 
 import fcntl
 import os
+import sys
 from contextlib import suppress
+from struct import Struct
 from typing import Final
 
 from clientctl.tools.backup import config
@@ -18,6 +20,9 @@ from clientctl.tools.backup.storage.directory import Directory
 LIMIT_FILE: Final = "size-limit"
 _GZIP_SIZE_BYTES: Final = 4
 """A gzip file ends with the size of its content, modulo 4 GiB."""
+_LOCK: Final = Struct("h30x")
+"""Linux's `struct flock` for a whole file. Unlike with `flock`, one can look for others' locks while keeping
+one's own, and nobody can lock a directory for writing."""
 
 
 class Volume:
@@ -32,23 +37,24 @@ class Volume:
         self._descriptor: int | None = None
 
     def join(self) -> None:
-        """Hold a shared lock on the directory until `leave`, unless some program has locked it just now."""
-        self._lock(fcntl.LOCK_SH)
+        """Hold a read lock on the directory until `leave`."""
+        with suppress(OSError):
+            descriptor = os.open(self.path, os.O_RDONLY)  # anew, because the directory may have been replaced
+            if sys.platform == "linux":
+                with suppress(OSError):
+                    fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _LOCK.pack(fcntl.F_RDLCK))
+            self.leave()
+            self._descriptor = descriptor
 
     def is_alone(self) -> bool:
         """True if no other uploader can be running."""
-        descriptor = self._lock(fcntl.LOCK_EX)
         self.join()
-        # A network file system has no block device, and hides the locks of other machines.
-        return descriptor is not None and os.major(os.fstat(descriptor).st_dev) != 0
-
-    def _lock(self, mode: int) -> int | None:
         with suppress(OSError):
-            if self._descriptor is None:
-                self._descriptor = os.open(self.path, os.O_RDONLY)
-            fcntl.flock(self._descriptor, mode | fcntl.LOCK_NB)
-            return self._descriptor
-        return None
+            # A network file system has no block device, and hides the locks of other machines.
+            if sys.platform == "linux" and self._descriptor and os.major(os.fstat(self._descriptor).st_dev):
+                found = fcntl.fcntl(self._descriptor, fcntl.F_OFD_GETLK, _LOCK.pack(fcntl.F_WRLCK))
+                return _LOCK.unpack(found) == (fcntl.F_UNLCK,)
+        return False
 
     def leave(self) -> None:
         if self._descriptor is not None:

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
@@ -85,9 +86,49 @@ def test_an_uploader_that_was_alone_notices_the_next_one(tmp_path, monkeypatch):
     later.leave()
 
 
-def test_another_programs_lock_holds_no_uploader_up(tmp_path):
-    volume, descriptor = Volume(Directory(tmp_path)), os.open(tmp_path, os.O_RDONLY)
+@pytest.fixture
+def volumes(tmp_path, monkeypatch):
+    """Two uploaders' views of one local directory."""
+    monkeypatch.setattr(os, "major", lambda device: 1)
+    (tmp_path / "backup").mkdir()
+    first, second = (Volume(Directory(tmp_path / "backup")) for _ in range(2))
+    yield first, second
+    first.leave()
+    second.leave()
+
+
+def test_another_programs_lock_neither_holds_an_uploader_up_nor_hides_it(volumes):
+    first, second = volumes
+    descriptor = os.open(first.path, os.O_RDONLY)
     fcntl.flock(descriptor, fcntl.LOCK_EX)
-    assert not volume.is_alone()
-    volume.leave()
+    first.join()
     os.close(descriptor)
+    assert not second.is_alone()
+
+
+def test_an_uploader_is_seen_while_it_looks_for_others(volumes, monkeypatch):
+    first, second = volumes
+    first.join()
+    second.join()
+    answers = []
+
+    def interleaved(call, *arguments):
+        try:
+            return call(*arguments)
+        finally:
+            monkeypatch.setattr(fcntl, call.__name__, call)
+            answers.append(second.is_alone())
+
+    for call in (fcntl.flock, fcntl.fcntl):
+        monkeypatch.setattr(fcntl, call.__name__, partial(interleaved, call))
+    assert not first.is_alone()
+    assert answers == [False]
+
+
+def test_an_uploader_is_seen_in_a_directory_that_was_created_again(volumes):
+    first, second = volumes
+    first.join()
+    first.path.rmdir()
+    first.path.mkdir()
+    first.join()
+    assert not second.is_alone()
