@@ -14,6 +14,8 @@ UNFINISHED: Final = "creating/"
 """With a user's name, a role that exists until the user is complete."""
 GRANTING: Final = "granting/"
 """With a user's name, a role with the permissions that may have been granted, but are not recorded yet."""
+ADOPTING: Final = "adopting/"
+"""With a user's name, a role that exists until the first record of an existing user is complete."""
 AS_ADMIN: Final = (b"root", b"")
 """In a record, it stands for the role root. Declared permissions are for ranges, so none looks like it."""
 

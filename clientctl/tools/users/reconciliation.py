@@ -13,6 +13,7 @@ from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.steps import Blocked
 from clientctl.tools.users.changes import (
+    ADOPTING,
     AS_ADMIN,
     GRANTING,
     RECORD,
@@ -50,7 +51,7 @@ async def read_accounts(client: Administration, declared: Sequence[User]) -> Acc
             for it in (await client.call_auth("RoleGet", role=role)).perm
         }
         for role in sorted(roles)
-        if role.startswith(RECORD)
+        if role.startswith(RECORD) and ADOPTING + role.removeprefix(RECORD) not in roles
     }
     for role in sorted(role for role in roles if role.startswith(GRANTING)):
         # No declaration matches this, so each is either granted again or revoked.
@@ -114,10 +115,16 @@ async def _prepare_root(client: Administration, found: Accounts, report: Callabl
 async def _make(client: Administration, change: Change, found: Accounts) -> None:
     user, name = change.user, change.user.name
     before = found.records.get(name, {})
+    if ADOPTING + name in found.roles:
+        await _change(client, "RoleDelete", role=RECORD + name)
+        await _change(client, "RoleDelete", role=ADOPTING + name)
     if change.action is Action.DELETE:
         await _delete(client, name, found)
     elif change.action is Action.ADOPT:
+        # The next run would otherwise grant whatever an incomplete record lacks.
+        await _change(client, "RoleAdd", name=ADOPTING + name)
         await _record(client, user, before)
+        await _change(client, "RoleDelete", role=ADOPTING + name)
     else:
         await _grant(client, change, before, found)
     for marker in (GRANTING + name, UNFINISHED + name):

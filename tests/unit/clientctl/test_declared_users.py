@@ -203,6 +203,31 @@ async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatc
     assert last > 20
 
 
+@pytest.mark.parametrize("declared", [ALICE, user("alice", a="read", b="readwrite")], ids=["admin", "client"])
+async def test_an_interrupted_adoption_grants_nothing(root, monkeypatch, declared):
+    for last in itertools.count():
+        await declare(root)
+        await by_hand(root, "alice", "alice", "own/")
+        changes = itertools.count()
+
+        async def interrupted(client, method, changes=changes, last=last, **fields):
+            if next(changes) == last:
+                raise Interrupted
+            await change(client, method, **fields)
+
+        with monkeypatch.context() as patch, suppress(Interrupted):
+            patch.setattr(reconciliation, "_change", interrupted)
+            await declare(root, declared)
+        await declare(root, declared)
+        assert await access(root) == {"alice": {"read own/"}}, last
+        assert set((await root.call_auth("RoleList")).roles) == {"root", "alice", "declared/alice"}
+        assert await declare(root, declared) == []
+        if next(changes) <= last:
+            break
+        await empty(root)
+    assert last > 1
+
+
 async def test_a_rollback_withdraws_what_an_interrupted_run_has_granted(root, monkeypatch):
     async def interrupted(client, method, **fields):
         await change(client, method, **fields)
