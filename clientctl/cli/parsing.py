@@ -214,6 +214,7 @@ class CommandGroup(Command, click.Group):
                 if meant.partition(" ")[0] in known and not meant.startswith(args[0]):
                     raise UnknownCommand(args[0], meant, ctx)
             matches = [name for name in known if args[0] and name.startswith(args[0])]
+            matches = [name for name in matches if not self.commands[name].hidden] or matches
             if len(matches) != 1:
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)
             args = [*matches, *args[1:]]

@@ -80,6 +80,11 @@ def test_a_prefix_of_a_command_name_is_enough(clientctl: CommandLine) -> None:
     assert clientctl("", "2")[0] == 2
 
 
+@pytest.mark.parametrize(("typed", "meant"), [("user de", "user delete"), ("mig", "migrate")])
+def test_a_hidden_command_makes_no_prefix_ambiguous(clientctl: CommandLine, typed: str, meant: str) -> None:
+    assert clientctl(*typed.split(), "--help") == clientctl(*meant.split(), "--help")
+
+
 def test_flags_without_an_effect_are_taken(clientctl: CommandLine) -> None:
     flags = (
         *("--keepalive-time=2s", "--keepalive-timeout", "6s", "--insecure-discovery", "--discovery-srv="),
