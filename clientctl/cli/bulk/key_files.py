@@ -68,6 +68,8 @@ def records_in(file: IO[bytes], format: str) -> Iterator[Record]:
         if line.removeprefix(codecs.BOM_UTF8).strip():
             break
     start, has_read = start.removeprefix(codecs.BOM_UTF8), False
+    if not start.strip():  # which is all that a pipe holds if its export could not start
+        raise BadFile("the input is empty")
     if start.strip() == b"{":  # the file is indented, as by jq, so the next lines show its kind
         start += b"".join(islice(lines, 2))
     if b"\0" in start:

@@ -59,7 +59,7 @@ def intercept(clientctl, monkeypatch, before):
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=40, deadline=None)
-@given(st.dictionaries(DATA.filter(bool), DATA, max_size=8))
+@given(st.dictionaries(DATA.filter(bool), DATA, min_size=1, max_size=8))
 def test_any_keys_and_values_survive_the_round_trip(clientctl, wanted):
     clientctl.node.store = Store()
     for key, value in wanted.items():
@@ -169,6 +169,8 @@ def test_the_output_of_etcdctl_is_recognized_when_it_is_indented(clientctl, give
         ("jsonl", lines(a="1") + b'{"key": "b", "value": "", "ttl": 0}', "line 2: Expected `int` >= 1"),
         ("jsonl", lines(a="1") + b'{"key": "b", "value": "\xe9"}', "UTF-8"),
         ("jsonl", lines(a="1").decode().encode("utf-16"), "is not UTF-8 text"),
+        ("jsonl", b"", "the input is empty"),
+        ("object", b"\xef\xbb\xbf\r\n", "the input is empty"),
         ("jsonl", b"a,1\n", "no --format reads such a file"),
         ("object", b'{"a": 1,\n"b": {\n},\n"a": 2}', 'line 4: the key "a" is repeated'),
         ("object", b'{"a": 1,\n"b": NaN}', "line 2: "),
