@@ -3,7 +3,8 @@
 # micromamba, debootstrap, `apt-get update`, and cgroups of version 1.
 #
 #   node.sh install DIR              download the programs and a minimal Debian into DIR
-#   node.sh build DIR                build the Containerfile on that Debian, as localhost/raftd:test
+#   node.sh build DIR                build the Containerfile on that Debian, as localhost/raftd:test, into DIR/test.tar
+#   node.sh build DIR TAG SOURCE ... the same for another tag and checkout, with more flags for buildah
 #   node.sh up DIR [--bare]          start an empty cluster that has this image; with --bare only containerd, for kubeadm
 #   node.sh in DIR COMMAND...        run kubectl, helm, ctr or anything else on the node
 #   node.sh down DIR                 end everything, and delete the cluster's state
@@ -50,7 +51,7 @@ bootstrap() {  # This machine's Debian release, with its mirror and the authorit
 builder() { env "${tools[@]}" HOME="$dir" buildah --root "$dir/images" --runroot "$dir/images.run" --storage-driver overlay "$@"; }
 
 build_here() {  # Runs in a mount namespace of its own. Unchanged steps come from the cache.
-  local source policy=--signature-policy=$dir/policy.json container; source=$(realpath "${self%/*}/../../../..")
+  local tag=${1:-test} source policy=--signature-policy=$dir/policy.json container; source=$(realpath "${2:-${self%/*}/../../../..}")
   echo '{"default": [{"type": "insecureAcceptAnything"}]}' >"$dir/policy.json"  # all images are local
   # buildah starts itself again without LD_LIBRARY_PATH.
   ldconfig -X -C "$dir/ld.so.cache" "$dir/node/usr/lib/$(uname -m)-linux-gnu"; mount --bind "$dir/ld.so.cache" /etc/ld.so.cache
@@ -61,8 +62,8 @@ build_here() {  # Runs in a mount namespace of its own. Unchanged steps come fro
     builder commit "$policy" --quiet --rm "$container" localhost/base
   fi
   builder build "$policy" --isolation chroot --layers --format docker --pull-never --build-arg BASE=localhost/base \
-    --tag localhost/raftd:test --file "$source/deploy/container/Containerfile" "$source"
-  rm -f "$dir/raftd.tar"; builder push "$policy" --quiet localhost/raftd:test "docker-archive:$dir/raftd.tar:localhost/raftd:test"
+    "${@:3}" --tag "localhost/raftd:$tag" --file "$source/deploy/container/Containerfile" "$source"
+  rm -f "$dir/$tag.tar"; builder push "$policy" --quiet "localhost/raftd:$tag" "docker-archive:$dir/$tag.tar:localhost/raftd:$tag"
 }
 
 load() {  # NAME CONFIG FOLDER...: an image with the folders as its layers
@@ -212,7 +213,7 @@ up() {
   setsid --fork "$self" isolate "$dir" >"$state/boot.log" 2>&1 </dev/null
   appears containerd.log; retry inside ctr version
   cp "$dir/node/usr/bin/catatonit" "$state/pause/"; load pause:1 '{"Entrypoint":["/catatonit","-P"],"User":"65535"}' "$state/pause"
-  inside ctr images import "$dir/raftd.tar" >/dev/null
+  inside ctr images import "$dir/test.tar" >/dev/null
   if [[ -e $state/bare ]]; then
     control_plane_images
   else
@@ -232,7 +233,7 @@ down() {  # With the first process, the kernel ends all others, the mounts and t
 
 case $verb in
   in) inside "${@:3}" ;;
-  build) unshare --mount "$self" build_here "$dir" ;;
+  build) unshare --mount "$self" build_here "$dir" "${@:3}" ;;
   install | build_here | up | down | isolate | boot) "$verb" "${@:3}" ;;
   *) echo "unknown: $verb" >&2; exit 2 ;;
 esac

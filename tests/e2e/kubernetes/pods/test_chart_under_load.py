@@ -10,7 +10,8 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
-from tests.e2e.kubernetes.pods.node import IMAGE, get, run, start
+from tests.e2e.kubernetes.pods.node import DIRECTORY, IMAGE, get, run, script, start
+from tests.support.programs import INSTALLABLE, LAST, unpack_release
 from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = [pytest.mark.needs("pods", "root"), pytest.mark.timeout(1800)]
@@ -36,8 +37,8 @@ WAIT = ("--wait", "--wait-for-jobs", f"--timeout={BOUND_S}s")
 
 
 class Release:
-    def __init__(self, name, directory, **values):
-        self.name, self.directory = name, directory / name
+    def __init__(self, name, directory, chart="deploy/helm", **values):
+        self.name, self.directory, self.chart = name, directory / name, chart
         self.directory.mkdir()
         (self.directory / "values.yaml").write_text(yaml.safe_dump(VALUES | values))
         self._helm("install", "--values", self.directory / "values.yaml")
@@ -85,7 +86,7 @@ class Release:
         run("kubectl", "wait", "--for=condition=Ready", f"pod/{name}", f"--timeout={BOUND_S}s")
 
     def _helm(self, verb, *flags):
-        run("helm", verb, self.name, "deploy/helm", *WAIT, *flags)
+        run("helm", verb, self.name, self.chart, *WAIT, *flags)
         run("kubectl", "rollout", "status", f"statefulset/{self.name}", f"--timeout={BOUND_S}s")
 
 
@@ -215,6 +216,39 @@ def test_only_an_installation_founds_a_cluster(kubernetes, tmp_path):
         )
         block_until(lambda name=name: run("kubectl", "logs", name).count("waits for the cluster") > 1)
         assert not run("kubectl", "exec", name, "--", "ls", "/var/lib/raftd")
+
+
+def test_an_upgrade_from_the_last_release_and_a_rollback(kubernetes, tmp_path):
+    """Calls may fail, because the proxies are replaced."""
+
+    def check(event, tag, roles):
+        load.survives(event, without_errors=False)
+        pods = (it for component in ("node", "proxy", "backup") for it in release.pods(component))
+        staying = (it for it in pods if "deletionTimestamp" not in it["metadata"])
+        assert {it["spec"]["containers"][0]["image"] for it in staying} == {f"localhost/raftd:{tag}"}
+        assert (release.voters(), release.certificates()) == identity
+        assert set(release.clientctl("role", "list").split()) == {"root", "app", "ann", *roles}
+        assert "for ann" in release.clientctl("--user=ann:a 'secret'", "get", f"{ODD_PREFIX}key")
+        wait_for_backup(release)
+
+    last = unpack_release(LAST, tmp_path, INSTALLABLE)
+    script("build", "last", last, "--build-arg=BUILD=--pure")
+    run("ctr", "images", "import", DIRECTORY / "last.tar")
+    run("kubectl", "create", "secret", "generic", "ann", "--from-literal=password=a 'secret'")
+    image = VALUES["image"] | {"tag": "last"}
+    release = Release("raftd", tmp_path, last / "deploy/helm", image=image, backup={"enabled": True})
+    release.clientctl("put", f"{ODD_PREFIX}key", "for ann")
+    identity, records = (release.voters(), release.certificates()), ("declared/app", "declared/ann")
+    with load_on(release, get("service", release.name)["spec"]["clusterIP"]) as load:
+        check("the last release is installed", "last", ())
+        release.chart = "deploy/helm"
+        release.upgrade("image.tag=test")
+        check("it is upgraded", "test", records)
+        run("helm", "rollback", release.name, *WAIT)
+        run("kubectl", "rollout", "status", f"statefulset/{release.name}", f"--timeout={BOUND_S}s")
+        check("it is rolled back", "last", records)
+    assert load.keys <= release.keys()
+    run("helm", "test", release.name)
 
 
 def test_nothing_is_lost_and_no_call_fails(kubernetes, tmp_path):
