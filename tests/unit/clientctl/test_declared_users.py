@@ -138,6 +138,14 @@ async def test_a_user_that_was_locked_out_stays_so(root, method, fields, has_rec
     assert await access(root) == {"app": set(), "alice": {"root"}}
 
 
+async def test_a_changed_declaration_lets_nobody_back_in(root):
+    await declare(root, APP, ALICE)
+    await change(root, "UserRevokeRole", name="app", role="app")
+    await change(root, "UserDelete", name="alice")
+    await declare(root, user("app", other="read"), user("alice", alice="read"))
+    assert await access(root) == {"app": set()}
+
+
 async def test_a_deleted_user_returns_only_by_the_advice(root):
     await declare(root, APP)
     await change(root, "UserDelete", name="app")
@@ -155,6 +163,7 @@ async def test_a_namesake_is_named_and_gains_nothing(root):
         root, ALICE
     )
     assert await access(root) == {"alice": {"read payroll/"}}
+    assert await declare(root) == ["deleted the user alice"]
 
 
 async def test_a_name_that_is_declared_as_another_kind_has_only_the_new_access(root):
@@ -249,8 +258,8 @@ async def test_a_rollback_withdraws_what_an_interrupted_run_has_granted(root, mo
     [("read", "readwrite", False), ("readwrite", "read", True), ("read", "write", True)],
 )
 def test_less_access_is_a_withdrawal(before, after, withdraws):
-    found = Accounts(True, {"app"}, records={"app": user("app", a=before).permissions})
-    assert [it.withdraws for it in changes_for([user("app", a=after)], found)] == [withdraws]
+    found = Accounts(True, {"app"}, records={"app": user("app", a=before, b="read").permissions})
+    assert [it.withdraws for it in changes_for([user("app", a=after, b="read")], found)] == [withdraws]
 
 
 async def test_the_charts_command(root, endpoint, monkeypatch):

@@ -47,6 +47,7 @@ def test_a_node_does_not_start_empty_beside_its_data(tmp_path, monkeypatch, sour
 def test_a_node_does_not_start_empty_beside_the_data_of_an_etcd(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "default.etcd/member/snap").mkdir(parents=True)
+    refuse_overlooked_restore(NodeConfiguration())
     (tmp_path / "default.etcd/member/snap/db").touch()
     with pytest.raises(StoreRefused, match=r"data of an etcd: .* --data-dir default\.raftd to start empty"):
         refuse_overlooked_restore(NodeConfiguration())
@@ -59,3 +60,10 @@ def test_a_node_does_not_start_empty_beside_the_data_of_an_etcd(tmp_path, monkey
     (tmp_path / "default.raftd").mkdir()
     (tmp_path / "default.raftd/log.mdb").touch()
     refuse_overlooked_restore(NodeConfiguration())
+
+
+def test_a_new_node_does_not_start_beside_a_directory_that_it_cannot_read(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "default.etcd").symlink_to("default.etcd")
+    with pytest.raises(StoreRefused, match="may hold a restored snapshot"):
+        refuse_overlooked_restore(NodeConfiguration())
