@@ -135,9 +135,9 @@ class ModelCluster:
         await self._called("member_list")
         return rpc_pb2.MemberListResponse(members=[{"ID": 1, "peerURLs": [self.peer_url]}])
 
-    async def call_once(self, method, request):
-        header = await self._called(method.name)
-        match method.name:
+    async def call_auth(self, method, **_fields):
+        header = await self._called(method)
+        match method:
             case "AuthStatus":
                 return auth_pb2.AuthStatusResponse(header=header, authRevision=len(self.users))
             case "UserList":
