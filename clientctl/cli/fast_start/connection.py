@@ -16,12 +16,11 @@ from raftd.shared.http2.events import Received
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import request_block
+from raftd.shared.limits import REPLY_BYTES_MAX
 from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 
 FAST_START_CALL_S: Final = 0.5
 """Timeout of each round trip. After it, the full client takes over, with retries and failover."""
-REPLY_BYTES_MAX: Final = 4 << 20
-"""A larger reply is left to the full client."""
 _WAIT_S_MAX: Final = 1e6
 """A socket refuses a timeout that is much longer."""
 _READ_BYTES: Final = 256 * 1024

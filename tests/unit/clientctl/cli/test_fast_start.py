@@ -77,6 +77,19 @@ def test_a_short_command_loads_neither_trio_nor_other_commands(node, line):
     assert not {"trio", "cryptography", "grpc", "clientctl.cli.admin.backup"} & set(loaded)
 
 
+def test_a_large_reply_is_fetched_once(monkeypatch, capfdbinary):
+    monkeypatch.setattr(connection, "FAST_START_CALL_S", BOUND_S)
+    monkeypatch.delattr("clientctl.cli.command._run_on_trio")
+    with Cluster() as cluster:
+        for number in range(8):
+            cluster.client().put(f"k{number}", bytes(1 << 20))
+        assert (
+            run([f"--endpoints={cluster.endpoint}", *PATIENT, "get", "k", "--prefix", "--sort-by=modify"])
+            == 0
+        )
+    assert len(capfdbinary.readouterr().out) > 8 << 20
+
+
 @pytest.mark.parametrize("lost", ["request", "reply"])
 def test_a_hand_over_at_any_step_repeats_no_write_and_no_output(node, monkeypatch, capfd, lost):
     monkeypatch.setattr(connection, "FAST_START_CALL_S", BOUND_S)
