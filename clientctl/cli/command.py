@@ -132,7 +132,15 @@ def with_fast_start(
         # A server that greets, but leaves the sign-in unanswered, would win the race again.
         client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
         moved = settings._replace(endpoints=client.endpoints)
-        return _run_on_trio(moved, take_over, session=client.session_in_doubt)
+        try:
+            return _run_on_trio(moved, take_over, session=client.session_in_doubt)
+        except NotDone as error:
+            if client.full is None:  # the sign-in has failed, and only the command knows how far it has come
+                try:
+                    steps.throw(error)
+                except StopIteration as finished:
+                    return cast(_Value, finished.value)
+            raise
 
 
 def _run_on_trio(

@@ -18,7 +18,14 @@ from clientctl.connection.store_calls import StoreCalls
 from clientctl.errors import NotDone, OutcomeUnknown, error_of_unary_write, not_done
 from raftd.shared import errors
 from raftd.shared.http2.grpc import timeout_header
-from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, TxnRequest
+from raftd.shared.pb.rpc_pb2 import (
+    AlarmRequest,
+    AlarmResponse,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    RangeRequest,
+    TxnRequest,
+)
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.session.kinds import Kind
 
@@ -102,6 +109,11 @@ class FastStartClient(ClusterCalls, StoreCalls):
             if (table := self._table(endpoints)) is None or table.leader:
                 return self._call_to_its_end(endpoints, method, request)
         return await (await self.hand_over()).call_once(method, request, endpoint=endpoint, timeout=timeout)
+
+    async def _alarm(self, request: AlarmRequest, timeout: Duration | None) -> AlarmResponse:
+        if request.action != AlarmRequest.GET:  # only the first reply names an alarm that was cleared
+            await self.hand_over()
+        return await super()._alarm(request, timeout)
 
     async def _call(
         self, endpoint: str, method: MethodDescriptor, request: Any, timeout: Duration | None

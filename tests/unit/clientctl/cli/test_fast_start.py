@@ -12,12 +12,13 @@ from clientctl import sync
 from clientctl.cli.fast_start import connection, dialling
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
+from clientctl.connection.link import MAINTENANCE
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.kv_pb2 import KeyValue
-from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
+from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmRequest, RangeRequest, RangeResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session.messages import Kind, Outcome, Result, encode_reply
 from raftd.testing import Cluster
@@ -129,6 +130,49 @@ def test_a_hand_over_at_any_step_repeats_no_write_and_no_output(node, monkeypatc
     assert shown(f"role add {lost}-1", 1) == (0, f"Role {lost}-1 created\n")
     assert shown(f"role add {lost}-2", 2) == (4, ""), "without a session, it must not be sent again"
     assert shown(f"role add {lost}-1", 0) == (3, "")
+
+
+def lose_replies(monkeypatch, is_lost):
+    call = connection.BlockingConnection.call
+
+    def slow_call(self, method, request, *others):
+        reply = call(self, method, request, *others)
+        if is_lost(request):
+            raise TimeoutError
+        return reply
+
+    monkeypatch.setattr(connection, "FAST_START_CALL_S", BOUND_S)
+    monkeypatch.setattr(connection.BlockingConnection, "call", slow_call)
+
+
+def test_an_alarm_that_is_slow_to_clear_is_listed(monkeypatch, capfd):
+    async def activate(endpoint):
+        async with Client([endpoint], timeout=BOUND_S) as client:
+            member = (await client.status(endpoint)).header.member_id
+            request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=NOSPACE)
+            await client.call_once(MAINTENANCE["Alarm"], request)
+
+    lose_replies(monkeypatch, lambda request: getattr(request, "action", 0) == AlarmRequest.DEACTIVATE)
+    with Cluster() as cluster:
+        trio.run(activate, cluster.endpoint)
+        assert run([f"--endpoints={cluster.endpoint}", *PATIENT, "alarm", "disarm"]) == 0
+    assert "alarm:NOSPACE" in capfd.readouterr().out
+
+
+def test_a_failed_sign_in_fails_the_step_that_has_handed_over(node, monkeypatch, capfd):
+    async def sign_in(client):
+        raise NotDone(*errors.TIMEOUT)
+
+    with sync.Client(node, timeout=BOUND_S) as client:
+        client.put("page/1", "v")
+        client.put("page/2", "v")
+    lose_replies(monkeypatch, lambda request: request.revision or request.count_only)
+    monkeypatch.setattr("clientctl.connection.page_reader.PAGE_KEYS_FIRST", 1)
+    monkeypatch.setattr("clientctl.cli.keys.kv.is_read_by_person", lambda **_: True)
+    monkeypatch.setattr("clientctl.cli.connecting.CommandClient.sign_in", sign_in)
+    assert run([f"--endpoints={node}", *PATIENT, "get", "page/", "--prefix"]) == 3
+    assert "the output is incomplete" in capfd.readouterr().err
+    assert run([f"--endpoints={node}", *PATIENT, "get", "page/"]) == 1, "only the hint has failed"
 
 
 async def test_a_failed_sign_in_leaves_a_sent_write_unknown(monkeypatch):
