@@ -1,5 +1,5 @@
 """What an operator does without raftd's commands: updates, reboots and new volumes. The machines begin
-without NGINX, and with a release that left its web server to be started by the next update."""
+with the last release, and with a web server that the next update would start."""
 
 from contextlib import contextmanager
 
@@ -34,6 +34,8 @@ def site(fleet, images):
     old = f"export PYTHONPATH={made.check_out_release(LAST)}"
     second = "--proxy p2=10.0.1.9 --ssh p2=203.0.113.9"
     made.laptop.shell(f"{old}; {SETUP.command} {second} --nginx && {DELIVER} --enable-auth")
+    for name in PROXIES:  # as checkouts before 0.1.0 have left it
+        made[name].shell("systemctl unmask nginx")
     made["app"].shell("clientctl put app/greeting hello")
     return made
 
