@@ -22,9 +22,10 @@ from tests.support.waiting import BOUND_S
 from tests.unit.clientctl.three_clients import CLIENTS, block, done, each_client, following
 
 ONLY_ON_TRIO = {
-    # For this project's own programs: they take callbacks, or times on Trio's clock.
+    # For this project's own programs. Most take callbacks, or times on Trio's clock.
     *("begin_reads", "begin_writes", "continue_session", "keep_lease", "report_backup_age", "watch_request"),
     *(
+        "call_auth",
         "has_sessions",
         "reports_progress_early",
         "lease_with_txn",
