@@ -115,7 +115,9 @@ def test_a_running_proxy_follows_nodes_that_move():
 @pytest.mark.parametrize("kept", [0, 1, 30], ids=["compacted", "without previous values", "not compacted"])
 def test_a_revision_that_outlasts_any_patience_reaches_a_proxys_watch(tmp_path, kept):
     story = tmp_path / "story"
-    story.write_text(f"set fragment_bytes {SLOW_REVISION_FRAGMENT_BYTES}\n{SLOW_REVISION.format(back=kept)}")
+    # The plot's own limit leaves room for random settings, which may be enough to fetch the revision twice.
+    plot = SLOW_REVISION.format(back=kept).replace("within 48 s", "within 42 s")
+    story.write_text(f"set fragment_bytes {SLOW_REVISION_FRAGMENT_BYTES}\n{plot}")
     arrival = re.search(r"(\S+) root-at-p1 has 14 events", simulate("--replay", story))
     assert float(arrival[1]) > 3.1 + PATIENCE_MAX_S
     failed = simulate("--replay", story, "--bug", "watches-leave-in-a-revision", status=1)

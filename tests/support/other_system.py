@@ -61,8 +61,12 @@ def bind(new: socket.socket, address: Any) -> None:
 
 socket.socket.bind = bind
 
-# Only now, because it looks at what the system has when it is imported.
+# Only now, because they look at what the system has when they are imported.
+from clientctl.handles import suspensions  # noqa: E402
 from raftd.shared.tasks import polling  # noqa: E402
 
 without_epoll = {name: value for name, value in vars(select).items() if "epoll" not in name.lower()}
 polling.select = SimpleNamespace(**without_epoll)
+
+time.CLOCK_UPTIME_RAW = time.CLOCK_MONOTONIC_RAW
+suspensions.sys = SimpleNamespace(platform="darwin")

@@ -113,11 +113,11 @@ async def succeeds(call, explain):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("setting", "folder", "expected"),
-    [(cluster_with_users, "", 110), (proxy_with_tls, "raftd/shared/", 20)],
+    ("setting", "folders", "expected"),
+    [(cluster_with_users, ("",), 110), (proxy_with_tls, ("raftd/shared/", "raftd/serving/"), 20)],
     ids=["three members with users", "TLS and monitoring"],
 )
-async def test_servers_outlast_a_bug_in_any_task_or_callback(tmp_path, bugs, setting, folder, expected):
+async def test_servers_outlast_a_bug_in_any_task_or_callback(tmp_path, bugs, setting, folders, expected):
     async with setting(tmp_path) as (nodes, calls):
         for node in nodes:
             faulty = {follow: bugs.faulty(follow) for follow in node.applied}
@@ -133,7 +133,7 @@ async def test_servers_outlast_a_bug_in_any_task_or_callback(tmp_path, bugs, set
             await succeeds(call, "without a bug")
         struck = []
         for name, occasions in sorted(bugs.found.items()):
-            if name in FATAL or not name.startswith(folder):
+            if name in FATAL or not name.startswith(folders):
                 continue
             before = contained_errors.total()
             bugs.arm(name)

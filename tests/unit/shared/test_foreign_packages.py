@@ -31,7 +31,7 @@ assert kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=kv_pb2.KeyValue(key=b"k")).kv.k
 HEALTH = """
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import Default
-from raftd.shared import health_pb2
+from raftd.shared.pb import health_pb2
 file = FileDescriptorProto()
 health_pb2.DESCRIPTOR.CopyToProto(file)
 file.name = "health.proto"

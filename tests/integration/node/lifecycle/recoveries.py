@@ -7,9 +7,16 @@ import trio
 
 from clientctl.client import Client
 from clientctl.user import AUTH
+from raftd.peers import bootstrap
 from raftd.shared.pb import auth_pb2
 from tests.support.nodes.serving import Member, Members
 from tests.support.waiting import BOUND_S
+
+
+def found_at_level(monkeypatch, level):
+    """Make new clusters store this format level, as an earlier release did, even one that is now refused."""
+    monkeypatch.setattr(bootstrap, "PAYLOAD_FORMAT", level)
+    monkeypatch.setattr(bootstrap, "OLDEST_LEVEL", level)
 
 
 async def save(members: Members, name="backup.db"):

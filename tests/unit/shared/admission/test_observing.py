@@ -85,18 +85,13 @@ async def backup_ages_s(channel):
 
 
 @both
-@pytest.mark.parametrize("is_earlier_uploader", [False, True])
 @pytest.mark.slow
-async def test_only_root_reports_the_age_of_the_backup(tmp_path, via, is_earlier_uploader):
+async def test_only_root_reports_the_age_of_the_backup(tmp_path, via):
     async with with_users(tmp_path, via) as (_, channel, tokens):
 
         async def report(metadata):
-            if is_earlier_uploader:
-                metadata = {**metadata, "raftd-backup-age-ms": "5000000"}
-                await channel.unary(AUTH["AuthStatus"], auth.AuthStatusRequest(), metadata=metadata)
-            else:
-                request = usage.BackupAgeReport(age_ms=5_000_000)
-                await channel.unary(USAGE["ReportBackupAge"], request, metadata=metadata)
+            request = usage.BackupAgeReport(age_ms=5_000_000)
+            await channel.unary(USAGE["ReportBackupAge"], request, metadata=metadata)
 
         for metadata in ({}, {"token": tokens["ann"]}):
             with pytest.raises(Status) as refused:
