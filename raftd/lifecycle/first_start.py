@@ -190,7 +190,8 @@ async def _ask_to_join(
     try:
         return await ask_to_join(me, token, addresses, dial, replace_after_s, own.cluster_id if own else 0)
     except Removed as removed:
-        check_removal(removed, own)
+        if own is not None:
+            check_removal(removed, own)
         raise
 
 

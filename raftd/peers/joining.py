@@ -79,6 +79,6 @@ async def ask_members(
 
 def check_removal(removed: Removed, own: ClusterIdentity | None) -> None:
     """Raise StoreRefused unless a removal proves that the cluster has all of this node's writes. `own` is the
-    membership in its data, if it has one."""
-    if own is not None and own.payload_format < FORKS_LEVEL:
+    membership in its data; None if that is lost, so that the cluster could not tell whether it was forced."""
+    if own is None or own.payload_format < FORKS_LEVEL:
         raise StoreRefused(f"{removed.text}: move its data directory aside, and start it empty") from None
