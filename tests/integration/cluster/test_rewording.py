@@ -91,8 +91,12 @@ async def test_a_founder_learns_whether_a_cluster_exists_and_who_is_empty(state,
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_a_removed_node_starts_over(tmp_path, is_damaged):
-    async with serving(tmp_path, 3, rejoin_if_removed=True) as members:
-        removed, remaining = await members.followers()
+    # Not a founder, whose tables would not name its cluster.
+    async with growing(tmp_path, 3) as members:
+        remaining, other, removed = members.all
+        removed.configuration = replace(removed.configuration, rejoin_if_removed=True)
+        await join(members, other)
+        await join(members, removed)
         await removed.put(b"key", b"value")
         await removed.flush_tables()
         await removed.stop()
