@@ -1,6 +1,7 @@
 """The steps of `.ci/run` and of `make test-all`, by name. A step is the arguments of one call of make."""
 
-NEWEST = "PY=3.15"
+OLDEST, NEWEST = "PY=3.11", "PY=3.15"
+PROMISES = ("test", "PART=promises", "WITH=installed", "INSTALL=--compiled")
 AS_SHIPPED = (NEWEST, "WITH=installed", "EXTRAS=dev,aws")
 ON_MACHINES = (NEWEST, "EXTRAS=dev,aws", "WORKERS=2")
 """Each worker runs up to nine machines."""
@@ -9,15 +10,16 @@ FIRST = {"lint": ("lint",), "quick": ("test",)}
 CI = {
     **FIRST,
     "pages": ("lint-pages",),
-    "newest": ("test", "PART=versions", NEWEST),
-    "promises": ("test", "PART=promises", "WITH=installed", "INSTALL=--compiled"),
+    "3.11": ("test", "PART=versions", OLDEST),
+    "promises": PROMISES,
 }
 ALL = {
     "lint": ("lint", "lint-pages"),
-    "quick": ("test", NEWEST),
+    "quick": ("test", OLDEST),
+    "promises": (*PROMISES, OLDEST),
     "slow": ("test", "PART=slow"),
     "seeds": ("test", "PART=seeds", "WORKERS=4", "ARGS=--minutes=15"),
-    "oldest": ("test", "PART=versions", "WITH=oldest", "PY=3.11"),
+    "oldest": ("test", "PART=versions", "WITH=oldest", OLDEST),
     "3.12": ("test", "PART=versions", "PY=3.12"),
     "3.13": ("test", "PART=versions", "PY=3.13"),
     "3.14": ("test", "PART=versions", "PY=3.14"),
@@ -30,4 +32,4 @@ ALL = {
     "recoveries": ("test", "PART=recoveries", *ON_MACHINES),
     "image": ("test", "PART=image"),
 }
-"""CI runs on the oldest Python, so most of these take the newest."""
+"""CI runs on the newest Python, so these repeat its tests on the oldest."""

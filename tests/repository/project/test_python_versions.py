@@ -33,7 +33,9 @@ def test_the_package_and_the_scripts_follow_the_classifiers():
     installer = (ROOT / "deploy/install.sh").read_text()
     assert " ".join(f"python{version}" for version in versions) in installer
     assert f"(3, {OLDEST}) <= sys.version_info[:2] <= (3, {NEWEST})" in installer
-    assert (list(PYTHON_MINORS), steps.NEWEST) == (MINORS, f"PY=3.{NEWEST}")
+    assert set(re.findall(r"\b3\.\d+", (ROOT / ".ci/run").read_text())) == {f"3.{NEWEST}"}
+    assert list(PYTHON_MINORS) == MINORS
+    assert (f"PY=3.{OLDEST}", f"PY=3.{NEWEST}") == (steps.OLDEST, steps.NEWEST)
 
 
 def test_the_manual_and_the_messages_follow_the_classifiers():

@@ -99,7 +99,7 @@ async def locks_below(cluster, prefix):
 
 
 RUST = ["rust"] if sys.version_info < (3, 15) else []
-"""Its binding has no wheels for later versions. CI runs this test on the oldest Python."""
+"""Its binding has no wheels for later versions. `make test-all` runs this test on the oldest Python too."""
 
 
 @pytest.mark.timeout(3600)
