@@ -197,7 +197,7 @@ def _replaced(
             if not awaited.has_joined and urls & set(awaited.peer_urls):
                 return cluster, awaited.id
     if member is None or change.id not in (0, member.id):
-        raise _refused(errors.NOT_FOUND, removed_text(change.id), Reason.MEMBER_REMOVED)
+        raise _refused(errors.NOT_FOUND, removed_text(change.id, change.name), Reason.MEMBER_REMOVED)
     if member.id in situation.reachable:
         # It has only just stopped, or another node is running under its name and must not be evicted.
         text = f"member {change.name} is still active: only one node may have this name"

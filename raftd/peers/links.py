@@ -703,9 +703,10 @@ async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -
     return await channel.unary(_PEER["Echo"], peer_pb2.Padding(padding=padding), metadata=metadata)
 
 
-def removed_text(node_id: int) -> str:
-    """Return the error text that notifies a node of its removal."""
-    return f"node {node_id:x} was removed from this cluster"
+def removed_text(node_id: int, name: str = "") -> str:
+    """Return the error text that notifies a node of its removal. One that has lost its id goes by `name`."""
+    node = f"{node_id:x}" if node_id else name
+    return f"node {node} was removed from this cluster"
 
 
 def too_old_text(name: str) -> str:

@@ -148,6 +148,23 @@ async def test_a_founder_that_was_left_out_keeps_what_it_has(tmp_path, harm):
         assert await is_refused_with_its_data(members, other)
 
 
+@pytest.mark.slow
+async def test_a_removed_member_that_cannot_read_its_id_is_refused_by_name(tmp_path):
+    async with growing(tmp_path, 3) as members, Client([members.all[0].address]) as client:
+        _, removed, other = members.all
+        removed.configuration = replace(removed.configuration, rejoin_if_removed=True)
+        await join(members, removed)
+        await join(members, other)
+        await removed.put(b"key", b"value")
+        await removed.flush_tables()
+        await removed.stop()
+        await client.member_remove(removed.node.raft.node_id)
+        for name in (LOG_FILE, "data.mdb"):
+            (removed.configuration.directory / name).write_bytes(b"x" * 16384)
+        assert await is_refused_with_its_data(members, removed)
+        assert removed.refusal.text.startswith("node n2 was removed")
+
+
 @pytest.mark.parametrize("harm", [bool, lose_log, damage_tables])
 @pytest.mark.slow
 async def test_a_removal_proves_nothing_to_the_data_of_a_release_that_forced_under_the_same_id(
