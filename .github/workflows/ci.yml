@@ -43,3 +43,6 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run ${{ inputs.target }}
+        env:
+          # The campaign includes the Rust client, which has no wheels for the newest Python.
+          PYTHON: ${{ inputs.target == 'campaign' && '/usr/bin/python3' || '' }}
