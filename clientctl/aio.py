@@ -100,11 +100,11 @@ async def _wait(thread: TrioThread, function: Callable[[], Awaitable[_R]]) -> _R
 
 def _wrap_call(
     method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
-) -> Callable[Concatenate["Client", _P], Coroutine[Any, Any, _R]]:
+) -> Callable[Concatenate[Client, _P], Coroutine[Any, Any, _R]]:
     """Wrap a method of the Trio client as an asyncio coroutine method."""
 
     @documented_as(method)
-    async def call(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    async def call(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         return await _wait(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
     return call
@@ -112,11 +112,11 @@ def _wrap_call(
 
 def _wrap_iterator(
     method: Callable[Concatenate[trio_client.Client, _P], Reader[_R]],
-) -> Callable[Concatenate["Client", _P], "_Iterator[_R]"]:
+) -> Callable[Concatenate[Client, _P], _Iterator[_R]]:
     """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="AsyncIterator")
-    def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "_Iterator[_R]":
+    def iterate(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Iterator[_R]:
         return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
@@ -124,9 +124,9 @@ def _wrap_iterator(
 
 def _wrap_watch(
     method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
-) -> Callable[Concatenate["Client", _P], "Watch"]:
+) -> Callable[Concatenate[Client, _P], Watch]:
     @documented_as(method, returns="Watch")
-    def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
+    def watch(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> Watch:
         read_filters(kwargs)
         opened = Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
         opened._tell(WatchOnTrio.start)  # the thread gets to this before any later operation
@@ -233,7 +233,7 @@ class _Body:
         is_ours = is_only_ours and isinstance(error, asyncio.CancelledError)
         try:
             await _result(self._context.leave())
-        except (KeyValueError, ClientClosed):
+        except KeyValueError, ClientClosed:
             if error is None or is_ours:
                 raise
         if is_ours:  # a body that was cut short must not pass for a finished one
@@ -270,7 +270,7 @@ class _Block(Deferred[holds.Hold[_T]], AsyncGuard):
 class _CacheBlock(Deferred[Callable[[], HeldContext[cache.Cache]]], AsyncGuard):
     """Keeps a cache current while its block runs. If the client closes first, the cache turns stale."""
 
-    async def __aenter__(self) -> "Cache":
+    async def __aenter__(self) -> Cache:
         self._begin()
         try:
             context = self._context = self._source()
@@ -462,13 +462,13 @@ class Client(AsyncOnly):
         ttl: Duration = LOCK_TTL_S,
         lease: Lease | None = None,
         timeout: Duration | None = None,
-    ) -> "Mutex":
+    ) -> Mutex:
         return Mutex(self, name, ttl, lease, timeout)
 
     @documented_as(trio_client.Client.semaphore, returns="Semaphore")
     def semaphore(
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
-    ) -> "Semaphore":
+    ) -> Semaphore:
         new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
         return Semaphore(to_bytes(name), limit, new_permit, _current_task)
 
@@ -480,14 +480,14 @@ class Client(AsyncOnly):
         ttl: Duration = LOCK_TTL_S,
         retry_delay: Duration = JOB_RETRY_DELAY_S,
         max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
-    ) -> "Queue":
+    ) -> Queue:
         return Queue(self, name, ttl, retry_delay, max_retry_delay)
 
     @documented_as(trio_client.Client.lead)
     async def lead(
         self,
         name: Data,
-        function: Callable[["Leadership"], Awaitable[_T]],
+        function: Callable[[Leadership], Awaitable[_T]],
         *,
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
@@ -507,7 +507,7 @@ class Client(AsyncOnly):
 
         return _CacheBlock("cache", new_context)
 
-    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> "Election":
+    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `async with client.election("name").campaign("me"):`."""
         return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
@@ -678,7 +678,7 @@ class Watch(WatchHandle):
         while not self._has_event():
             try:
                 await _wait(self._thread, partial(self._fill, takes_events=True))
-            except (trio.ClosedResourceError, ClientClosed):
+            except trio.ClosedResourceError, ClientClosed:
                 if self._has_ended_on_purpose:
                     raise StopAsyncIteration from None
                 raise
@@ -725,7 +725,7 @@ class Election(ElectionHandle):
 
     def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
-    ) -> _Block["Leadership"]:
+    ) -> _Block[Leadership]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
@@ -733,7 +733,7 @@ class Election(ElectionHandle):
         return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
     @documented_as(election.Election.lead)
-    async def lead(self, function: Callable[["Leadership"], Awaitable[_T]], *, value: Data = b"") -> _T:
+    async def lead(self, function: Callable[[Leadership], Awaitable[_T]], *, value: Data = b"") -> _T:
         refuse_generator(function)
         terms = Terms(self._first_election.name, lambda task: self._thread.start(task))
         task = asyncio.current_task()

@@ -98,6 +98,7 @@ from raftd.shared.pb.rpc_pb2 import (
 from raftd.shared.session.messages import Kind
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
+lazy from clientctl.user import User
 
 __all__ = ["Client"]
 
@@ -155,9 +156,6 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         addresses = parse_endpoints(endpoints)
         signed_in = None
         if user:
-            # Imported lazily: most clients have no user, and commands should start fast.
-            from clientctl.user import User
-
             signed_in = User(user, password)
         super().__init__(endpoints, timeout, dial, tls, dial_timeout, signed_in, plaintext_networks)
         self._signed_in = signed_in
@@ -534,7 +532,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         if self._operations.can_send_with_a_grant(txn) and not self._watches.starting:
             try:
                 grant, reply = await self._operations.grant_with_txn(request, txn, self._deadline(None))
-            except (OutcomeUnknown, trio.Cancelled):
+            except OutcomeUnknown, trio.Cancelled:
                 await self.revocations.give_up(request.ID)  # the transaction may have attached a key
                 raise
         else:

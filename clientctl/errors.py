@@ -5,16 +5,14 @@ have happened, or may still happen for a short while. Reads only fail with `NotD
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.errors import never_sent as never_sent
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
-
-if TYPE_CHECKING:  # a command that only reads does not need the session's codec
-    from raftd.shared.session.messages import ReadResult, Result
+lazy from raftd.shared.session.messages import ReadResult, Result
 
 __all__ = [
     "ClientClosed",
@@ -108,7 +106,7 @@ class Compacted(InvalidRequest):
         super().__init__(code, f"{text} (compact revision {compact_revision})")
         self.compact_revision = compact_revision
 
-    def __reduce__(self) -> tuple[type["Compacted"], tuple[int]]:
+    def __reduce__(self) -> tuple[type[Compacted], tuple[int]]:
         return type(self), (self.compact_revision,)
 
 
@@ -137,7 +135,7 @@ class WaitTimeout(NotDone, TimeoutError):
     """A wait, such as for a lock, a job or an event, exceeded the caller's `timeout`."""
 
     @classmethod
-    def of(cls, what: str, timeout: float | None) -> "WaitTimeout":
+    def of(cls, what: str, timeout: float | None) -> WaitTimeout:
         return cls(errors.DEADLINE_EXCEEDED, f"timed out after {timeout or 0:g} s waiting for {what}")
 
 
@@ -163,7 +161,7 @@ class ReplyLost(OutcomeUnknown):
     outcome_note = " (the write has happened, but its reply was too large to store for a retry)"
 
 
-def error_of_result(result: "Result") -> KeyValueError | None:
+def error_of_result(result: Result) -> KeyValueError | None:
     """Return the exception for a command's result, or None if the command was done."""
     if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
         return None
@@ -172,7 +170,7 @@ def error_of_result(result: "Result") -> KeyValueError | None:
     return not_done_error(result.status())
 
 
-def error_of_read(result: "ReadResult") -> KeyValueError | None:
+def error_of_read(result: ReadResult) -> KeyValueError | None:
     """Return the exception for a read's result, or None if the read succeeded."""
     return None if result.code == errors.OK else not_done_error(result.status())
 

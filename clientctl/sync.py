@@ -88,11 +88,11 @@ _T = TypeVar("_T")
 
 def _wrap_call(
     method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
-) -> Callable[Concatenate["Client", _P], _R]:
+) -> Callable[Concatenate[Client, _P], _R]:
     """Wrap a method of the Trio client as a blocking method."""
 
     @documented_as(method)
-    def wait(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def wait(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         return client.thread.wait(partial(method, client.on_trio, *args, **kwargs))
 
     return wait
@@ -100,11 +100,11 @@ def _wrap_call(
 
 def _wrap_iterator(
     method: Callable[Concatenate[trio_client.Client, _P], Reader[_R]],
-) -> Callable[Concatenate["Client", _P], "_Iterator[_R]"]:
+) -> Callable[Concatenate[Client, _P], _Iterator[_R]]:
     """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="Iterator")
-    def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "_Iterator[_R]":
+    def iterate(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Iterator[_R]:
         return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
@@ -112,9 +112,9 @@ def _wrap_iterator(
 
 def _wrap_watch(
     method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
-) -> Callable[Concatenate["Client", _P], "Watch"]:
+) -> Callable[Concatenate[Client, _P], Watch]:
     @documented_as(method, returns="Watch")
-    def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
+    def watch(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> Watch:
         read_filters(kwargs)
         return Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
 
@@ -165,7 +165,7 @@ def _leave(context: HeldContext[_T], *, has_failed: bool = False) -> None:
     """Exit a context manager. If its block has failed, that error takes precedence."""
     try:
         context.leave().result()
-    except (KeyValueError, ClientClosed):
+    except KeyValueError, ClientClosed:
         if not has_failed:
             raise
     except BaseException:
@@ -353,13 +353,13 @@ class Client:
         ttl: Duration = LOCK_TTL_S,
         lease: Lease | None = None,
         timeout: Duration | None = None,
-    ) -> "Mutex":
+    ) -> Mutex:
         return Mutex(self, name, ttl, lease, timeout)
 
     @documented_as(trio_client.Client.semaphore, returns="Semaphore")
     def semaphore(
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
-    ) -> "Semaphore":
+    ) -> Semaphore:
         new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
         return Semaphore(to_bytes(name), limit, new_permit, threading.get_ident)
 
@@ -371,21 +371,21 @@ class Client:
         ttl: Duration = LOCK_TTL_S,
         retry_delay: Duration = JOB_RETRY_DELAY_S,
         max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
-    ) -> "Queue":
+    ) -> Queue:
         return Queue(self, name, ttl, retry_delay, max_retry_delay)
 
     @documented_as(trio_client.Client.lead)
     def lead(
         self,
         name: Data,
-        function: Callable[["Leadership"], _T],
+        function: Callable[[Leadership], _T],
         *,
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
         return self.election(name, ttl=ttl).lead(function, value=value)
 
-    def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> "Cache":
+    def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> Cache:
         """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or
         garbage collected, or its `with` block ends.
 
@@ -394,7 +394,7 @@ class Client:
         """
         return Cache(self, prefix, stale_after)
 
-    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> "Election":
+    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `with client.election("name").campaign("me"):`."""
         return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
@@ -568,7 +568,7 @@ class Watch(WatchHandle):
                     continue
             try:
                 self._thread.wait(partial(self._fill, takes_events=True))
-            except (trio.ClosedResourceError, ClientClosed):
+            except trio.ClosedResourceError, ClientClosed:
                 if self._has_ended_on_purpose:
                     raise StopIteration from None
                 raise
@@ -606,7 +606,7 @@ class Cache(CacheHandle):
 
     @staticmethod
     def _start(
-        reference: "weakref.ref[Cache]", prefix: Data, stale_after: Duration
+        reference: weakref.ref[Cache], prefix: Data, stale_after: Duration
     ) -> HeldContext[cache.Cache]:
         handle = reference()
         assert handle is not None, "only its own methods call this"
@@ -665,7 +665,7 @@ class Election(ElectionHandle):
 
     def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
-    ) -> _Block["Leadership"]:
+    ) -> _Block[Leadership]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
@@ -673,7 +673,7 @@ class Election(ElectionHandle):
         return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
     @documented_as(election.Election.lead)
-    def lead(self, function: Callable[["Leadership"], _T], *, value: Data = b"") -> _T:
+    def lead(self, function: Callable[[Leadership], _T], *, value: Data = b"") -> _T:
         refuse_async(function)
         refuse_generator(function)
         terms = Terms(self._first_election.name, lambda task: self._thread.start(task))

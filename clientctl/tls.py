@@ -9,13 +9,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import trio
 
 from clientctl.arguments.endpoints import host_of, scheme_of
 from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, may_dial, parse_networks
-
-if TYPE_CHECKING:
-    from raftd.shared.tls.credentials import TlsCredentials
+lazy from clientctl.arguments import flags_and_toml
+lazy from raftd.shared.settings.loopback import is_loopback
+lazy from raftd.shared.tls.credentials import TlsCredentials
+lazy from raftd.shared.tls.files import CertificateRefused, stamps_of
+lazy from raftd.shared.tls.loader import flaws_of_caller, load_caller
 
 __all__ = ["Tls"]
 
@@ -39,9 +42,6 @@ class Tls:
 def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Networks = ()) -> None:
     """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this machine
     and the plaintext `networks`."""
-    from clientctl.arguments import flags_and_toml
-    from raftd.shared.settings.loopback import is_loopback
-
     for endpoint in endpoints:
         scheme = scheme_of(endpoint)
         if tls and scheme == "http":
@@ -75,8 +75,6 @@ def certificate_flaws(tls: Tls) -> list[str]:
     """Return why raftd refuses the client's certificate although etcd accepts it."""
     if not tls.cert:
         return []
-    from raftd.shared.tls.files import CertificateRefused
-    from raftd.shared.tls.loader import flaws_of_caller
 
     try:
         return flaws_of_caller(Path(tls.cacert) if tls.cacert else None, Path(tls.cert))
@@ -93,14 +91,11 @@ class Credentials:
         self._stamps = self._file_stamps()
         self._credentials = self._read()
 
-    async def present(self) -> "TlsCredentials":
+    async def present(self) -> TlsCredentials:
         """Return the current credentials, reloading them if the files have changed.
 
         Invalid new files are ignored: the old credentials stay in use until servers reject them.
         """
-        # Imported lazily: it is slow to load, and --help does not need it.
-        import trio
-
         with suppress(ValueError, RuntimeError):  # the latter if no thread can be started just now
             await trio.to_thread.run_sync(self._reload)
         return self._credentials
@@ -112,13 +107,10 @@ class Credentials:
             self._stamps = stamps
 
     def _file_stamps(self) -> tuple[_Stamp | None, ...]:
-        from raftd.shared.tls.files import stamps_of
 
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)
 
-    def _read(self) -> "TlsCredentials":
-        from raftd.shared.tls.files import CertificateRefused
-        from raftd.shared.tls.loader import load_caller
+    def _read(self) -> TlsCredentials:
 
         tls = self._tls
         if bool(tls.cert) != bool(tls.key):

@@ -1,14 +1,11 @@
 """Parses the addresses of servers, and chooses the next one to dial."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from raftd.shared.settings.hosts import checked_address, split_address
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.systems import refuse_on_windows
-
-if TYPE_CHECKING:
-    from clientctl.config import ClientLimits
+lazy from clientctl.config import ClientLimits
 
 
 def parse_endpoint(text: str) -> str:
@@ -96,7 +93,7 @@ class EndpointSelector:
     return the seconds to wait before dialling it. `jitter` returns a factor in [0.5, 1].
     """
 
-    def __init__(self, addresses: Sequence[str], limits: "ClientLimits", jitter: Callable[[], float]) -> None:
+    def __init__(self, addresses: Sequence[str], limits: ClientLimits, jitter: Callable[[], float]) -> None:
         assert addresses, "a client needs at least one endpoint"
         self._addresses = tuple(addresses)
         self._limits = limits

@@ -8,10 +8,14 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
+lazy from pathlib import Path
 
 from clientctl.arguments.endpoints import parse_endpoint
 from raftd.shared.settings.units import parse_duration, parse_size
 from raftd.shared.systems import IS_WINDOWS
+lazy from raftd.shared.settings.configuration_files import ConfigurationError, read_toml
+lazy from raftd.shared.settings.networks import parse_networks
+lazy from raftd.shared.settings.secret_files import mode_if_exposed
 
 DEFAULT_ENDPOINTS: Final = ("127.0.0.1:2379",)
 INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
@@ -154,8 +158,6 @@ def parse_boolean(text: str) -> bool:
 
 def parse_plaintext_networks(text: str) -> str:
     """Validate a list of networks. Raises ValueError."""
-    from raftd.shared.settings.networks import parse_networks
-
     described(parse_networks, text)
     return text
 
@@ -175,10 +177,6 @@ def parse_domain(text: str) -> str:
 def read_config_file(path: str) -> dict[str, Any]:
     """Read the settings in a TOML file. Raises ValueError with a message that names the file and the
     setting."""
-    from pathlib import Path
-
-    from raftd.shared.settings.configuration_files import ConfigurationError, read_toml
-
     try:
         table = read_toml(Path(path))
     except ConfigurationError as error:
@@ -209,7 +207,6 @@ _WARNED_OF: Final[set[tuple[str, str]]] = set()
 
 
 def _warn_if_exposed(path: str) -> None:
-    from raftd.shared.settings.secret_files import mode_if_exposed
 
     with open(path, "rb") as file:
         if (mode := mode_if_exposed(file.fileno())) and (path, mode) not in _WARNED_OF:

@@ -21,6 +21,11 @@ from clientctl.cli.output.streams import (
 )
 from clientctl.cli.root import root
 from clientctl.cli.settings import ETCDCTL
+lazy from clientctl.cli.hints import cause_first, hint_for
+lazy from clientctl.cli.output.etcdctl_messages import usage_error
+lazy from clientctl.cli.output.failures import describe
+lazy from clientctl.errors import NotDone, OutcomeUnknown
+lazy from clientctl.user import SignInFailed
 
 
 def run(arguments: Sequence[str], *, as_etcdctl: bool = False) -> int:
@@ -44,7 +49,7 @@ def run(arguments: Sequence[str], *, as_etcdctl: bool = False) -> int:
         return USAGE
     except click.Abort:
         raise KeyboardInterrupt from None
-    except (Interrupted, NotShown):
+    except Interrupted, NotShown:
         raise
     except Exception as error:
         return _report_failure(error, as_etcdctl=as_etcdctl)
@@ -68,8 +73,6 @@ def _usage_line(error: click.ClickException) -> str:
 def _report_as_etcdctl(error: click.ClickException) -> int:
     """Report a usage error as etcdctl does, and return the exit status. A bare command group prints its
     help."""
-    from clientctl.cli.output.etcdctl_messages import usage_error
-
     if (
         type(error) is click.UsageError
         and error.ctx is not None
@@ -83,16 +86,11 @@ def _report_as_etcdctl(error: click.ClickException) -> int:
 
 
 def _etcdctl_status(error: Exception) -> int:
-    from clientctl.user import SignInFailed
 
     return ETCDCTL_BAD_CONNECTION if isinstance(error, SignInFailed) else ETCDCTL_ERROR
 
 
 def _report_failure(error: Exception, *, as_etcdctl: bool) -> int:
-    # Imported lazily: they load protobuf, which usage errors do not need.
-    from clientctl.cli.hints import cause_first, hint_for
-    from clientctl.cli.output.failures import describe
-    from clientctl.errors import NotDone, OutcomeUnknown
 
     if not isinstance(error, NotDone | OutcomeUnknown):
         raise error

@@ -9,20 +9,22 @@ import stat
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
+lazy import signal
 
 import click
+lazy import trio
 
 from clientctl.cli.global_flags import directory_option, global_options, settings_of, take_directory
 from clientctl.cli.output.streams import DONE, Interrupted, drain, is_interrupt, spooled
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
-
-if TYPE_CHECKING:
-    from clientctl.cli.connecting import CommandClient
-    from clientctl.cli.fast_start.client import FastStartClient
-    from clientctl.errors import NotDone
+lazy from clientctl.cli.connecting import CommandClient
+lazy from clientctl.cli.fast_start.client import FastStartClient, resume
+lazy from clientctl.cli.own_permissions import explain_denial
+lazy from clientctl.errors import InvalidRequest, NotDone, OutcomeUnknown
+lazy from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
 
 _Value = TypeVar("_Value")
 _Handler = Callable[..., int]
@@ -85,7 +87,7 @@ def subgroup(
 @spooled()
 def with_client(
     settings: Settings,
-    operate: "Callable[[CommandClient], Awaitable[_Value]]",
+    operate: Callable[[CommandClient], Awaitable[_Value]],
     *,
     writes: bool = False,
     waits: bool = False,
@@ -101,13 +103,10 @@ def with_client(
 
 @spooled()
 def with_fast_start(
-    settings: Settings, operate: "Callable[[FastStartClient], Awaitable[_Value]]", *, writes: bool = False
+    settings: Settings, operate: Callable[[FastStartClient], Awaitable[_Value]], *, writes: bool = False
 ) -> _Value:
     """Like `with_client`, for a function that awaits nothing but its client. Trio is imported only if that
     hands over."""
-    from clientctl.cli.fast_start.client import FastStartClient, resume
-    from clientctl.errors import NotDone
-
     client = FastStartClient(settings)
 
     async def run() -> _Value:
@@ -118,7 +117,7 @@ def with_fast_start(
                 await client.hand_over()
             raise
 
-    def take_over(full: "CommandClient") -> Awaitable[_Value]:
+    def take_over(full: CommandClient) -> Awaitable[_Value]:
         client.full = full
         return resume(steps)
 
@@ -145,17 +144,12 @@ def with_fast_start(
 
 def _run_on_trio(
     settings: Settings,
-    operate: "Callable[[CommandClient], Awaitable[_Value]]",
+    operate: Callable[[CommandClient], Awaitable[_Value]],
     *,
     waits: bool = False,
     session: int = 0,
 ) -> _Value:
     """`session` is as in `Client.continue_session`."""
-    import trio
-
-    from clientctl.cli.connecting import CommandClient
-    from clientctl.errors import InvalidRequest, NotDone, OutcomeUnknown
-
     client = CommandClient(settings)
     if session:
         client.continue_session(session)
@@ -173,8 +167,6 @@ def _run_on_trio(
                 return await operate(client)
             except NotDone as error:
                 if _wants_explanation(error, settings):
-                    from clientctl.cli.own_permissions import explain_denial
-
                     await explain_denial(error, client, settings)
                 raise
 
@@ -183,8 +175,7 @@ def _run_on_trio(
     return trio.run(run, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
-def _wants_explanation(error: "NotDone", settings: Settings) -> bool:
-    from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
+def _wants_explanation(error: NotDone, settings: Settings) -> bool:
 
     # A refused watch has etcd's text, but not its code.
     return root_cause(error.as_status()).text == PERMISSION_DENIED_ERROR.text and not settings.as_etcdctl
@@ -203,29 +194,23 @@ def _explaining_interrupts(settings: Settings, *, writes: bool) -> Iterator[None
 
 
 async def until_signal(
-    operate: "Callable[[], Awaitable[_Value]]", *, unless_ignored: bool = False
-) -> "_Value | None":
+    operate: Callable[[], Awaitable[_Value]], *, unless_ignored: bool = False
+) -> _Value | None:
     """Run `operate` and return its result. On SIGINT or SIGTERM, cancel it and return None. With
     `unless_ignored`, an ignored SIGINT stays so, for the commands that `operate` starts."""
-    import signal
-
-    import trio
-
     is_ignored = unless_ignored and signal.getsignal(signal.SIGINT) == signal.SIG_IGN
     with trio.open_signal_receiver(signal.SIGTERM, *(() if is_ignored else (signal.SIGINT,))) as signals:
         return await race(lambda: anext(signals), operate)
 
 
 async def race(
-    other: "Callable[[], Awaitable[object]]", operate: "Callable[[], Awaitable[_Value]]"
-) -> "_Value | None":
+    other: Callable[[], Awaitable[object]], operate: Callable[[], Awaitable[_Value]]
+) -> _Value | None:
     """Run `operate` and `other` concurrently, and return the result of `operate`. If `other` finishes first,
     cancel `operate` and return None.
 
     An exception from either is raised directly, not in an exception group.
     """
-    import trio
-
     value: _Value | None = None
     failures: list[Exception] = []
 
@@ -248,7 +233,7 @@ async def race(
     return value
 
 
-async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
+async def until_stdout_closes(operate: Callable[[], Awaitable[int]]) -> int:
     """Run `operate` and return its exit status, but cancel it if the reader of standard output closes the
     pipe.
 
@@ -257,7 +242,6 @@ async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
     """
     if sys.stdout is None or not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
         return await operate()
-    import trio
 
     async def wait_for_pipe_closed() -> None:
         while IS_WINDOWS:  # where a thread writes, and only that notices

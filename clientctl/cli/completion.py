@@ -1,6 +1,7 @@
 """The `completion` command, which prints a shell completion script."""
 
 import click
+lazy from click.shell_completion import get_completion_class
 
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import DONE, write
@@ -19,8 +20,6 @@ def _completion(settings: Settings, shell: str) -> int:
 
     For PowerShell add to $PROFILE: clientctl completion powershell | Out-String | Invoke-Expression
     """
-    from click.shell_completion import get_completion_class
-
     found = get_completion_class(shell)
     if found is None:
         raise click.UsageError(

@@ -2,7 +2,6 @@
 
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import cache
-from typing import TYPE_CHECKING
 
 import click
 
@@ -22,9 +21,8 @@ from raftd.shared.pb.rpc_pb2 import ResponseHeader, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
-
-if TYPE_CHECKING:
-    from clientctl.user import User
+lazy from clientctl.cli import over_ssh
+lazy from clientctl.user import User
 
 
 class CommandClient(Client):
@@ -104,7 +102,7 @@ def _warn_of_certificate(tls: Tls) -> None:
         say(f"Warning: {flaw}")
 
 
-def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | None:
+def dialling(settings: Settings, user: User | None = None) -> links.Dial | None:
     """Return a dial function for these settings, or None to use the client's default. Raises ValueError."""
     tls = settings.tls
     schemes = {scheme_of(endpoint) for endpoint in settings.endpoints}
@@ -124,8 +122,6 @@ def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | Non
     if not uses_system_cas:
         check_transport(settings.endpoints, tls, networks)
     if settings.directory:
-        from clientctl.cli import over_ssh
-
         dial = over_ssh.dialling(settings)
     else:
         dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls, networks)
@@ -136,10 +132,8 @@ def _dial_with_system_cas(address: str) -> AbstractAsyncContextManager[links.Lin
     return connect(address, credentials=TlsCredentials(), isolated=True)
 
 
-def _user(settings: Settings) -> "User | None":
+def _user(settings: Settings) -> User | None:
     """Return the user, or None for a user without a password, who is identified by certificate."""
-    from clientctl.user import User
-
     password = password_of(settings)
     return User(settings.user_name, password) if password else None
 

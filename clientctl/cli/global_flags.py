@@ -16,6 +16,7 @@ from clientctl.arguments.flags_and_toml import (
     with_files,
 )
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
+lazy from clientctl.cli.over_ssh import operator_values
 
 _GIVEN = "clientctl.given"
 _VARIABLES = "clientctl.variables"
@@ -96,8 +97,6 @@ def settings_of(context: click.Context, default_file: str = "") -> Settings:
     root = context.find_root()
     variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
     if directory := root.meta.get(_DIRECTORY):
-        from clientctl.cli.over_ssh import operator_values
-
         # The variables and the machine's file are about another cluster.
         shown = {name: variables[name] for name in ("write_out", "hex", "debug") if name in variables}
         values = merged(operator_values(directory) | shown, merged(given.get("config_file", {}), given))

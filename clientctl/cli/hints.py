@@ -8,6 +8,7 @@ from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
 from raftd.shared import errors
 from raftd.shared.reasons import Reason
+lazy from clientctl.cli.admin.plans import find_directory
 
 _BY_ETCD_TEXT: Final = {
     errors.USER_EMPTY.text: (
@@ -36,8 +37,6 @@ def hint_for(error: KeyValueError) -> str:
         case Reason.CERTIFICATE_REQUIRED:
             return "The server requires a client certificate: give --cert and --key."
         case Reason.CONNECTION_REFUSED if cause.details.get("address") == _DEFAULT_ADDRESS:
-            from clientctl.cli.admin.plans import find_directory
-
             if os.path.exists((directory := find_directory(None)) / "cluster.toml"):
                 return f"No server listens there. To reach your cluster over SSH, give --dir {directory}."
             return (

@@ -3,19 +3,26 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from clientctl.cli.admin import plans
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import refuse_on_windows
-
-if TYPE_CHECKING:
-    from clientctl.connection.administration import Administration
-    from clientctl.connection.link import Dial
-    from clientctl.tools.machines.describe.preparation import MachineFolders
-    from clientctl.tools.machines.ssh.logins import Logins
+lazy from clientctl.connection.administration import Administration
+lazy from clientctl.connection.link import Dial
+lazy from clientctl.tools.certificates.authority import CertificatesRefused
+lazy from clientctl.tools.certificates.issuing import OPERATOR, CertificateDirectory
+lazy from clientctl.tools.machines.describe.configuration import operator_settings
+lazy from clientctl.tools.machines.describe.preparation import MachineFolders
+lazy from clientctl.tools.machines.observe.operator_client import (
+    CALL_TIMEOUT_S,
+    operator_client,
+    refresh_operator,
+)
+lazy from clientctl.tools.machines.ssh.logins import Logins, logins
+lazy from raftd.shared.tls.identity import Role
 
 _LOGINS: Final = "clientctl.logins"
 
@@ -23,33 +30,25 @@ _LOGINS: Final = "clientctl.logins"
 def operator_values(directory: str) -> dict[str, Any]:
     """Return the flags' defaults for this directory. No machine is contacted yet. Raises UsageError."""
     with _folders(directory) as folders:
-        from clientctl.tools.certificates.issuing import OPERATOR
-        from clientctl.tools.machines.describe.configuration import operator_settings
-        from clientctl.tools.machines.observe.operator_client import CALL_TIMEOUT_S
-
         values = operator_settings(folders.in_service(), str(Path(directory, OPERATOR)))
     endpoints = tuple(values["endpoints"].split(","))
     timeouts = dict.fromkeys(("timeout", "dial_timeout"), CALL_TIMEOUT_S)
     return {**values, **timeouts, "endpoints": endpoints, "directory": directory}
 
 
-def dialling(settings: Settings) -> "Dial":
+def dialling(settings: Settings) -> Dial:
     """Log in to the servers, until the command ends. Raises UsageError."""
     with _folders(settings.directory) as folders:
         return _logins(folders).dialling(settings.tls)
 
 
-def client_of_nodes(directory: str) -> "Administration":
+def client_of_nodes(directory: str) -> Administration:
     """Like `dialling`, but return a client that ignores the flags, and calls no proxy."""
     with _folders(directory) as folders:
-        from clientctl.tools.machines.observe.operator_client import operator_client
-
         return operator_client(folders, _logins(folders), only_nodes=True)
 
 
-def _logins(folders: "MachineFolders") -> "Logins":
-    from clientctl.tools.machines.ssh.logins import logins
-    from raftd.shared.tls.identity import Role
+def _logins(folders: MachineFolders) -> Logins:
 
     context = click.get_current_context().find_root()
     made: Logins | None = context.meta.get(_LOGINS)
@@ -63,11 +62,8 @@ def _logins(folders: "MachineFolders") -> "Logins":
 
 
 @contextmanager
-def _folders(directory: str) -> Iterator["MachineFolders"]:
+def _folders(directory: str) -> Iterator[MachineFolders]:
     refuse_on_windows("--dir", click.UsageError)  # before the imports that fail there
-    from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.observe.operator_client import refresh_operator
 
     try:
         folders = plans.folders_of(CertificateDirectory(Path(directory)))

@@ -5,16 +5,16 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import difflib
+lazy import textwrap
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from clientctl.arguments.flags_and_toml import parse_boolean
 from clientctl.cli.examples import EXAMPLES
 from clientctl.cli.settings import ETCDCTL
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 _LIST_KEYS = "get --prefix --keys-only PREFIX"
 _SYNONYMS = {
@@ -95,7 +95,7 @@ class Command(click.Command):
             return f"{_hint(meant)}; {self._dash_advice}"
         return _hint(meant)
 
-    def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer the global flags too, which only the root command lists in its help."""
         offered = super().shell_complete(ctx, incomplete)
         if ctx.parent is None or not incomplete.startswith("-"):
@@ -114,8 +114,6 @@ class Command(click.Command):
 
     def format_examples(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the command's examples without wrapping them, so that they can be pasted."""
-        import textwrap
-
         if examples := EXAMPLES.get(context.command_path.partition(" ")[2]):
             with formatter.section("Examples"):
                 formatter.write(textwrap.indent(textwrap.dedent(examples).strip(), "  ") + "\n")
@@ -233,8 +231,6 @@ def summary(command: click.Command) -> str:
 
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Return the closest match for `word` among `known`, or None if none is close."""
-    import difflib
-
     return next(iter(difflib.get_close_matches(word, list(known), n=1)), None)
 
 

@@ -7,6 +7,7 @@ import click
 from clientctl.cli.global_flags import directory_option, global_options
 from clientctl.cli.output.streams import write_line
 from clientctl.cli.parsing import CommandGroup, is_etcdctl, summary
+lazy from raftd.shared.settings.installed_version import installed_version
 
 _PURPOSE = "Use, install and operate raftd, a replicated key-value store with etcd's API."
 _SUBJECTS = {
@@ -57,8 +58,6 @@ _MODULES = {
 
 def _show_version(context: click.Context, parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
-        from raftd.shared.settings.installed_version import installed_version
-
         write_line(f"clientctl {installed_version()}")
         context.exit()
 

@@ -5,14 +5,13 @@ As in etcdctl, they may appear before or after the command. This module avoids s
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+lazy import shlex
 
 from clientctl.arguments.default_timeouts import DIAL_TIMEOUT_S, TIMEOUT_S
 from clientctl.arguments.flags_and_toml import DEFAULT_ENDPOINTS, WriteOut, name_and_password
 from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE
-
-if TYPE_CHECKING:
-    from clientctl.tls import Tls
+lazy from clientctl.tls import Tls
 
 ETCDCTL: Final = "etcdctl"
 """Invoked under this name, the program uses etcdctl's exit statuses and messages."""
@@ -57,10 +56,8 @@ class Settings(NamedTuple):
         return name_and_password(self.user, self.password)[0]
 
     @property
-    def tls(self) -> "Tls":
+    def tls(self) -> Tls:
         """The certificate paths; falsy if none are given."""
-        from clientctl.tls import Tls
-
         return Tls(self.cacert, self.cert, self.key)
 
     def cluster_flags(self) -> list[str]:
@@ -80,8 +77,6 @@ class Settings(NamedTuple):
 
     def how_to_delete(self, prefix: str) -> str:
         """Return the command that deletes a prefix from this cluster."""
-        import shlex
-
         flags = self.cluster_flags()
         arguments = [*flags, "--", prefix] if prefix.startswith("-") else [prefix, *flags]
         return shlex.join(["clientctl", "del", "--prefix", *arguments])

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -53,9 +53,7 @@ from raftd.shared.pb.table_pb2 import (
 )
 from raftd.shared.transport.options import CONNECT_S
 from raftd.shared.transport.stream import StreamEnded
-
-if TYPE_CHECKING:
-    from clientctl.user import User
+lazy from clientctl.user import User
 
 STALE_SNAPSHOT = errors.Error(
     errors.FAILED_PRECONDITION, "the node has no quorum, so its state may lack acknowledged writes"
@@ -88,7 +86,7 @@ class Administration(ClusterCalls):
         dial: links.Dial | None = None,
         tls: Tls | None = None,
         dial_timeout: Duration = math.inf,
-        user: "User | None" = None,
+        user: User | None = None,
         plaintext_networks: Sequence[str] = (),
     ) -> None:
         self.endpoints = listed(endpoints)

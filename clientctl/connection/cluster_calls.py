@@ -39,6 +39,7 @@ from raftd.shared.pb.table_pb2 import (
     CountersRequest,
     TableUpdate,
 )
+lazy from raftd.shared.pb.auth_pb2 import DESCRIPTOR
 
 _Reply = TypeVar("_Reply")
 
@@ -176,8 +177,6 @@ class ClusterCalls(ABC):
 
         :meta private:
         """
-        from raftd.shared.pb.auth_pb2 import DESCRIPTOR  # other short commands do without it
-
         called = DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
         try:
             return await self.call_once(called, GetMessageClass(called.input_type)(**fields))

@@ -7,7 +7,7 @@ The fast start of the command line imports this module, so only dialling may imp
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -18,9 +18,9 @@ from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.settings.networks import Networks
-
-if TYPE_CHECKING:
-    from raftd.shared.transport.stream import MessageStream
+lazy from raftd.shared.transport.client.channel import connect
+lazy from raftd.shared.transport.options import CLIENT_OPTIONS
+lazy from raftd.shared.transport.stream import MessageStream
 
 
 class Link(Protocol):
@@ -38,7 +38,7 @@ class Link(Protocol):
 
     def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
-    ) -> AbstractAsyncContextManager["MessageStream"]:
+    ) -> AbstractAsyncContextManager[MessageStream]:
         """Call a streaming method. Leaving the context ends the call."""
 
 
@@ -62,17 +62,12 @@ Dial = Callable[[str], AbstractAsyncContextManager[Link]]
 
 def dial(address: str) -> AbstractAsyncContextManager[Link]:
     """Open a dedicated plaintext connection on loopback."""
-    from raftd.shared.transport.client.channel import connect
-
     return connect(address, isolated=True)
 
 
 def dialling(tls: Tls | None, networks: Networks = ()) -> Dial:
     """Return a dial function that uses `tls` if given, or else plaintext, on loopback and `networks` only.
     Raises ValueError for invalid files."""
-    from raftd.shared.transport.client.channel import connect
-    from raftd.shared.transport.options import CLIENT_OPTIONS
-
     if not tls and networks:
         return partial(connect, options=CLIENT_OPTIONS._replace(plaintext_networks=networks), isolated=True)
     if not tls:

@@ -25,7 +25,7 @@ class _Input(io.FileIO):
     read = io.RawIOBase.read  # type: ignore[assignment]
     readall = io.RawIOBase.readall
 
-    def readinto(self, buffer: "WriteableBuffer") -> int:
+    def readinto(self, buffer: WriteableBuffer) -> int:
         if not self.waits and not select.select((self,), (), (), 0)[0]:
             return 0
         count: int | None

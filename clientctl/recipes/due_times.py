@@ -6,6 +6,8 @@ from itertools import takewhile
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+lazy from cronsim import CronSim, CronSimError
+
 from clientctl.arguments.durations import Duration, seconds_of
 
 _MACROS: Final = {
@@ -106,7 +108,6 @@ class _Cron:
         raise self._error("it is never due")
 
     def _times(self, fields: str, start: datetime, *, reverse: bool = False) -> Iterable[datetime]:
-        from cronsim import CronSim, CronSimError  # most programs have no cron expression
 
         try:
             return CronSim(fields, start, reverse)

@@ -4,6 +4,7 @@ import trio
 
 from clientctl.client import Client
 from raftd.shared.pb.auth_pb2 import Permission
+lazy from raftd.shared.tls.loader import common_name_of, parse_certificate
 
 
 async def user_name(user: str, certificate_file: str) -> str:
@@ -11,7 +12,6 @@ async def user_name(user: str, certificate_file: str) -> str:
     ValueError."""
     if user or not certificate_file:
         return user
-    from raftd.shared.tls.loader import common_name_of, parse_certificate
 
     return common_name_of(parse_certificate(await trio.Path(certificate_file).read_bytes()))
 

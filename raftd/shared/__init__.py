@@ -6,20 +6,16 @@ folder after all other finders have failed.
 """
 
 import sys
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from importlib.machinery import ModuleSpec
+lazy from importlib.machinery import ModuleSpec, PathFinder
 
 _FOLDER = f"{__path__[0]}/../../proto"
 
 
 class _AliasFinder:
     @staticmethod
-    def find_spec(name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
+    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name.rpartition(".")[0] != "proto":
             return None
-        from importlib.machinery import PathFinder
 
         return PathFinder.find_spec(name, [_FOLDER])
 

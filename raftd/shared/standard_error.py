@@ -28,7 +28,7 @@ def write_all(descriptor: int, content: memoryview) -> None:
 class WholeOutput(io.FileIO):
     """Writes everything, even if its descriptor is non-blocking."""
 
-    def write(self, content: "ReadableBuffer") -> int:
+    def write(self, content: ReadableBuffer) -> int:
         write_all(self.fileno(), view := memoryview(content))
         return view.nbytes
 
@@ -36,7 +36,7 @@ class WholeOutput(io.FileIO):
 class _Messages(WholeOutput):
     """A message that nobody can read any more is no reason to abandon the work."""
 
-    def write(self, content: "ReadableBuffer") -> int:
+    def write(self, content: ReadableBuffer) -> int:
         with suppress(OSError):
             super().write(content)
         return memoryview(content).nbytes

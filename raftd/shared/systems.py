@@ -7,6 +7,10 @@ import os
 import sys
 from collections.abc import Callable
 from typing import Final
+lazy import ctypes
+lazy import shlex
+lazy import subprocess
+lazy from importlib.util import find_spec
 
 IS_WINDOWS: Final = sys.platform == "win32"
 """Unlike a branch on `sys.platform`, a branch on this is type-checked and compiled on every system."""
@@ -20,8 +24,6 @@ def refuse_on_windows(subject: str, error: Callable[[str], BaseException]) -> No
 
 def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> None:
     """If lmdb is not installed, raise `error` with one line that says how to get it for `subject`."""
-    from importlib.util import find_spec
-
     if find_spec("lmdb") is None:
         raise error(
             f"{subject} needs lmdb, which comes with raftd only on Python 3.11 to 3.15: use one of those, or "
@@ -32,16 +34,11 @@ def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> 
 def socket_error_text(number: int) -> str:
     """Return the system's description of a socket's error number."""
     if sys.platform == "win32":
-        import ctypes
-
         return ctypes.FormatError(number).rstrip(".")  # `os.strerror` does not know Winsock's numbers
     return os.strerror(number)
 
 
 def pip_install(requirement: str) -> str:
     """Return the command that installs a package for this program. A bare `pip` may be another Python's."""
-    import shlex
-    import subprocess
-
     words = [sys.executable, "-m", "pip", "install", requirement]
     return subprocess.list2cmdline(words) if IS_WINDOWS else shlex.join(words)

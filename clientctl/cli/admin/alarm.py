@@ -1,18 +1,14 @@
 """The `alarm` commands, which list and clear the cluster's alarms."""
 
-from typing import TYPE_CHECKING
-
 from clientctl.cli.command import subcommand, subgroup, with_fast_start
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, say
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-    from raftd.shared.pb.rpc_pb2 import AlarmMember, AlarmResponse
-
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.cli.output import replies
+lazy from raftd.shared.pb.rpc_pb2 import AlarmMember, AlarmResponse, AlarmType
 
 GROUP = subgroup(root, "alarm", "List or clear alarms, such as NOSPACE.")
 
@@ -21,7 +17,7 @@ GROUP = subgroup(root, "alarm", "List or clear alarms, such as NOSPACE.")
 def _list(settings: Settings) -> int:
     """List the alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
 
-    async def listed(client: "FastStartClient") -> "tuple[AlarmResponse, dict[int, str]]":
+    async def listed(client: FastStartClient) -> tuple[AlarmResponse, dict[int, str]]:
         reply = await client.alarm_list()
         return reply, await _member_names(client, settings, reply)
 
@@ -33,7 +29,7 @@ def _list(settings: Settings) -> int:
 def _disarm(settings: Settings) -> int:
     """Clear all alarms, and list them. Exits with 3 if one remains because its cause persists."""
 
-    async def disarm(client: "FastStartClient") -> "tuple[AlarmResponse, AlarmResponse, dict[int, str]]":
+    async def disarm(client: FastStartClient) -> tuple[AlarmResponse, AlarmResponse, dict[int, str]]:
         cleared, left = await client.alarm_disarm(), await client.alarm_list()
         return cleared, left, await _member_names(client, settings, cleared, left)
 
@@ -45,7 +41,7 @@ def _disarm(settings: Settings) -> int:
 
 
 async def _member_names(
-    client: "FastStartClient", settings: Settings, *replies: "AlarmResponse"
+    client: FastStartClient, settings: Settings, *replies: AlarmResponse
 ) -> dict[int, str]:
     """Return the names to show beside the members' ids; etcdctl shows none."""
     if settings.as_etcdctl or not any(reply.alarms for reply in replies):
@@ -53,8 +49,7 @@ async def _member_names(
     return {member: printable(name.encode()) for member, name in (await client.member_names()).items()}
 
 
-def _show(settings: Settings, reply: "AlarmResponse", names: dict[int, str]) -> None:
-    from clientctl.cli.output import replies
+def _show(settings: Settings, reply: AlarmResponse, names: dict[int, str]) -> None:
 
     rows = [[f"{alarm.memberID:x}", _name(alarm)] for alarm in reply.alarms]
     headings = ["MEMBER", "ALARM"]
@@ -69,7 +64,7 @@ def _show(settings: Settings, reply: "AlarmResponse", names: dict[int, str]) -> 
     )
 
 
-def _line(alarm: "AlarmMember", names: dict[int, str]) -> str:
+def _line(alarm: AlarmMember, names: dict[int, str]) -> str:
     """Format an alarm as etcdctl does, with a trailing space, and then its member's name. A member id of 0 is
     omitted."""
     member = f"memberID:{alarm.memberID} " if alarm.memberID else ""
@@ -77,7 +72,6 @@ def _line(alarm: "AlarmMember", names: dict[int, str]) -> str:
     return f"{member}alarm:{_name(alarm)} {name}"
 
 
-def _name(alarm: "AlarmMember") -> str:
-    from raftd.shared.pb.rpc_pb2 import AlarmType
+def _name(alarm: AlarmMember) -> str:
 
     return AlarmType.Name(alarm.alarm)

@@ -6,9 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
+lazy import trio
 
 from clientctl.arguments.flags_and_toml import described, parse_interval
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
@@ -23,13 +24,23 @@ from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from raftd.shared.settings.hosts import checked_address
 from raftd.shared.settings.units import format_duration, format_size, parse_duration
 from raftd.shared.systems import refuse_on_windows
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from clientctl.tools.backup.catalog import Timeline
-    from clientctl.tools.backup.replay import Restored
-    from clientctl.tools.backup.repository import Repository
-    from clientctl.tools.backup.uploader.status import Status
+lazy from clientctl.cli.output import replies
+lazy from clientctl.client import Client
+lazy from clientctl.errors import NotDone
+lazy from clientctl.tools.backup.catalog import Timeline
+lazy from clientctl.tools.backup.choice import choose_timeline, outlived, require_backup
+lazy from clientctl.tools.backup.moments import backdated, find_moment
+lazy from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry
+lazy from clientctl.tools.backup.replay import Restored, restore
+lazy from clientctl.tools.backup.repository import Repository
+lazy from clientctl.tools.backup.storage import open_storage
+lazy from clientctl.tools.backup.uploader import Uploader
+lazy from clientctl.tools.backup.uploader.status import Status
+lazy from clientctl.tools.backup.verification import trusted, verify
+lazy from raftd.serving.process.monitoring import Monitoring
+lazy from raftd.shared import errors
+lazy from raftd.shared.bolt.reader import NotBolt
+lazy from raftd.shared.errors import without_groups
 
 _BAR_STEPS = 1000
 _LEASES_NAMED = 10
@@ -91,10 +102,6 @@ def _count_option(flag: str, number: int, about: str) -> Callable[[_Function], _
 @contextmanager
 def _reported_errors() -> Iterator[None]:
     """Turn failures into `NotDone`, which the application prints as one line."""
-    from clientctl.errors import NotDone
-    from raftd.shared import errors
-    from raftd.shared.bolt.reader import NotBolt
-
     try:
         yield
     except (BackupError, NotBolt) as error:
@@ -105,11 +112,9 @@ def _reported_errors() -> Iterator[None]:
 
 
 @contextmanager
-def opened(url: str, s3_endpoint: str | None) -> Iterator["Repository"]:
+def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
     """Open a backup for reading, with progress bars on a terminal. Its failures become `NotDone`."""
     refuse_on_windows("reading a backup", click.UsageError)
-    from clientctl.tools.backup.repository import Repository
-    from clientctl.tools.backup.storage import open_storage
 
     with _reported_errors(), ExitStack() as stack:
         bars: dict[str, Any] = {}
@@ -174,11 +179,8 @@ def _run(
     URL is a directory or s3://BUCKET/PREFIX. Several uploaders may share it. They need an administrator's
     rights in the cluster.
     """
-    from clientctl.tools.backup.storage import open_storage
-    from clientctl.tools.backup.uploader import Uploader
-    from clientctl.tools.backup.uploader.status import Status
 
-    async def run(client: "Client") -> None:
+    async def run(client: Client) -> None:
         status = Status(say)
         uploader = Uploader(client, storage, config.Policy(**policy), status, new_timeline=new_timeline)
         await until_signal(lambda: race(lambda: _serve_metrics(listen_metrics_url, status), uploader.run))
@@ -189,11 +191,7 @@ def _run(
     return DONE
 
 
-async def _serve_metrics(address: str | None, status: "Status") -> None:
-    import trio
-
-    from raftd.serving.process.monitoring import Monitoring
-    from raftd.shared.errors import without_groups
+async def _serve_metrics(address: str | None, status: Status) -> None:
 
     if address is None:
         await trio.sleep_forever()
@@ -207,9 +205,6 @@ async def _serve_metrics(address: str | None, status: "Status") -> None:
 @_PLACE
 def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     """Show which times and revisions can be restored from URL, with the gaps between them."""
-    from clientctl.cli.output import replies
-    from clientctl.tools.backup.choice import require_backup
-
     refuse_formats(settings, "fields", "protobuf")
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
@@ -233,9 +228,8 @@ def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     return DONE
 
 
-def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
+def _spans(timeline: Timeline) -> Iterator[dict[str, Any]]:
     """Yield what can be restored. A gap has no snapshots."""
-    from clientctl.tools.backup.objects import VERIFIED, Entry
 
     def row(first: int, last: int, begin: Entry, end: Entry, snapshots: int = 0, size: int = 0) -> Any:
         checks = [entry.end_ms for entry in timeline.of_kind(VERIFIED) if first <= entry.revision <= last]
@@ -284,8 +278,6 @@ def _restore(
     This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`. The
     default lineage is the one that was written last; if several are live, you must choose.
     """
-    from clientctl.tools.backup.choice import choose_timeline, outlived
-
     refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
         raise click.UsageError("--to and --rev exclude each other")
@@ -323,13 +315,9 @@ def _restore(
 
 
 def _write_moment(
-    repository: "Repository", timeline: "Timeline", rev: int | None, to: int | None, file: Path
-) -> "Restored":
+    repository: Repository, timeline: Timeline, rev: int | None, to: int | None, file: Path
+) -> Restored:
     """A state that has failed its verification is restored only if it is asked for by its revision."""
-    from clientctl.tools.backup.moments import find_moment
-    from clientctl.tools.backup.replay import restore
-    from clientctl.tools.backup.verification import trusted
-
     moment = find_moment(repository, timeline, rev, to)
     try:
         timeline = trusted(repository, timeline, moment)
@@ -340,11 +328,8 @@ def _write_moment(
     return restore(repository, timeline, moment, file)
 
 
-def warn_of_gap(timeline: "Timeline", revision: int, to: int) -> None:
+def warn_of_gap(timeline: Timeline, revision: int, to: int) -> None:
     """Warn if `revision`, the last one recorded before `to`, may not have been the cluster's by then."""
-    from clientctl.tools.backup.moments import backdated
-    from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT
-
     if doubtful := backdated(timeline, to):
         say(
             f"the uploader's clock went back before revision {doubtful[0].revision}, so {format_time(to)} "
@@ -357,7 +342,7 @@ def warn_of_gap(timeline: "Timeline", revision: int, to: int) -> None:
         say(f"the backup has no record between {format_time(seen_ms)} and {format_time(to)}")
 
 
-def _warn(timeline: "Timeline", restored: "Restored", to: int | None) -> None:
+def _warn(timeline: Timeline, restored: Restored, to: int | None) -> None:
     for damaged in restored.bypassed:
         say(f"{damaged}; other objects were used instead")
     if to is not None:
@@ -381,9 +366,6 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
 
     This needs no cluster. Exits with 1 if something is missing, damaged or different.
     """
-    from clientctl.tools.backup.choice import choose_timeline, require_backup
-    from clientctl.tools.backup.verification import verify
-
     refuse_formats(settings, *_ONLY_SIMPLE)
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()

@@ -1,19 +1,19 @@
 """The `endpoint caught-up` command, for waiting between the steps of a rolling restart."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
+lazy import trio
 
 from clientctl.cli.admin.endpoint import GROUP
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
 from clientctl.cli.settings import Settings
 from clientctl.config import CATCH_UP_REQUEST_S, CATCH_UP_RETRY_S
-
-if TYPE_CHECKING:
-    from clientctl.cli.connecting import CommandClient
-    from raftd.shared.pb.rpc_pb2 import StatusResponse
+lazy from clientctl.cli.connecting import CommandClient
+lazy from clientctl.cli.output import replies
+lazy from clientctl.errors import KeyValueError
+lazy from raftd.shared.pb.rpc_pb2 import StatusResponse
 
 _Answers = Sequence[tuple[str, "StatusResponse | str"]]
 """Endpoints with their status or error message. Members behind one balancer have equal endpoints."""
@@ -27,13 +27,9 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
     In a rolling restart, run it before restarting each server, and after the last one. Exits with 3 if a
     server has not caught up within --timeout. It needs no user, even with authentication enabled.
     """
-    import trio
-
-    from clientctl.cli.output import replies
-
     progress = _Progress()
 
-    async def wait(client: "CommandClient") -> None:
+    async def wait(client: CommandClient) -> None:
         with trio.move_on_after(settings.timeout):
             endpoints = await client.member_urls() if cluster else settings.endpoints
             while not progress.is_reached:
@@ -92,12 +88,8 @@ class _Progress:
         return found
 
 
-async def _poll(client: "CommandClient", endpoints: Sequence[str]) -> _Answers:
+async def _poll(client: CommandClient, endpoints: Sequence[str]) -> _Answers:
     """Return each server's status, or its error message."""
-    import trio
-
-    from clientctl.errors import KeyValueError
-
     answers: dict[int, StatusResponse | str] = {}
 
     async def one(position: int, endpoint: str) -> None:

@@ -5,9 +5,9 @@ import random
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import click
+lazy import trio
 
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
@@ -25,10 +25,12 @@ from clientctl.config import (
     PERF_SLOWEST_MAX_S,
     Load,
 )
-
-if TYPE_CHECKING:
-    from clientctl.cli.admin.check_load import Measured
-    from clientctl.client import Client
+lazy from clientctl.cli.admin.check_load import Measured, write_all
+lazy from clientctl.cli.admin.check_metrics import read_metric
+lazy from clientctl.client import Client
+lazy from clientctl.errors import NotDone
+lazy from clientctl.tls import networks_of
+lazy from raftd.shared import errors
 
 _LOADS = {
     **{name: name for name in PERF_LOADS},
@@ -85,7 +87,7 @@ def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto
     """
     workload = PERF_LOADS[_LOADS[load]]
 
-    async def check(client: "Client") -> bool:
+    async def check(client: Client) -> bool:
         keys = _Keys(client, prefix, _PERF_BYTES, auto_compact, auto_defrag)
         await keys.require_empty(settings)
         measured = await keys.write(workload)
@@ -98,7 +100,7 @@ def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto
     return DONE if with_client(settings, check, writes=True) else NEGATIVE
 
 
-def _report_verdict(measured: "Measured", load: Load) -> bool:
+def _report_verdict(measured: Measured, load: Load) -> bool:
     """Print the result of each criterion in etcdctl's wording. Returns True if all pass."""
     speed, slowest_s, deviation_s = measured.writes_per_s, measured.slowest_s, measured.deviation_s
     is_fast = speed > PERF_SHARE_MIN * load.writes_per_s
@@ -135,9 +137,7 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
         )
     workload = DATASCALE_LOADS[_LOADS[load]]
 
-    async def check(client: "Client") -> bool:
-        from clientctl.cli.admin.check_metrics import read_metric
-        from clientctl.tls import networks_of
+    async def check(client: Client) -> bool:
 
         networks = networks_of(settings.plaintext_networks)
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
@@ -159,7 +159,7 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
     return DONE if with_client(settings, check, writes=True) else NEGATIVE
 
 
-def _errors(measured: "Measured") -> list[str]:
+def _errors(measured: Measured) -> list[str]:
     if not measured.errors:
         return []
     counts = [f"FAIL: ERROR({text}) -> {number}" for text, number in measured.errors.items()]
@@ -170,11 +170,15 @@ def _show(*lines: str) -> None:
     write("".join(f"{line}\n" for line in lines).encode("utf-8", "surrogateescape"))
 
 
+# A dataclass would import a lazy name that is the type of a field, even in quotes.
+type _Client = Client
+
+
 @dataclass(frozen=True, slots=True)
 class _Keys:
     """The keys that a check writes. `sizes` are the size of a key (without the prefix) and of a value."""
 
-    client: "Client"
+    client: _Client
     prefix: bytes
     sizes: tuple[int, int]
     auto_compact: bool
@@ -182,22 +186,17 @@ class _Keys:
 
     async def require_empty(self, settings: Settings) -> None:
         """Raise `NotDone` if keys with the prefix already exist, because the check would delete them."""
-        from clientctl.errors import NotDone
-        from raftd.shared import errors
-
         if (await self.client.get(self.prefix, prefix=True, limit=1, keys_only=True)).kvs:
             shown = os.fsdecode(self.prefix)
             text = f'prefix "{shown}" has keys. Delete them first: {settings.how_to_delete(shown)}'
             raise NotDone(errors.FAILED_PRECONDITION, text)
 
-    async def write(self, load: Load) -> "Measured":
+    async def write(self, load: Load) -> Measured:
         """Write random keys. When interrupted, delete them and raise `Interrupted`."""
-        from clientctl.cli.admin.check_load import Measured, write_all
-
         key_bytes, value_bytes = self.sizes
         value, measured = bytes(value_bytes), Measured()
 
-        def put() -> "Awaitable[object]":
+        def put() -> Awaitable[object]:
             return self.client.put(self.prefix + b"%0*d" % (key_bytes, random.getrandbits(63)), value)
 
         async def work() -> bool:
@@ -234,10 +233,8 @@ class _Keys:
             await self.client.delete(first, last + b"\0", timeout=CHECK_CLEANUP_S)
 
 
-async def _show_progress(measured: "Measured") -> None:
+async def _show_progress(measured: Measured) -> None:
     """Show the number of writes on a terminal, until cancelled."""
-    import trio
-
     is_terminal = sys.stderr.isatty()
     try:
         while True:

@@ -1,7 +1,6 @@
 """The `defrag` command."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -11,9 +10,8 @@ from clientctl.cli.output.failures import describe
 from clientctl.cli.output.streams import DONE, say, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
+lazy from clientctl.client import Client
+lazy from clientctl.errors import KeyValueError
 
 
 @subcommand(root, "defrag")
@@ -25,12 +23,10 @@ def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
     Servers are defragmented one at a time, because etcd serves no requests meanwhile. --timeout applies to
     each.
     """
-
     if data_dir:
         raise click.UsageError("--data-dir is not supported: start the server, and defragment it then")
 
-    async def ask(client: "Client") -> Sequence[str]:
-        from clientctl.errors import KeyValueError
+    async def ask(client: Client) -> Sequence[str]:
 
         failed = []
         for endpoint in await servers(client, settings, cluster=cluster):

@@ -3,7 +3,6 @@
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,11 +13,15 @@ from clientctl.cli.output.streams import NOT_DONE, say, say_error
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Place
-
-if TYPE_CHECKING:
-    from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.describe.description import Description
-    from clientctl.tools.machines.ssh.command import SshCommand
+lazy from clientctl.tools.certificates.issuing import CertificateDirectory
+lazy from clientctl.tools.machines.delivery import Delivery
+lazy from clientctl.tools.machines.describe.configuration import PROXY_METRICS_PORT
+lazy from clientctl.tools.machines.describe.description import Description
+lazy from clientctl.tools.machines.observe.software import Choice
+lazy from clientctl.tools.machines.plan.planning import Options
+lazy from clientctl.tools.machines.ssh.command import SshCommand
+lazy from clientctl.tools.machines.ssh.logins import logins
+lazy from raftd.shared.tls.identity import Role
 
 
 @subcommand(root, "deliver")
@@ -77,11 +80,6 @@ def _deliver(
     the cluster, or if the backup does not work. Run it again to resume. The variable RAFTD_SSH replaces the
     command ssh.
     """
-    from clientctl.tools.machines.delivery import Delivery
-    from clientctl.tools.machines.observe.software import Choice
-    from clientctl.tools.machines.plan.planning import Options
-    from clientctl.tools.machines.ssh.logins import logins
-
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
     options = Options(
         Choice(software, upgrades=upgrade, is_pure=pure),
@@ -94,7 +92,7 @@ def _deliver(
     )
     failed: list[str] = []
 
-    def deliver(certificates: "CertificateDirectory") -> None:
+    def deliver(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
         is_first = enable_auth or not folders.is_founded
         with logins(folders.description.ssh_key, plans.progress) as made:
@@ -113,10 +111,8 @@ def _deliver(
 
 
 def _next_commands(
-    description: "Description", ssh: "SshCommand", directory: Path | None, *, has_users: bool
+    description: Description, ssh: SshCommand, directory: Path | None, *, has_users: bool
 ) -> Iterator[str]:
-    from clientctl.tools.machines.describe.configuration import PROXY_METRICS_PORT
-    from raftd.shared.tls.identity import Role
 
     flag = f" --dir {shlex.quote(str(directory))}" if directory else ""
     yield "\nThe cluster is ready. Check it with:"

@@ -2,9 +2,11 @@
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from contextlib import suppress
+lazy from datetime import UTC, datetime
 
 import click
+lazy from cryptography import x509
 
 from clientctl.arguments.endpoints import host_of
 from clientctl.cli.admin.plans import DIRECTORIES
@@ -17,10 +19,22 @@ from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.systems import IS_WINDOWS
-
-if TYPE_CHECKING:
-    from clientctl.tools.members.survey import Survey
-    from raftd.shared.pb.table_pb2 import RevocationList
+lazy from clientctl.cli.admin.broken_paths import survey_with_paths
+lazy from clientctl.cli.admin.diagnosis import diagnose
+lazy from clientctl.cli.output import replies
+lazy from clientctl.tools.certificates.authority import CertificatesRefused
+lazy from clientctl.tools.machines.system_python.host import Refused
+lazy from clientctl.tools.machines.verify.doctor import (
+    examine,
+    examine_protection,
+    examine_this_machine,
+    is_set_up_without_backup,
+)
+lazy from clientctl.tools.members.survey import Survey
+lazy from raftd.shared.pb.table_pb2 import RevocationList
+lazy from raftd.shared.tls.loader import parse_certificate, version_of
+lazy from raftd.shared.tls.pem import plain_pem
+lazy from raftd.shared.tls.reloader import expiry_warning
 
 _SERVICE_SETTINGS = "/etc/raftd"
 _BACKUP_SETTINGS = "/etc/raftd/backup.env"
@@ -44,9 +58,6 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     as an endpoint. Without endpoints and certificates, it takes the directory of `setup`, and checks the
     machines over SSH too: their ports, clocks, services and renewal. Otherwise it checks only this machine.
     """
-    from clientctl.cli.admin.diagnosis import diagnose
-    from clientctl.cli.output import replies
-
     refuse_formats(settings, "table", "fields", "protobuf")
     context = click.get_current_context()
     if directory is None and not names_cluster(context):
@@ -86,7 +97,7 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     return NEGATIVE if diagnosis.problems else DONE
 
 
-def _has_no_backup(found: "Survey", directory: Path | None, *, is_described: bool) -> bool:
+def _has_no_backup(found: Survey, directory: Path | None, *, is_described: bool) -> bool:
     """True if no uploader reports, and none is expected."""
     if any(report.HasField("backup_age_ms") for _, report in found.servers()):
         return False
@@ -94,22 +105,17 @@ def _has_no_backup(found: "Survey", directory: Path | None, *, is_described: boo
         return True  # somebody is trying raftd out
     if not is_described:
         return False
-    from clientctl.tools.machines.verify.doctor import is_set_up_without_backup
 
     return is_set_up_without_backup(directory)
 
 
-def _is_local(found: "Survey") -> bool:
+def _is_local(found: Survey) -> bool:
     """True if the members serve only their own machine."""
     urls = [url for member in found.members for url in member.client_urls]
     return bool(urls) and all(is_loopback(host_of(url)) for url in urls)
 
 
-def _survey_over_ssh(directory: Path) -> "Survey":
-    from clientctl.cli.admin.broken_paths import survey_with_paths
-    from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.machines.system_python.host import Refused
-    from clientctl.tools.machines.verify.doctor import examine
+def _survey_over_ssh(directory: Path) -> Survey:
 
     try:
         return examine(directory, survey_with_paths, say)
@@ -117,30 +123,19 @@ def _survey_over_ssh(directory: Path) -> "Survey":
         raise click.UsageError(str(error)) from None
 
 
-def _survey_directly(settings: Settings) -> "Survey":
-    from clientctl.cli.admin.broken_paths import survey_with_paths
+def _survey_directly(settings: Settings) -> Survey:
 
     # Without the user: signing in needs a quorum, or a long wait.
     found = with_client(settings._replace(user="", password=""), survey_with_paths)
     if not IS_WINDOWS:
-        from clientctl.tools.machines.verify.doctor import examine_protection, examine_this_machine
-
         found.machine_problems = list(examine_this_machine())
         if not names_cluster(click.get_current_context()):
             found.machine_problems += examine_protection(found)
     return found
 
 
-def _own_revocation_lists(certificate: str) -> "list[RevocationList]":
+def _own_revocation_lists(certificate: str) -> list[RevocationList]:
     """Return the authorities' lists, if the caller's certificate is in the directory that has them."""
-    from contextlib import suppress
-
-    from cryptography import x509
-
-    from raftd.shared.pb.table_pb2 import RevocationList
-    from raftd.shared.tls.loader import parse_certificate, version_of
-    from raftd.shared.tls.pem import plain_pem
-
     lists = []
     for path in Path(certificate).absolute().parent.parent.glob("authorities/*.crl") if certificate else ():
         with suppress(OSError, ValueError):  # the servers are still compared with each other
@@ -151,10 +146,6 @@ def _own_revocation_lists(certificate: str) -> "list[RevocationList]":
 
 
 def _own_certificate_warning(path: str) -> str:
-    from datetime import UTC, datetime
-
-    from raftd.shared.tls.loader import parse_certificate
-    from raftd.shared.tls.reloader import expiry_warning
 
     if not path:
         return ""

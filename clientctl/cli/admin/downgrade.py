@@ -1,7 +1,5 @@
 """The `downgrade` commands, which prepare an etcd cluster for an older release."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from clientctl.cli.command import subcommand, subgroup, with_fast_start
@@ -10,10 +8,8 @@ from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from raftd.shared.pb.rpc_pb2 import DowngradeResponse
-
+lazy from clientctl.connection.link import MAINTENANCE
+lazy from raftd.shared.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse
 
 GROUP = subgroup(root, "downgrade", "Prepare an etcd cluster for an older release.")
 _VERSION = click.argument("version", callback=parse_text)
@@ -40,8 +36,6 @@ def _cancel(settings: Settings) -> int:
 
 
 def _call(settings: Settings, action: str, version: str) -> int:
-    from clientctl.connection.link import MAINTENANCE
-    from raftd.shared.pb.rpc_pb2 import DowngradeRequest
 
     refuse_formats(settings, "table")
     request = DowngradeRequest(action=DowngradeRequest.DowngradeAction.Value(action), version=version)

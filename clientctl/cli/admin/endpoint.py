@@ -5,7 +5,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from importlib.metadata import version as installed_version
 
 import click
 
@@ -17,11 +18,15 @@ from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-    from clientctl.connection.cluster_calls import ClusterCalls
-    from raftd.shared.pb.rpc_pb2 import HashKVResponse, StatusResponse
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.cli.output import replies
+lazy from clientctl.cli.output.fields_format import hash_lines, health_lines, status_lines
+lazy from clientctl.connection.advertised import of_each_member
+lazy from clientctl.connection.cluster_calls import ClusterCalls
+lazy from clientctl.connection.link import MAINTENANCE
+lazy from clientctl.errors import InvalidRequest, KeyValueError
+lazy from raftd.shared.etcd.version import API_VERSION
+lazy from raftd.shared.pb.rpc_pb2 import AlarmRequest, AlarmType, HashKVResponse, StatusResponse
 
 ETCDCTL_VERSION = "3.5"
 """The etcdctl version that clientctl emulates when invoked under that name."""
@@ -46,14 +51,19 @@ GROUP.params.append(
 )
 
 
+# A dataclass would import a lazy name that is the type of a field, even in quotes.
+type _StatusResponse = StatusResponse
+type _HashKVResponse = HashKVResponse
+
+
 @dataclass(slots=True)
 class _Response:
     """One endpoint's response or error."""
 
     endpoint: str
-    status: "StatusResponse | None" = None
+    status: _StatusResponse | None = None
     counters: dict[str, int] | None = None
-    hash: "HashKVResponse | None" = None
+    hash: _HashKVResponse | None = None
     name: str = ""
     took_s: float = 0.0
     error: str = ""
@@ -63,11 +73,9 @@ class _Response:
 @CLUSTER
 def _status(settings: Settings, cluster: bool) -> int:
     """Show version, database size, leader, term and log indexes of each server."""
-    from clientctl.cli.output import replies
-
     refuse_formats(settings, "protobuf")
 
-    async def query(client: "FastStartClient", response: _Response) -> None:
+    async def query(client: FastStartClient, response: _Response) -> None:
         response.status = await client.status(response.endpoint)
         if not settings.as_etcdctl:
             names = await client.member_names(response.endpoint)
@@ -82,7 +90,6 @@ def _status(settings: Settings, cluster: bool) -> int:
     found = [(response.endpoint, response.status) for response in responses if response.status]
 
     def fields() -> bytes:
-        from clientctl.cli.output.fields_format import status_lines
 
         return b"".join(status_lines(*one) for one in found)
 
@@ -104,7 +111,6 @@ def _status(settings: Settings, cluster: bool) -> int:
 
 
 def _status_json(response: _Response) -> dict[str, Any]:
-    from clientctl.cli.output import replies
 
     shown = {"Endpoint": response.endpoint, "Status": replies.json_value(response.status)}
     if response.name:
@@ -116,12 +122,9 @@ def _status_json(response: _Response) -> dict[str, Any]:
 @CLUSTER
 def _health(settings: Settings, cluster: bool) -> int:
     """Check each server with a linearizable read. Exits with 3 if one fails, or if an alarm is active."""
-    from clientctl.cli.output import replies
-    from clientctl.errors import KeyValueError
-
     refuse_formats(settings, "protobuf")
 
-    async def query(client: "FastStartClient", response: _Response) -> None:
+    async def query(client: FastStartClient, response: _Response) -> None:
         await client.health(response.endpoint)
         with suppress(KeyValueError):
             response.error = await _active_alarms(client, response.endpoint)
@@ -130,8 +133,6 @@ def _health(settings: Settings, cluster: bool) -> int:
     if settings.write_out == "json":
         write(replies.json_line([_health_json(response) for response in responses]))
     elif settings.write_out == "fields":
-        from clientctl.cli.output.fields_format import health_lines
-
         for response in responses:
             write(health_lines(response.endpoint, replies.duration(response.took_s), response.error))
     elif settings.write_out == "table":
@@ -158,12 +159,8 @@ def _health(settings: Settings, cluster: bool) -> int:
     return DONE
 
 
-async def _active_alarms(client: "ClusterCalls", endpoint: str) -> str:
+async def _active_alarms(client: ClusterCalls, endpoint: str) -> str:
     """Return a server's alarms in etcdctl's wording, or "" if there are none."""
-    from clientctl.connection.link import MAINTENANCE
-    from clientctl.errors import InvalidRequest
-    from raftd.shared.pb.rpc_pb2 import AlarmRequest, AlarmType
-
     try:
         alarms = (await client.call_once(MAINTENANCE["Alarm"], AlarmRequest(), endpoint=endpoint)).alarms
     except InvalidRequest:  # a certificate that names no user may still read the leader table
@@ -174,7 +171,6 @@ async def _active_alarms(client: "ClusterCalls", endpoint: str) -> str:
 
 
 def _health_json(response: _Response) -> dict[str, Any]:
-    from clientctl.cli.output import replies
 
     shown = {
         "endpoint": response.endpoint,
@@ -189,11 +185,9 @@ def _health_json(response: _Response) -> dict[str, Any]:
 @click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0: the newest.")
 def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     """Show a hash of each server's history. Servers with equal histories have equal hashes."""
-    from clientctl.cli.output import replies
-
     refuse_formats(settings, "protobuf")
 
-    async def query(client: "FastStartClient", response: _Response) -> None:
+    async def query(client: FastStartClient, response: _Response) -> None:
         response.hash = await client.hash_kv(response.endpoint, revision=rev)
 
     responses = _query_each(settings, cluster, query)
@@ -203,7 +197,6 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     found = [(response.endpoint, response.hash) for response in responses if response.hash]
 
     def fields() -> bytes:
-        from clientctl.cli.output.fields_format import hash_lines
 
         return b"".join(hash_lines(*one) for one in found)
 
@@ -222,10 +215,6 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
 @subcommand(root, "version")
 def _version(settings: Settings) -> int:
     """Show the versions of clientctl and of its etcd API."""
-    from importlib.metadata import version as installed_version
-
-    from raftd.shared.etcd.version import API_VERSION
-
     if settings.as_etcdctl:
         write(f"etcdctl version: {ETCDCTL_VERSION}.0\nAPI version: {ETCDCTL_VERSION}\n".encode())
         return DONE
@@ -233,11 +222,10 @@ def _version(settings: Settings) -> int:
     return DONE
 
 
-async def servers(client: "ClusterCalls", settings: Settings, *, cluster: bool) -> Sequence[str]:
+async def servers(client: ClusterCalls, settings: Settings, *, cluster: bool) -> Sequence[str]:
     """Return the endpoints that the user gave, or with `cluster` those of all members."""
     if not cluster:
         return settings.endpoints
-    from clientctl.connection.advertised import of_each_member
 
     # Checking each member's state must work without a quorum.
     listed = await client.member_list(consistency="serializable")
@@ -247,12 +235,11 @@ async def servers(client: "ClusterCalls", settings: Settings, *, cluster: bool) 
 
 
 def _query_each(
-    settings: Settings, cluster: bool, query: "Callable[[FastStartClient, _Response], Any]"
+    settings: Settings, cluster: bool, query: Callable[[FastStartClient, _Response], Any]
 ) -> Sequence[_Response]:
     """Query all endpoints, and return their responses in endpoint order."""
-    from clientctl.errors import KeyValueError
 
-    async def one(client: "FastStartClient", response: _Response) -> None:
+    async def one(client: FastStartClient, response: _Response) -> None:
         start = time.monotonic()
         try:
             await query(client, response)
@@ -260,7 +247,7 @@ def _query_each(
             response.error = describe(error)
         response.took_s = time.monotonic() - start
 
-    async def query_all(client: "FastStartClient") -> Sequence[_Response]:
+    async def query_all(client: FastStartClient) -> Sequence[_Response]:
         responses = [_Response(endpoint) for endpoint in await servers(client, settings, cluster=cluster)]
         await client.for_each(partial(one, client), responses)
         return responses

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -16,11 +16,16 @@ from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Command
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-    from clientctl.client import Client
-    from raftd.shared.pb.rpc_pb2 import Member, MemberAddResponse, MemberListResponse
+lazy from clientctl.arguments.endpoints import parse_endpoint
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.cli.output import replies
+lazy from clientctl.client import Client
+lazy from clientctl.connection.advertised import advertised
+lazy from clientctl.connection.link import CLUSTER
+lazy from clientctl.errors import KeyValueError
+lazy from clientctl.tools.machines.raftd_python.toml_text import as_toml
+lazy from raftd.shared import errors
+lazy from raftd.shared.pb.rpc_pb2 import Member, MemberAddRequest, MemberAddResponse, MemberListResponse
 
 _PEER_URLS = click.option(
     "--peer-urls",
@@ -44,9 +49,8 @@ _CONSISTENCIES = click.Choice(["l", "s", "linearizable", "serializable"])
 )
 def _list(settings: Settings, consistency: str) -> int:
     """Show the members of the cluster."""
-    from clientctl.cli.output import replies
 
-    async def ask(client: "FastStartClient") -> "MemberListResponse":
+    async def ask(client: FastStartClient) -> MemberListResponse:
         linearizable = consistency.startswith("l")
         return await client.member_list(consistency="linearizable" if linearizable else "serializable")
 
@@ -67,12 +71,11 @@ def _list(settings: Settings, consistency: str) -> int:
 @click.option("--learner", is_flag=True, help="It becomes a voter only by `member promote`.")
 def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     """Add a member, and show how to start it. It becomes a voter automatically once it has caught up."""
-
     refuse_formats(settings, "table")
 
     shown = name if is_text(name) else ""
 
-    async def add(client: "FastStartClient") -> Any:
+    async def add(client: FastStartClient) -> Any:
         if not settings.as_etcdctl:
             _check_new(settings, name, await client.member_list())
         return await client.member_add(peer_urls.split(","), learner=learner, name=shown)
@@ -88,7 +91,7 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     return DONE
 
 
-def _check_new(settings: Settings, name: str, listed: "MemberListResponse") -> None:
+def _check_new(settings: Settings, name: str, listed: MemberListResponse) -> None:
     """Raise click's UsageError if a member has this name already, because the new one could not join."""
     if any(member.name == name for member in listed.members):
         remedy = place_of(settings).format(
@@ -99,12 +102,10 @@ def _check_new(settings: Settings, name: str, listed: "MemberListResponse") -> N
         )
 
 
-def _start_settings(settings: Settings, name: str, added: "Member", members: "Sequence[Member]") -> str:
+def _start_settings(settings: Settings, name: str, added: Member, members: Sequence[Member]) -> str:
     """Return the etcd environment variables for starting the new member. Unless this runs as etcdctl, the
     same settings follow for a configuration file, as comments, so that a shell can still evaluate the
     lines."""
-    from clientctl.tools.machines.raftd_python.toml_text import as_toml
-
     cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"
         for member in members
@@ -161,10 +162,9 @@ def _replace(settings: Settings, member: str) -> int:
 
     Start its node with an empty data directory, before or after this command.
     """
-
     refuse_formats(settings, "table")
 
-    async def replace(client: "Client") -> Any:
+    async def replace(client: Client) -> Any:
         deliver = Command("deliver", "--replace", member)
         add = Command("member add", member, "--peer-urls", "URL")
         remedy = place_of(settings).format((". If it was removed, add it again: run ", deliver, ", or ", add))
@@ -181,13 +181,8 @@ def _replace(settings: Settings, member: str) -> int:
     return DONE
 
 
-async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
+async def replaced(client: Client, lost: Member) -> MemberAddResponse:
     """Remove a member, and add a new one with the same peer URLs. Raises KeyValueError."""
-    from clientctl.connection.link import CLUSTER
-    from clientctl.errors import KeyValueError
-    from raftd.shared import errors
-    from raftd.shared.pb.rpc_pb2 import MemberAddRequest, MemberAddResponse
-
     removed = await client.member_remove(lost.ID)
     request = MemberAddRequest(peerURLs=lost.peerURLs, name=lost.name)
     endpoints = _other_endpoints(client.endpoints, lost, removed.members, removed.header.cluster_id)
@@ -207,24 +202,21 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
 
 
 def _other_endpoints(
-    endpoints: "Sequence[str]", lost: "Member", remaining: "Sequence[Member]", cluster_id: int
-) -> "Sequence[str]":
+    endpoints: Sequence[str], lost: Member, remaining: Sequence[Member], cluster_id: int
+) -> Sequence[str]:
     """Return the endpoints other than the lost member's, followed by the remaining members' client URLs, in
     case all given endpoints belong to the lost member."""
-    from clientctl.arguments.endpoints import parse_endpoint
-    from clientctl.connection.advertised import advertised
-
     tried = {parse_endpoint(url) for url in lost.clientURLs}
     given = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in tried]
     return [*given, *advertised([url for member in remaining for url in member.clientURLs], cluster_id)]
 
 
 def _change(
-    settings: Settings, member: str, change: "Callable[[FastStartClient, Member], Awaitable[Any]]", done: str
+    settings: Settings, member: str, change: Callable[[FastStartClient, Member], Awaitable[Any]], done: str
 ) -> int:
     refuse_formats(settings, "table")
 
-    async def find_and_change(client: "FastStartClient") -> Any:
+    async def find_and_change(client: FastStartClient) -> Any:
         listed = await client.member_list()
         found = find_member(listed, member, is_id=settings.as_etcdctl)
         return found, await change(client, found)
@@ -235,16 +227,12 @@ def _change(
     return DONE
 
 
-def find_member(
-    listed: "MemberListResponse", member: str, *, is_id: bool = False, remedy: str = ""
-) -> "Member":
+def find_member(listed: MemberListResponse, member: str, *, is_id: bool = False, remedy: str = "") -> Member:
     """Find a member by name, or by id as `member list` prints it.
 
     Raises click's UsageError, which ends with `remedy`, if there is none. With `is_id`, an unknown id is
     returned for the server to reject.
     """
-    from raftd.shared.pb.rpc_pb2 import Member
-
     for each in listed.members:
         if member.lower() == f"{each.ID:x}" or member == each.name:
             return each
@@ -256,7 +244,6 @@ def find_member(
 
 
 def _show(settings: Settings, reply: Any, *lines: str) -> None:
-    from clientctl.cli.output import replies
 
     write_reply(
         settings,

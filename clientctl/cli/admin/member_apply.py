@@ -1,7 +1,6 @@
 """The `member apply` command, which changes the members to a declared set."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 import click
 
@@ -11,14 +10,13 @@ from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, say, say_error
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from clientctl.tools.members.steps import Step
+lazy from clientctl.client import Client
+lazy from clientctl.tools.members.reconciliation import Superseded, reconcile
+lazy from clientctl.tools.members.steps import Blocked, Step
+lazy from raftd.shared.settings.configuration import url
 
 
 def _parse_members(_context: click.Context, _parameter: click.Parameter, text: str) -> dict[str, str]:
-    from raftd.shared.settings.configuration import url
 
     declared: dict[str, str] = {}
     for part in text.split(","):
@@ -51,15 +49,12 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
     removed, however long it is down. Exits with 3 if the cluster cannot get further; run it again to resume.
     The cluster records the list. Exits with 1 once a later command has declared another one.
     """
-    from clientctl.tools.members.reconciliation import Superseded, reconcile
-    from clientctl.tools.members.steps import Blocked
-
     refuse_formats(settings, "json", "fields", "protobuf", "table")
 
-    async def announce(step: "Step") -> None:
+    async def announce(step: Step) -> None:
         say(str(step))
 
-    async def change(client: "Client") -> int:
+    async def change(client: Client) -> int:
         try:
             await reconcile(client, members, timeout_s=wait, only_remove=only_remove, before=announce)
         except Blocked as blocked:

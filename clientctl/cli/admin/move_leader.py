@@ -1,7 +1,5 @@
 """The `move-leader` command."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from clientctl.cli.admin.member import find_member
@@ -11,10 +9,17 @@ from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from raftd.shared.pb.rpc_pb2 import MemberListResponse, MoveLeaderResponse
+lazy from clientctl.client import Client
+lazy from clientctl.connection.advertised import advertised
+lazy from clientctl.connection.link import MAINTENANCE
+lazy from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown
+lazy from raftd.shared import errors
+lazy from raftd.shared.pb.rpc_pb2 import (
+    MemberListResponse,
+    MoveLeaderRequest,
+    MoveLeaderResponse,
+    StatusRequest,
+)
 
 
 @subcommand(root, "move-leader")
@@ -26,9 +31,7 @@ def _move_leader(settings: Settings, member: str) -> int:
     """
     refuse_formats(settings, "table")
 
-    async def move(client: "Client") -> "tuple[str, str, MoveLeaderResponse]":
-        from clientctl.connection.link import MAINTENANCE
-        from raftd.shared.pb.rpc_pb2 import MoveLeaderRequest
+    async def move(client: Client) -> tuple[str, str, MoveLeaderResponse]:
 
         listed = await client.member_list()
         target = find_member(listed, member, is_id=True).ID
@@ -47,15 +50,9 @@ def _move_leader(settings: Settings, member: str) -> int:
     return DONE
 
 
-async def _leader(client: "Client", listed: "MemberListResponse") -> tuple[int, str]:
+async def _leader(client: Client, listed: MemberListResponse) -> tuple[int, str]:
     """Return the leader's id and an address for it: an endpoint that is the leader or a proxy, or else the
     leader's client URL. Raises `NotDone` if there is no leader."""
-    from clientctl.connection.advertised import advertised
-    from clientctl.connection.link import MAINTENANCE
-    from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown
-    from raftd.shared import errors
-    from raftd.shared.pb.rpc_pb2 import StatusRequest
-
     failure: KeyValueError = NotDone(*errors.NO_LEADER)
     urls = {member.ID: member.clientURLs[:1] for member in listed.members}
     for endpoint in await client.race.live_first(client.endpoints):

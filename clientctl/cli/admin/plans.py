@@ -3,18 +3,19 @@
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
 from clientctl.arguments.flags_and_toml import parse_interval
 from clientctl.cli.output.streams import say, write_line
-
-if TYPE_CHECKING:
-    from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.describe.preparation import MachineFolders
-    from clientctl.tools.machines.plan.outcomes import Outcomes
-    from clientctl.tools.machines.plan.steps import Plan
+lazy from clientctl.tools.certificates.issuing import CertificateDirectory
+lazy from clientctl.tools.machines.describe.description import DescriptionFile
+lazy from clientctl.tools.machines.describe.preparation import MachineFolders
+lazy from clientctl.tools.machines.errors import InvalidSetup
+lazy from clientctl.tools.machines.plan.outcomes import Outcomes
+lazy from clientctl.tools.machines.plan.steps import Plan
+lazy from clientctl.tools.machines.system_python.claim import EDITION_FILE
 
 DIRECTORIES: Final = ("certs", "/etc/raftd/certs")
 """Where a cluster's directory is looked for: on a laptop, and on a machine that administers the cluster."""
@@ -65,13 +66,8 @@ def refuse_both(*, enable_auth: bool, without_auth: bool) -> None:
         raise click.UsageError("give only one of --enable-auth and --without-auth")
 
 
-def folders_of(certificates: "CertificateDirectory") -> "MachineFolders":
+def folders_of(certificates: CertificateDirectory) -> MachineFolders:
     """Raises CertificatesRefused or OSError."""
-    from clientctl.tools.machines.describe.description import DescriptionFile
-    from clientctl.tools.machines.describe.preparation import MachineFolders
-    from clientctl.tools.machines.errors import InvalidSetup
-    from clientctl.tools.machines.system_python.claim import EDITION_FILE
-
     file = DescriptionFile(certificates.directory)
     if not file.exists and os.path.exists(EDITION_FILE):
         raise InvalidSetup(
@@ -88,10 +84,8 @@ def is_interactive() -> bool:
     return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
-def approve(plan: "Plan", *, dry_run: bool, asks: bool) -> bool:
+def approve(plan: Plan, *, dry_run: bool, asks: bool) -> bool:
     """Show a plan, and return whether to apply it. Raises CertificatesRefused if the person declines."""
-    from clientctl.tools.machines.errors import InvalidSetup
-
     if plan.refusal:
         return False
     is_final = any(step.is_final for step in plan.steps)
@@ -112,7 +106,7 @@ def approve(plan: "Plan", *, dry_run: bool, asks: bool) -> bool:
     return True
 
 
-def report(outcomes: "Outcomes", *, only_failures: bool) -> list[str]:
+def report(outcomes: Outcomes, *, only_failures: bool) -> list[str]:
     """Print one line for each machine, and one more for each further failure. Returns the failed ones."""
     for name, outcome in outcomes.by_name.items():
         failures = [f"FAILED: {failure}" for failure in outcome.failures]

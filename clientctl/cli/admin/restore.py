@@ -3,7 +3,6 @@
 import os
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -16,10 +15,12 @@ from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from clientctl.tools.remedies import Place
-
-if TYPE_CHECKING:
-    from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.restore.application import Restore, Source
+lazy from clientctl.tools.certificates.issuing import CertificateDirectory
+lazy from clientctl.tools.machines.observe.software import Choice
+lazy from clientctl.tools.machines.plan.planning import Options
+lazy from clientctl.tools.machines.restore.application import Restore, Source
+lazy from clientctl.tools.machines.restore.planning import UNDO
+lazy from clientctl.tools.machines.ssh.logins import logins
 
 
 @subcommand(root, "restore")
@@ -61,11 +62,6 @@ def _restore(
     Authentication stays on, even with the snapshot of another cluster or of an etcd.
     Exits with 3 if a machine failed. If it is interrupted, run it again to resume.
     """
-    from clientctl.tools.machines.observe.software import Choice
-    from clientctl.tools.machines.plan.planning import Options
-    from clientctl.tools.machines.restore.application import Restore
-    from clientctl.tools.machines.ssh.logins import logins
-
     if given is None and names_cluster(click.get_current_context()):
         raise click.UsageError(
             "this restores the cluster of a directory, whatever the endpoints are; give --dir"
@@ -80,7 +76,7 @@ def _restore(
     )
     failed: list[str] = []
 
-    def restore(certificates: "CertificateDirectory") -> None:
+    def restore(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
         with logins(folders.description.ssh_key, plans.progress) as made:
             run = Restore(folders, made, wait, plans.progress, options, source)
@@ -98,7 +94,7 @@ def _restore(
     return NOT_DONE if failed else status
 
 
-def _apply(run: "Restore") -> None:
+def _apply(run: Restore) -> None:
     try:
         run.apply()
     except BaseException as error:
@@ -109,9 +105,7 @@ def _apply(run: "Restore") -> None:
 
 def _source(
     file: Path | None, to: str | None, rev: int | None, timeline: int | None, *, undo: bool
-) -> "Source":
-    from clientctl.tools.machines.restore.application import Source
-    from clientctl.tools.machines.restore.planning import UNDO
+) -> Source:
 
     if file and os.path.isdir(file):
         raise click.UsageError(

@@ -2,7 +2,6 @@
 
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,11 +13,18 @@ from clientctl.cli.output.streams import say, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_duration
-
-if TYPE_CHECKING:
-    from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
-    from clientctl.tools.machines.describe.description import Description, DescriptionFile
-    from clientctl.tools.machines.describe.preparation import MachineFolders
+lazy from clientctl.tools.certificates.issuing import (
+    AUTHORITY_DAYS,
+    RENEWED_DAYS_MIN,
+    CertificateDirectory,
+    Holder,
+    check_holders,
+)
+lazy from clientctl.tools.machines.describe.description import Description, DescriptionFile
+lazy from clientctl.tools.machines.describe.preparation import MachineFolders, adopt, set_up
+lazy from clientctl.tools.machines.errors import InvalidSetup
+lazy from clientctl.tools.machines.rebuilding import rebuild
+lazy from raftd.shared.tls.identity import Role
 
 
 @subcommand(root, "setup")
@@ -97,14 +103,10 @@ def _setup(
     The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
     left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
     """
-    from clientctl.tools.certificates.issuing import RENEWED_DAYS_MIN
-    from clientctl.tools.machines.describe.preparation import MachineFolders, set_up
-    from clientctl.tools.machines.rebuilding import rebuild
-
     values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
     values |= {"renew-on": renew_on, "lifetime": None if lifetime is None else f"{lifetime:g}d"}
 
-    def write(certificates: "CertificateDirectory") -> None:
+    def write(certificates: CertificateDirectory) -> None:
         is_new = not certificates.exists
         if rebuild_from is not None:
             destinations = dict(map(_split_destination, ssh))
@@ -139,7 +141,7 @@ def _setup(
     return run_in_directory(directory, write)
 
 
-def _say_what_is_next(folders: "MachineFolders", file: Path, *, has_changed: bool) -> None:
+def _say_what_is_next(folders: MachineFolders, file: Path, *, has_changed: bool) -> None:
     retiring = folders.retiring()
     for node in retiring:
         say(f"{node.name}: stays valid until `clientctl deliver` has removed its member")
@@ -156,10 +158,8 @@ def _split_destination(text: str) -> tuple[str, str]:
     return name, destination
 
 
-def _cost_of_renewal(description: "Description", days: float) -> str:
+def _cost_of_renewal(description: Description, days: float) -> str:
     """Say how the certificates stay valid, and what that choice costs."""
-    from clientctl.tools.certificates.issuing import AUTHORITY_DAYS
-
     days = min(days, AUTHORITY_DAYS)
     lifetime = f"{days:g} days" if days > 1 and days % 1 == 0 else format_duration(round(days * 86_400))
     lasting = f"Certificates last {lifetime}"
@@ -180,9 +180,7 @@ def _cost_of_renewal(description: "Description", days: float) -> str:
     )
 
 
-def _holders(flags: dict[str, tuple[str, ...]]) -> "list[Holder]":
-    from clientctl.tools.certificates.issuing import Holder
-    from raftd.shared.tls.identity import Role
+def _holders(flags: dict[str, tuple[str, ...]]) -> list[Holder]:
 
     holders = []
     for role in (Role.NODE, Role.PROXY, Role.CLIENT, Role.ADMIN):
@@ -195,17 +193,12 @@ def _holders(flags: dict[str, tuple[str, ...]]) -> "list[Holder]":
 
 
 def _edited(
-    certificates: "CertificateDirectory",
-    added: "list[Holder]",
+    certificates: CertificateDirectory,
+    added: list[Holder],
     removed: tuple[str, ...],
     values: dict[str, str | None],
-) -> "DescriptionFile":
+) -> DescriptionFile:
     """Return the directory's description with the flags' changes. Raises CertificatesRefused."""
-    from clientctl.tools.certificates.issuing import check_holders
-    from clientctl.tools.machines.describe.description import DescriptionFile
-    from clientctl.tools.machines.describe.preparation import adopt
-    from clientctl.tools.machines.errors import InvalidSetup
-
     check_holders(added)
     if both := sorted({machine.name for machine in added} & set(removed)):
         raise InvalidSetup(f"{both[0]} is both added and removed; run setup once for each")

@@ -6,9 +6,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import socket
+lazy import subprocess
 
 import click
+lazy import google_crc32c
+lazy import trio
 
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.admin import plans
@@ -24,9 +27,15 @@ from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.units import format_size
 from raftd.shared.systems import IS_WINDOWS, refuse_without_lmdb
-
-if TYPE_CHECKING:
-    from clientctl.requests import Consistency
+lazy from clientctl.cli.output.fields_format import as_lines, field
+lazy from clientctl.cli.over_ssh import client_of_nodes
+lazy from clientctl.connection.administration import STALE_SNAPSHOT
+lazy from clientctl.errors import NotDone
+lazy from clientctl.files.output_file import names_standard_output
+lazy from clientctl.requests import Consistency
+lazy from raftd.shared.bolt.reader import BoltFile, NotBolt
+lazy from raftd.shared.exits import describe_exit
+lazy from raftd.shared.settings.configuration import member_urls, revision_bump
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
@@ -44,7 +53,6 @@ _FILE = click.argument("file", type=OutputPath())
 
 
 def _revision_bump(value: str) -> int:
-    from raftd.shared.settings.configuration import revision_bump
 
     try:
         return revision_bump(value)
@@ -53,7 +61,6 @@ def _revision_bump(value: str) -> int:
 
 
 def _members(value: str) -> str:
-    from raftd.shared.settings.configuration import member_urls
 
     try:
         return ",".join(map("=".join, member_urls(value))) if value else ""
@@ -72,15 +79,11 @@ def _members(value: str) -> str:
     "set and no server runs here.",
 )
 @consistency_option("With s, accept the state of a node that has no quorum.")
-def _save(settings: Settings, file: Path, given: Path | None, consistency: "Consistency") -> int:
+def _save(settings: Settings, file: Path, given: Path | None, consistency: Consistency) -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
     Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
     """
-    from clientctl.connection.administration import STALE_SNAPSHOT
-    from clientctl.errors import NotDone
-    from clientctl.files.output_file import names_standard_output
-
     is_piped = names_standard_output(file)
     if is_piped and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal: redirect it, or name a file")
@@ -111,8 +114,6 @@ def _save(settings: Settings, file: Path, given: Path | None, consistency: "Cons
 
 def _default_directory(settings: Settings) -> Path | None:
     """Return the directory of a delivered cluster, on a computer that knows no other."""
-    import socket
-
     directory, context = plans.find_directory(None), click.get_current_context()
     has_cluster = names_cluster(context) or settings.endpoints != Settings().endpoints
     if has_cluster or settings.as_etcdctl or IS_WINDOWS or not os.path.exists(directory / "founded"):
@@ -126,12 +127,8 @@ def _default_directory(settings: Settings) -> Path | None:
     return directory
 
 
-def _save_over_ssh(directory: Path, file: Path, consistency: "Consistency") -> int | None:
+def _save_over_ssh(directory: Path, file: Path, consistency: Consistency) -> int | None:
     """Like `Client.save_snapshot`."""
-    import trio
-
-    from clientctl.cli.over_ssh import client_of_nodes
-
     save = partial(client_of_nodes(str(directory)).save_snapshot, file, consistency=consistency)
     return trio.run(save, restrict_keyboard_interrupt_to_checkpoints=True)
 
@@ -186,10 +183,6 @@ def _restore(
     Run this for each member with the same file, then start raftd on these directories. `raftd --restore FILE`
     does both in one step.
     """
-    import subprocess
-
-    from raftd.shared.exits import describe_exit
-
     if bump_revision != BUMP_REVISION_AUTO and bool(bump_revision) != mark_compacted:
         raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
     refuse_without_lmdb("this command", click.UsageError)
@@ -222,8 +215,6 @@ class _Summary:
 @_FILE
 def _status(settings: Settings, file: Path) -> int:
     """Show checksum, revision, number of rows and size of the snapshot in FILE."""
-    from raftd.shared.bolt.reader import NotBolt
-
     refuse_formats(settings, "protobuf")
     try:
         found = _summary(file)
@@ -235,7 +226,6 @@ def _status(settings: Settings, file: Path) -> int:
     numbers = (found.hash, found.revision, found.keys, found.size_bytes)
 
     def fields() -> bytes:
-        from clientctl.cli.output.fields_format import as_lines, field
 
         return as_lines(map(field, ("Hash", "Revision", "Keys", "Size"), numbers))
 
@@ -251,10 +241,6 @@ def _status(settings: Settings, file: Path) -> int:
 
 def _summary(path: Path) -> _Summary:
     """Read the whole file to compute the same checksum as etcdctl. Raises OSError or NotBolt."""
-    import google_crc32c
-
-    from raftd.shared.bolt.reader import BoltFile
-
     size_bytes = path.stat().st_size
     size_bytes -= _DIGEST_BYTES if size_bytes % _PAGE_BYTES == _DIGEST_BYTES else 0
     checksum = revision = keys = 0

@@ -1,7 +1,7 @@
 """The `teardown` command, which takes a cluster off its machines."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -11,9 +11,9 @@ from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import NOT_DONE, say_error
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.tools.certificates.issuing import CertificateDirectory
+lazy from clientctl.tools.certificates.issuing import CertificateDirectory
+lazy from clientctl.tools.machines.ssh.logins import logins
+lazy from clientctl.tools.machines.teardown import Deletions, Teardown
 
 LOCK_WAIT_S: Final = 120.0
 
@@ -33,12 +33,9 @@ def _teardown(
     the backup, and lists all that it leaves. While the data exists, `deliver` brings the cluster back. Exits
     with 3 if a machine failed; run it again to resume.
     """
-    from clientctl.tools.machines.ssh.logins import logins
-    from clientctl.tools.machines.teardown import Deletions, Teardown
-
     failed: list[str] = []
 
-    def tear_down(certificates: "CertificateDirectory") -> None:
+    def tear_down(certificates: CertificateDirectory) -> None:
         folders, left = plans.folders_of(certificates), []
         with logins(folders.description.ssh_key, plans.progress) as made:
             teardown = Teardown(

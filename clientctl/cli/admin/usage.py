@@ -4,9 +4,10 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
+lazy import trio
 
 from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, until_signal, with_client
@@ -17,10 +18,10 @@ from clientctl.cli.output.tables import columns, printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_size
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from raftd.shared.pb.usage_pb2 import ClientUsage, PrefixUsage, TopResponse
+lazy from clientctl.cli.output.replies import json_line
+lazy from clientctl.client import Client
+lazy from clientctl.errors import KeyValueError
+lazy from raftd.shared.pb.usage_pb2 import ClientUsage, PrefixUsage, TopResponse
 
 REFRESH_S: Final = 2.0
 _BAR_STEPS: Final = 1000
@@ -46,12 +47,10 @@ def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: 
     On a terminal the tables are refreshed until Ctrl-C. Rates cover the last 5 to 10 s. A node also shows the
     clients of all proxies. Needs root, and an administrator's certificate.
     """
-    import trio
-
     refuse_formats(settings, "protobuf", "fields")
     is_live = not once and settings.write_out != "json" and sys.stdout is not None and sys.stdout.isatty()
 
-    async def show(client: "Client") -> int:
+    async def show(client: Client) -> int:
         endpoints = await servers(client, settings, cluster=cluster)
         answers = await _ask(client, endpoints, limit, must_succeed=True)
         while is_live:
@@ -72,12 +71,8 @@ def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: 
     return with_client(settings, lambda client: until_signal(lambda: show(client))) or DONE
 
 
-async def _ask(client: "Client", endpoints: Sequence[str], rows: int, *, must_succeed: bool) -> _Answers:
+async def _ask(client: Client, endpoints: Sequence[str], rows: int, *, must_succeed: bool) -> _Answers:
     """Ask all endpoints concurrently. With `must_succeed`, raise an error if none answers."""
-    import trio
-
-    from clientctl.errors import KeyValueError
-
     answers: _Answers = dict.fromkeys(endpoints, "")
     failures: list[KeyValueError] = []
 
@@ -96,7 +91,7 @@ async def _ask(client: "Client", endpoints: Sequence[str], rows: int, *, must_su
     return answers
 
 
-def _measures(row: "ClientUsage | PrefixUsage") -> dict[str, float]:
+def _measures(row: ClientUsage | PrefixUsage) -> dict[str, float]:
     size_fields = ("bytes_per_second", "received_bytes_per_second", "sent_bytes_per_second")
     return {
         "calls": row.calls_per_second,
@@ -136,7 +131,7 @@ def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
     return "\n".join(parts)
 
 
-def _client_row(it: "ClientUsage") -> list[str]:
+def _client_row(it: ClientUsage) -> list[str]:
     name = it.name + (f" at {it.address}" if it.address and not it.name.endswith(it.address) else "")
     name += f" via {', '.join(it.via)}" if it.via else ""
     sizes = format_size(round(it.received_bytes_per_second)), format_size(round(it.sent_bytes_per_second))
@@ -150,7 +145,7 @@ def _client_row(it: "ClientUsage") -> list[str]:
     ]
 
 
-def _prefix_row(it: "PrefixUsage") -> list[str]:
+def _prefix_row(it: PrefixUsage) -> list[str]:
     figures = _rate(it.calls_per_second), format_size(round(it.bytes_per_second)), f"{it.watches:,}"
     return [*figures, _rate(it.refusals_per_second), printable(it.prefix), printable(it.client.encode())]
 
@@ -167,7 +162,6 @@ def _redraw(text: str) -> None:
 
 
 def _top_json(answers: _Answers, sort: str | None) -> bytes:
-    from clientctl.cli.output.replies import json_line
 
     def fields(row: Any) -> dict[str, Any]:
         return {field.name: _json_value(getattr(row, field.name)) for field in row.DESCRIPTOR.fields}
@@ -205,8 +199,6 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
     History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the keys
     that are directly under it. Needs permission to read all keys with PREFIX.
     """
-    from clientctl.cli.output.replies import json_line
-
     refuse_formats(settings, "protobuf", "fields")
     if not separator:
         raise click.UsageError("--separator is empty; give the text that ends a folder's name, such as /")

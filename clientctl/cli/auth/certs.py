@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
+lazy import secrets
 
 import click
 
@@ -16,10 +17,14 @@ from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
-    from clientctl.tools.machines.describe.preparation import Change
+lazy from clientctl.cli.output import replies
+lazy from clientctl.files.output_file import names_standard_output, write_output
+lazy from clientctl.tools.certificates.authority import CertificatesRefused
+lazy from clientctl.tools.certificates.issuing import OPERATOR, OPERATOR_FOLDER, CertificateDirectory, Holder
+lazy from clientctl.tools.machines.describe.description import DescriptionFile
+lazy from clientctl.tools.machines.describe.preparation import Change, MachineFolders, set_up
+lazy from clientctl.tools.machines.system_python.host import Refused
+lazy from raftd.shared.tls.identity import Role
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
@@ -95,7 +100,7 @@ def _init(
     """
     holders = _parse_holders(node, proxy, client, admin)
 
-    def init(certificates: "CertificateDirectory") -> None:
+    def init(certificates: CertificateDirectory) -> None:
         certificates.init(cluster, holders, days or certificates.default_days, authority_days)
         say(f"Keep {directory}/authorities secret, and do not copy it to the cluster's machines.")
         _print_folders(directory, (holder.name for holder in holders))
@@ -120,15 +125,11 @@ def _issue(
 
     In a directory of `setup`, this also adds them to cluster.toml, and updates all folders.
     """
-    from clientctl.tools.certificates.issuing import OPERATOR
-    from clientctl.tools.machines.describe.description import DescriptionFile
-    from clientctl.tools.machines.describe.preparation import MachineFolders, set_up
-
     holders = _parse_holders(node, proxy, client, admin)
     if not holders:
         raise click.UsageError("give --node, --proxy, --client or --admin")
 
-    def issue(certificates: "CertificateDirectory") -> None:
+    def issue(certificates: CertificateDirectory) -> None:
         file, granted_days = DescriptionFile(directory), days or certificates.default_days
         if file.exists:
             for holder in holders:
@@ -159,7 +160,7 @@ def _renew(
     They get new keys, so their whole folders must be delivered. `extend` keeps the keys.
     """
 
-    def renew(certificates: "CertificateDirectory") -> None:
+    def renew(certificates: CertificateDirectory) -> None:
         renewed = certificates.renew(names, days or certificates.default_days, all_of_them=renew_all)
         certificates.refresh_shared_operator()
         _print_folders(directory, renewed)
@@ -183,7 +184,7 @@ def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days
     Only the .crt files change, and they are public. Revoked holders are skipped.
     """
 
-    def extend(certificates: "CertificateDirectory") -> None:
+    def extend(certificates: CertificateDirectory) -> None:
         for folder in folders or certificates.folders():
             if certificates.extend(folder, days):
                 write_line(f"{folder}")
@@ -202,10 +203,8 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
 
     NAME also leaves cluster.toml. Unlike `setup --remove`, this revokes a node while it is still a member.
     """
-    from clientctl.tools.certificates.issuing import OPERATOR, OPERATOR_FOLDER
-    from clientctl.tools.machines.describe.description import DescriptionFile
 
-    def revoke(certificates: "CertificateDirectory") -> None:
+    def revoke(certificates: CertificateDirectory) -> None:
         for path in certificates.revoke(name):
             write_line(f"{path}")
         file = DescriptionFile(directory)
@@ -233,14 +232,10 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
 
     The file is in PKCS #12 format, and its password is printed.
     """
-    import secrets
-
-    from clientctl.files.output_file import names_standard_output, write_output
-
     if names_standard_output(file):
         raise click.UsageError("standard output is for the password; name a file")
 
-    def export(certificates: "CertificateDirectory") -> None:
+    def export(certificates: CertificateDirectory) -> None:
         password = secrets.token_hex(_PASSWORD_BYTES)
         write_output(file, certificates.export(name, password), 0o600)
         say(f"Import {file} into the browser, and trust {directory / name}/server-ca.crt. The password is:")
@@ -253,9 +248,8 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
 @_directory
 def _show(settings: Settings, directory: Path) -> int:
     """Show all certificates and authorities: identity, expiry, and state (valid, due, expired or revoked)."""
-    from clientctl.cli.output import replies
 
-    def show(certificates: "CertificateDirectory") -> None:
+    def show(certificates: CertificateDirectory) -> None:
         rows = [_row(*row) for row in certificates.show()]
         rows += [_row("authorities", kind, "", end, state) for kind, end, state in certificates.authorities()]
         keys = ("holder", "kind", "identity", "expires", "state")
@@ -275,7 +269,7 @@ def _row(name: str, kind: str, identity: object, expires: datetime, state: str) 
     return [name, kind, str(identity), expires.strftime("%Y-%m-%dT%H:%M:%SZ"), state]
 
 
-def print_changes(changes: "Sequence[Change]", *, only_warnings: bool = False) -> None:
+def print_changes(changes: Sequence[Change], *, only_warnings: bool = False) -> None:
     """Say what has changed, in one line for each folder, and what has become of the operator's own lines."""
     by_name: dict[str, list[str]] = {}
     for change in () if only_warnings else changes:
@@ -293,9 +287,7 @@ def _print_folders(directory: Path, names: Iterable[str]) -> None:
 
 def _parse_holders(
     nodes: Iterable[str], proxies: Iterable[str], clients: Iterable[str], admins: Iterable[str]
-) -> "list[Holder]":
-    from clientctl.tools.certificates.issuing import Holder
-    from raftd.shared.tls.identity import Role
+) -> list[Holder]:
 
     holders = []
     for role, texts in (
@@ -314,14 +306,10 @@ def _parse_holders(
 
 
 def run_in_directory(
-    directory: Path, operate: "Callable[[CertificateDirectory], None]", *, changes: bool = True
+    directory: Path, operate: Callable[[CertificateDirectory], None], *, changes: bool = True
 ) -> int:
     """Call `operate`, with the directory locked if it `changes`. Print any error, and return the exit
     status."""
-    from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.system_python.host import Refused
-
     try:
         certificates = CertificateDirectory(directory)
         with certificates.alone() if changes else nullcontext():

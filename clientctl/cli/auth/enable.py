@@ -1,17 +1,18 @@
 """The `auth` commands (enable, disable, status), and helpers for calling the Auth service."""
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from clientctl.cli.command import subcommand, subgroup, with_fast_start
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-
+lazy from clientctl.cli.admin.remedies import place_of
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.errors import InvalidRequest
+lazy from clientctl.tools.remedies import Command
+lazy from raftd.shared import errors
 
 GROUP = subgroup(root, "auth", "Enable or disable authentication.")
 
@@ -39,12 +40,8 @@ def one_per_line(names: Iterable[str]) -> bytes:
 @subcommand(GROUP, "enable")
 def _enable(settings: Settings) -> int:
     """Enable authentication. The user root must exist, and is granted the role root."""
-    from clientctl.cli.admin.remedies import place_of
-    from clientctl.errors import InvalidRequest
-    from clientctl.tools.remedies import Command
-    from raftd.shared import errors
 
-    async def enable(client: "FastStartClient") -> None:
+    async def enable(client: FastStartClient) -> None:
         try:
             await client.call_auth("AuthEnable")
         except InvalidRequest as error:

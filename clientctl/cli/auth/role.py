@@ -1,7 +1,5 @@
 """The `role` commands, which manage roles and their permissions."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from clientctl.arguments.key_ranges import key_range
@@ -10,9 +8,7 @@ from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
+lazy from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
 
 KEYS = combined(click.argument("key"), click.argument("range_end", required=False), PREFIX, FROM_KEY)
 """The arguments that `key_and_end` takes."""
@@ -45,10 +41,8 @@ def _get(settings: Settings, role: str) -> int:
     return show(settings, "RoleGet", lambda reply: simple_role(settings, role, reply), role=role)
 
 
-def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> bytes:
+def simple_role(settings: Settings, role: str, reply: AuthRoleGetResponse) -> bytes:
     """Format a role: the keys that it may read, then those that it may write."""
-    from raftd.shared.pb.auth_pb2 import Permission
-
     lines = [f"Role {role}".encode()]
     for heading, access in ((b"KV Read:", Permission.READ), (b"KV Write:", Permission.WRITE)):
         lines.append(heading)
@@ -61,7 +55,7 @@ def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> 
     return b"".join(line + b"\n" for line in lines)
 
 
-def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:
+def shown_keys(permission: Permission, *, as_etcdctl: bool = False) -> bytes:
     """Format a permission's keys as etcdctl does, except that "all keys" replaces etcdctl's NUL byte."""
     key, end = permission.key, permission.range_end
     if key == end == _OPEN_END and not as_etcdctl:
@@ -87,8 +81,6 @@ def _grant(
     settings: Settings, role: str, kind: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:
     """Grant a role permission to read or write KEY, or a range of keys."""
-    from raftd.shared.pb.auth_pb2 import Permission
-
     start, end = key_and_end(key, range_end, prefix, from_key)
     permission = Permission(permType=Permission.Type.Value(kind.upper()), key=start, range_end=end)
     return change(settings, "RoleGrantPermission", f"Role {role} updated", name=role, perm=permission)

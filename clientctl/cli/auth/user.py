@@ -1,7 +1,5 @@
 """The `user` commands, which manage users."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from clientctl.cli import passwords
@@ -13,10 +11,8 @@ from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-    from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
 
 _USER = click.argument("user", callback=parse_text)
 _ROLE = click.argument("role", callback=parse_text)
@@ -74,7 +70,7 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
     """Show the roles of a user."""
     refuse_formats(settings, "table")
 
-    async def get(client: "FastStartClient") -> "tuple[AuthUserGetResponse, bytes]":
+    async def get(client: FastStartClient) -> tuple[AuthUserGetResponse, bytes]:
         found = await client.call_auth("UserGet", name=user)
         roles = []
         for role in found.roles if detail else ():

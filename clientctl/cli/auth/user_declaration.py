@@ -3,7 +3,7 @@ users that `deliver` has declared."""
 
 import json
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -11,9 +11,10 @@ from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write_line
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
+lazy from clientctl.client import Client
+lazy from clientctl.tools.members.steps import Blocked
+lazy from clientctl.tools.users.changes import User, below, deleted_by_hand
+lazy from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
 
 WAIT_S: Final = 20.0
 """The Job then starts again, and learns whether it is still that of the release."""
@@ -23,10 +24,6 @@ WAIT_S: Final = 20.0
 @click.argument("users")
 def _declare(settings: Settings, users: str) -> int:
     """Give the cluster the chart's users, which are listed in JSON, and enable authentication."""
-    from clientctl.tools.members.steps import Blocked
-    from clientctl.tools.users.changes import User, below, deleted_by_hand
-    from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
-
     try:
         declared = [
             User(
@@ -36,10 +33,10 @@ def _declare(settings: Settings, users: str) -> int:
             )
             for user in json.loads(users)
         ]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise click.UsageError("USERS is not the chart's list; use `user add` instead") from None
 
-    async def change(client: "Client") -> int:
+    async def change(client: Client) -> int:
         try:
             # Earlier charts kept no records, and granted all their values at each upgrade.
             await reconcile_users(

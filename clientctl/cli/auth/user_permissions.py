@@ -1,7 +1,5 @@
 """The `user may` command, which shows a user's effective permissions on keys."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from clientctl.cli.auth.role import KEYS, key_and_end, shown_keys
@@ -12,10 +10,9 @@ from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.permissions import access_name
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-    from raftd.shared.pb.auth_pb2 import Permission
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from raftd.shared.etcd.key_ranges import covers, joined, range_of
+lazy from raftd.shared.pb.auth_pb2 import Permission
 
 _ROOT = "root"
 
@@ -26,12 +23,10 @@ _ROOT = "root"
 def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
     """Show whether a user may read and write KEY, or a whole range, and list the permissions of the user's
     roles."""
-    from raftd.shared.pb.auth_pb2 import Permission
-
     refuse_formats(settings, "fields", "json", "protobuf", "table")
     start, end = key_and_end(key, range_end, prefix, from_key)
 
-    async def roles_of_user(client: "FastStartClient") -> "dict[str, list[Permission]]":
+    async def roles_of_user(client: FastStartClient) -> dict[str, list[Permission]]:
         found = await client.call_auth("UserGet", name=user)
         return {
             # The role root has all permissions, and need not exist as a stored role.
@@ -57,11 +52,8 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
     return DONE
 
 
-def _yes_or_no(roles: "dict[str, list[Permission]]", access: int, key: bytes, range_end: bytes) -> bytes:
+def _yes_or_no(roles: dict[str, list[Permission]], access: int, key: bytes, range_end: bytes) -> bytes:
     """Check access as the server does: several permissions may cover a range together."""
-    from raftd.shared.etcd.key_ranges import covers, joined, range_of
-    from raftd.shared.pb.auth_pb2 import Permission
-
     allowed = joined(
         range_of(permission.key, permission.range_end)
         for permissions in roles.values()

@@ -5,9 +5,10 @@ from base64 import b64encode
 from collections.abc import Iterable
 from contextlib import suppress
 from json.encoder import encode_basestring
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
+lazy import trio
 
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import parse_bytes
@@ -15,10 +16,9 @@ from clientctl.cli.output.streams import DONE, NotShown, drain, say, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import BULK_CALLS_MAX
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from raftd.shared.pb.kv_pb2 import KeyValue
+lazy from clientctl.client import Client
+lazy from clientctl.recipes.concurrent_calls import for_each
+lazy from raftd.shared.pb.kv_pb2 import KeyValue
 
 _LINE_END: Final = "}\n"
 _INCOMPLETE: Final = '{"error": "the export has failed here, so it is incomplete"}\n'
@@ -36,13 +36,11 @@ def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
     They are in order, and all of one revision. Bytes that are not UTF-8 are written as key_base64 or
     value_base64. The output of a failed export ends with a line that `import` refuses.
     """
-    import trio
-
     # The last line stays open until the end, so that even a killed export leaves nothing that can be
     # imported.
     held_back, left_out = "", 0
 
-    async def export(client: "Client") -> None:
+    async def export(client: Client) -> None:
         nonlocal held_back, left_out
         async for page in client.get_pages(prefix, prefix=True):
             ttls = await _ttls_of(client, page.kvs) if leased else {}
@@ -82,7 +80,7 @@ def _write_unfinished(data: bytes) -> None:
         start = end
 
 
-def _line(pair: "KeyValue", ttl_s: int) -> str:
+def _line(pair: KeyValue, ttl_s: int) -> str:
     """Return a key's line without its end."""
     line = f"{{{_member('key', pair.key)}, {_member('value', pair.value)}"
     return f'{line}, "ttl": {ttl_s}' if ttl_s else line
@@ -95,10 +93,8 @@ def _member(name: str, data: bytes) -> str:
         return f'"{name}_base64": "{b64encode(data).decode()}"'
 
 
-async def _ttls_of(client: "Client", pairs: "Iterable[KeyValue]") -> dict[int, int]:
+async def _ttls_of(client: Client, pairs: Iterable[KeyValue]) -> dict[int, int]:
     """Return the seconds that each of their leases has left, unless it has ended."""
-    from clientctl.recipes.concurrent_calls import for_each
-
     ttls = {}
 
     async def look_up(lease: int) -> None:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import nullcontext
 from struct import Struct
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 
 import click
 
@@ -19,12 +19,12 @@ from clientctl.cli.passwords import password_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import BULK_CALLS_MAX, IMPORT_BATCH_BYTES, TXN_OPERATIONS
-
-if TYPE_CHECKING:
-    from clientctl.cli.bulk.key_files import Record
-    from clientctl.cli.bulk.loading import Batch, State
-    from clientctl.client import Client
-    from raftd.shared.bolt.scratch_map import ScratchMap
+lazy from clientctl.cli.bulk.key_files import BadFile, Record, place_of, records_in
+lazy from clientctl.cli.bulk.loading import Batch, Loader, Refused, State
+lazy from clientctl.client import Client
+lazy from clientctl.errors import KeyValueError
+lazy from clientctl.recipes.concurrent_calls import for_each
+lazy from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
 
 _TTL_AND_NUMBER: Final = Struct("qq")
 
@@ -48,11 +48,6 @@ def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite
 
     With --dry-run, exits with 1 if a key is new or different.
     """
-    from clientctl.cli.bulk.key_files import BadFile, place_of
-    from clientctl.cli.bulk.loading import Refused
-    from clientctl.errors import KeyValueError
-    from raftd.shared.bolt.scratch_map import scratch_map
-
     if file == "-" and sys.stdin is None:
         raise click.UsageError("standard input is closed")
     password_of(settings)  # on standard input, it comes first
@@ -78,7 +73,7 @@ def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite
 class _Import:
     """The records of a file, kept on disk in the order of their keys, and how far they have been written."""
 
-    def __init__(self, scratch: "ScratchMap", *, overwrites: bool) -> None:
+    def __init__(self, scratch: ScratchMap, *, overwrites: bool) -> None:
         self._scratch = scratch
         self._overwrites = overwrites
         self._count = 0
@@ -87,8 +82,6 @@ class _Import:
 
     def read(self, file: IO[bytes], format: str, prefix: bytes) -> None:
         """Raises BadFile or OSError."""
-        from clientctl.cli.bulk.key_files import BadFile, place_of, records_in
-
         leased = 0
         for record in records_in(file, format):
             if not (key := prefix + record.key):
@@ -102,10 +95,8 @@ class _Import:
         if leased:
             say(f"Keys left out: {leased:,}, because they had a lease, whose TTL is not in the file.")
 
-    async def compare(self, client: "Client") -> int:
+    async def compare(self, client: Client) -> int:
         """List the keys that an import would write, and return the exit status."""
-        from clientctl.cli.bulk.loading import Loader, State
-
         loader, found = Loader(client, overwrites=False), Counter[State]()
         for batch in self._batches():
             found.update(states := await loader.states_of(batch))
@@ -119,18 +110,16 @@ class _Import:
         say(", ".join(f"{found[state]:,} {state}" for state in State))
         return DONE if found[State.EQUAL] == self._count else NEGATIVE
 
-    async def run(self, client: "Client") -> int:
+    async def run(self, client: Client) -> int:
         """Check all records, then write them, and return the exit status."""
-        from clientctl.cli.bulk.loading import Loader, State
-
         loader = Loader(client, overwrites=self._overwrites)
         largest: list[Record] = []
 
-        async def check(batch: "Batch") -> None:
+        async def check(batch: Batch) -> None:
             if due := await loader.check(batch):
                 largest[:] = [max((*largest, *due), key=lambda record: len(record.key) + len(record.value))]
 
-        async def write(batch: "Batch") -> None:
+        async def write(batch: Batch) -> None:
             self._written.update(await loader.write(batch))
 
         await self._for_each_batch("Checking", check)
@@ -151,10 +140,9 @@ class _Import:
         counts = f"{self._written.total():,} of {self._count:,}"
         return f"at least {counts} keys are in place, and the same command finishes the import"
 
-    async def _for_each_batch(self, label: str, operate: "Callable[[Batch], Awaitable[None]]") -> None:
-        from clientctl.recipes.concurrent_calls import for_each
+    async def _for_each_batch(self, label: str, operate: Callable[[Batch], Awaitable[None]]) -> None:
 
-        async def operate_and_show(batch: "Batch") -> None:
+        async def operate_and_show(batch: Batch) -> None:
             await operate(batch)
             if is_shown:
                 bar.update(len(batch))
@@ -163,8 +151,7 @@ class _Import:
         with bar if (is_shown := sys.stderr is not None and sys.stderr.isatty()) else nullcontext():
             await for_each(self._batches(), operate_and_show, BULK_CALLS_MAX)
 
-    def _batches(self) -> "Iterator[Batch]":
-        from clientctl.cli.bulk.key_files import Record
+    def _batches(self) -> Iterator[Batch]:
 
         batch: list[Record] = []
         size_bytes = 0

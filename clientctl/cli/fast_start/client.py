@@ -3,10 +3,11 @@
 import types
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
+lazy import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.cli.fast_start.connection import BlockingConnection, CallFailed
@@ -28,9 +29,10 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.session.kinds import Kind
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
+lazy from clientctl.cli.fast_start.session import OneWrite
+lazy from clientctl.client import Client
+lazy from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
+lazy from raftd.shared.transport.client.connection import status_of_trailers
 
 _Reply = TypeVar("_Reply", bound=Message)
 _Item = TypeVar("_Item")
@@ -59,7 +61,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
         while self._connections:
             self._connections.popitem()[1].close()
 
-    async def hand_over(self) -> "Client":
+    async def hand_over(self) -> Client:
         """Return the full client, which makes all calls from now on."""
         if self.full is None:
             await _suspend()
@@ -77,8 +79,6 @@ class FastStartClient(ClusterCalls, StoreCalls):
             else:
                 del left[0]
         if left:
-            import trio
-
             async with trio.open_nursery() as nursery:
                 for item in left:
                     nursery.start_soon(read, item)
@@ -135,13 +135,12 @@ class FastStartClient(ClusterCalls, StoreCalls):
         )
 
     async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
-        from clientctl.cli.fast_start.session import OneWrite
 
         if (write := OneWrite(kind, request)).is_repeatable:
             try:
                 reply.ParseFromString(write.execute(self._connection(self.endpoints)))
                 return reply
-            except (OSError, _Trouble):
+            except OSError, _Trouble:
                 self.session_in_doubt = write.session_in_doubt
         return await (await self.hand_over())._write(kind, request, reply, timeout)
 
@@ -188,8 +187,6 @@ class FastStartClient(ClusterCalls, StoreCalls):
         try:
             return self._connection(endpoints).call(method, request, metadata, timeout_s)
         except CallFailed as failed:
-            from raftd.shared.transport.client.connection import status_of_trailers
-
             raise error_of_unary_write(status_of_trailers(*failed.ended[1:])) from None
         except TimeoutError:
             raise OutcomeUnknown(errors.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
@@ -217,7 +214,6 @@ class FastStartClient(ClusterCalls, StoreCalls):
         return self._connections[key]
 
     def _sign_in(self, connection: BlockingConnection, password: str) -> str:
-        from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 
         method = DESCRIPTOR.services_by_name["Auth"].methods_by_name["Authenticate"]
         request = AuthenticateRequest(name=self._settings.user_name, password=password)

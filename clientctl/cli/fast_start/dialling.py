@@ -9,24 +9,21 @@ import socket
 import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING
+lazy import ssl
 
 from clientctl.arguments.default_timeouts import HEAD_START_MIN_S, HEAD_START_S, HEAD_START_SHARE
 from clientctl.arguments.endpoints import host_of, parse_endpoint, parse_endpoints
 from clientctl.tls import check_transport, networks_of
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.networks import allows
-
-if TYPE_CHECKING:
-    import ssl
-
-    from clientctl.cli.settings import Settings
+lazy from clientctl.cli.fast_start import tls
+lazy from clientctl.cli.settings import Settings
 
 _Attempt = Generator[tuple[socket.socket, int], None, socket.socket]
 
 
 def dial(
-    settings: "Settings", endpoints: Sequence[str], preface: bytes, silence_s: float
+    settings: Settings, endpoints: Sequence[str], preface: bytes, silence_s: float
 ) -> tuple[str, socket.socket]:
     """Return the address of a live server, and a socket on which it has been sent only `preface`.
 
@@ -61,9 +58,7 @@ def _ready(waiting: selectors.BaseSelector, timeout_s: float) -> list[tuple[str,
     return [waiting.unregister(key.fileobj).data for key, _ in events]
 
 
-def _attempts(
-    settings: "Settings", endpoints: Sequence[str], preface: bytes
-) -> Iterator[tuple[str, _Attempt]]:
+def _attempts(settings: Settings, endpoints: Sequence[str], preface: bytes) -> Iterator[tuple[str, _Attempt]]:
     """Yield an attempt for each IP address of each endpoint. A name is resolved only when its turn comes."""
     if (
         settings.debug
@@ -77,8 +72,6 @@ def _attempts(
     parse_endpoints(settings.endpoints)
     check_transport(settings.endpoints, settings.tls, networks)
     if settings.tls:
-        from clientctl.cli.fast_start import tls
-
         context = tls.context_of(settings)
     for endpoint in endpoints:
         host, address = host_of(endpoint), parse_endpoint(endpoint)
@@ -94,7 +87,7 @@ def _attempts(
 
 
 def _attempt(
-    family: int, target: tuple[object, ...], context: "ssl.SSLContext | None", host: str, preface: bytes
+    family: int, target: tuple[object, ...], context: ssl.SSLContext | None, host: str, preface: bytes
 ) -> _Attempt:
     """Connect, and wait until the server has spoken: the kernel accepts connections even for a hung one."""
     connection = socket.socket(family)
@@ -107,8 +100,6 @@ def _attempt(
         if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(code, os.strerror(code))
         if context:
-            from clientctl.cli.fast_start import tls
-
             connection = tls.wrapped(context, connection, host)
             yield from tls.handshake(connection, host)
         connection.sendall(preface)

@@ -8,19 +8,16 @@ import socket
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.files import CertificateRefused, read_key, read_pem
 from raftd.shared.tls.host_names import check_server_name, indicated_name
 from raftd.shared.tls.pem import CERTIFICATE
-
-if TYPE_CHECKING:
-    from clientctl.cli.settings import Settings
+lazy from clientctl.cli.settings import Settings
 
 
-def context_of(settings: "Settings") -> ssl.SSLContext:
+def context_of(settings: Settings) -> ssl.SSLContext:
     """Raises ValueError or OSError for files that cannot be used."""
     if bool(settings.cert) != bool(settings.key):
         raise ValueError("a certificate needs its key")

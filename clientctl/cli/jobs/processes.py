@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
+lazy import ctypes
 
 from raftd.shared.systems import IS_WINDOWS
 
@@ -32,8 +33,6 @@ class Process(NamedTuple):
 def adopt_orphans() -> None:
     """Become the parent of the descendants that lose theirs, if the system allows that."""
     if ADOPTS_ORPHANS:
-        import ctypes
-
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
@@ -114,6 +113,6 @@ def _read(pid: int) -> Process | None:
     try:
         # The fields follow the program's name, which may contain anything; see proc(5).
         state, parent, _, session, *rest = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except (OSError, ValueError):  # it has ended
+    except OSError, ValueError:  # it has ended
         return None
     return Process(pid, int(parent), state == b"Z", int(session), started=int(rest[15]))

@@ -1,6 +1,7 @@
 """The `history` command."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from base64 import b64encode
 
 import click
 
@@ -14,9 +15,8 @@ from clientctl.cli.output.tables import printable, table
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import HISTORY_CHANGES
-
-if TYPE_CHECKING:
-    from clientctl.history import Change, History
+lazy from clientctl.cli.output import replies
+lazy from clientctl.history import Change, History, history
 
 _RANGE = combined(
     click.argument("key", callback=parse_bytes),
@@ -43,8 +43,6 @@ def _history(
 
     Exits with 1 if there are no changes.
     """
-    from clientctl.history import history
-
     refuse_formats(settings, "fields", "protobuf")
     check_range(range_end, prefix, from_key)
     keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
@@ -55,8 +53,7 @@ def _history(
     return DONE if found.changes else settings.negative
 
 
-def _show_history(settings: Settings, found: "History", limit: int) -> None:
-    from clientctl.cli.output import replies
+def _show_history(settings: Settings, found: History, limit: int) -> None:
 
     newest_first = list(reversed(found.changes))[:limit]
     has_more = len(found.changes) > limit
@@ -83,10 +80,8 @@ def _show_history(settings: Settings, found: "History", limit: int) -> None:
         say(f"compacted before revision {found.oldest_revision}")
 
 
-def _as_json(change: "Change") -> dict[str, Any]:
+def _as_json(change: Change) -> dict[str, Any]:
     """Convert a change to JSON, with bytes in base64 as in etcdctl."""
-    from base64 import b64encode
-
     shown = {"revision": change.revision, "key": b64encode(change.key).decode()}
     if change.value is None:
         return {**shown, "deleted": True}

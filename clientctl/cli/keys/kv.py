@@ -5,7 +5,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -28,20 +28,22 @@ from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import Command
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.fast_start.client import FastStartClient
-    from clientctl.cli.output.ranges import RangeOutput
-    from clientctl.requests import Consistency
-    from raftd.shared.pb.kv_pb2 import KeyValue
-    from raftd.shared.pb.rpc_pb2 import (
-        DeleteRangeRequest,
-        DeleteRangeResponse,
-        PutRequest,
-        PutResponse,
-        RangeRequest,
-        ResponseHeader,
-    )
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.cli.output import replies
+lazy from clientctl.cli.output.ranges import RangeOutput, range_output
+lazy from clientctl.connection.page_reader import PageReader
+lazy from clientctl.errors import KeyValueError, NotDone
+lazy from clientctl.requests import Consistency, delete_request, put_request, range_request
+lazy from raftd.shared.errors import LEASE_NOT_FOUND
+lazy from raftd.shared.pb.kv_pb2 import KeyValue
+lazy from raftd.shared.pb.rpc_pb2 import (
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    ResponseHeader,
+)
 
 _SORT_TARGETS = ("key", "version", "create", "modify", "value")
 _LIKE_SECONDS = r"[1-9]\d{0,6}"
@@ -110,8 +112,7 @@ _DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _RANGE_FLAG)
 
 def _put_request(
     key: bytes, value: bytes | None, prev_kv: bool, ignore_value: bool, ignore_lease: bool, lease: int
-) -> "PutRequest":
-    from clientctl.requests import put_request
+) -> PutRequest:
 
     if ignore_value and value is not None:
         raise click.UsageError("put needs no value when --ignore-value is set")
@@ -135,14 +136,13 @@ def _get_request(
     count_only: bool,
     sort_by: str,
     order: str | None,
-    consistency: "Consistency",
+    consistency: Consistency,
     print_value_only: bool,
     min_mod_rev: int,
     max_mod_rev: int,
     min_create_rev: int,
     max_create_rev: int,
-) -> "RangeRequest":
-    from clientctl.requests import range_request
+) -> RangeRequest:
 
     check_range(range_end, prefix, from_key)
     if keys_only and count_only:
@@ -174,8 +174,7 @@ def _del_request(
     from_key: bool,
     prev_kv: bool,
     is_range: bool,
-) -> "DeleteRangeRequest":
-    from clientctl.requests import delete_request
+) -> DeleteRangeRequest:
 
     check_range(range_end, prefix, from_key)
     if range_end is not None and not (is_range or settings.as_etcdctl):
@@ -219,9 +218,7 @@ def _put(
     if ttl and (request.lease or request.ignore_lease):
         raise click.UsageError("--ttl excludes --lease and --ignore-lease")
 
-    async def put(client: "FastStartClient") -> "PutResponse":
-        from clientctl.errors import NotDone
-        from raftd.shared.errors import LEASE_NOT_FOUND
+    async def put(client: FastStartClient) -> PutResponse:
 
         if ttl:
             request.lease = (await client.lease_grant(ttl)).ID
@@ -268,11 +265,10 @@ def _get(settings: Settings, **parameters: Any) -> int:
     if values_only and settings.write_out != "simple":
         raise click.UsageError("--print-value-only is for simple output only")
     request = _get_request(**parameters)
-    from clientctl.cli.output.ranges import range_output
 
     output = range_output(settings, values_only=values_only, count_only=request.count_only)
 
-    async def get(client: "FastStartClient") -> int:
+    async def get(client: FastStartClient) -> int:
         if await _show_range(client, request, output) or request.range_end:
             return DONE
         if is_read_by_person(as_etcdctl=settings.as_etcdctl):
@@ -282,11 +278,8 @@ def _get(settings: Settings, **parameters: Any) -> int:
     return with_fast_start(settings, get)
 
 
-async def _suggest_prefix(client: "FastStartClient", absent: "RangeRequest") -> None:
+async def _suggest_prefix(client: FastStartClient, absent: RangeRequest) -> None:
     """Mention --prefix if keys begin with one that does not exist, or if it looks like a pattern."""
-    from clientctl.errors import KeyValueError
-    from clientctl.requests import range_request
-
     if absent.key.endswith(b"*"):
         prefix = shlex.quote(absent.key.rstrip(b"*").decode(errors="replace"))
         say(f"There is no such key, and * is not a wildcard. Try: clientctl get {prefix} --prefix")
@@ -299,14 +292,11 @@ async def _suggest_prefix(client: "FastStartClient", absent: "RangeRequest") -> 
             say(f"There is no such key, but {others} with it: add --prefix.")
 
 
-async def _show_range(client: "FastStartClient", request: "RangeRequest", output: "RangeOutput") -> int:
+async def _show_range(client: FastStartClient, request: RangeRequest, output: RangeOutput) -> int:
     """Print each page of a range as it arrives, and return the number of keys in the range.
 
     Raises `NotDone`, whose text says whether the output is incomplete.
     """
-    from clientctl.connection.page_reader import PageReader
-    from clientctl.errors import NotDone
-
     if output.needs_widths:
         async for page in PageReader(client.execute_range, request, None):
             output.measure(page)
@@ -341,8 +331,7 @@ def _del(settings: Settings, **parameters: Any) -> int:
 # Output
 
 
-def _show_put(settings: Settings, reply: "PutResponse") -> None:
-    from clientctl.cli.output import replies
+def _show_put(settings: Settings, reply: PutResponse) -> None:
 
     def table() -> bytes:
         previous = _pairs(settings, [reply.prev_kv]) if reply.HasField("prev_kv") else b""
@@ -353,8 +342,7 @@ def _show_put(settings: Settings, reply: "PutResponse") -> None:
     )
 
 
-def _show_delete(settings: Settings, reply: "DeleteRangeResponse") -> None:
-    from clientctl.cli.output import replies
+def _show_delete(settings: Settings, reply: DeleteRangeResponse) -> None:
 
     def table() -> bytes:
         previous = _pairs(settings, reply.prev_kvs) if reply.prev_kvs else b""
@@ -365,15 +353,13 @@ def _show_delete(settings: Settings, reply: "DeleteRangeResponse") -> None:
     )
 
 
-def _pairs(settings: Settings, pairs: "Sequence[KeyValue]") -> bytes:
-    from clientctl.cli.output import replies
+def _pairs(settings: Settings, pairs: Sequence[KeyValue]) -> bytes:
 
     rows = [replies.pair_row(pair, replies.show_as(hex=settings.hex)) for pair in pairs]
     return replies.table(replies.PAIR_HEADINGS, rows)
 
 
-def _header(header: "ResponseHeader") -> bytes:
-    from clientctl.cli.output import replies
+def _header(header: ResponseHeader) -> bytes:
 
     row = [f"{header.cluster_id:x}", f"{header.member_id:x}", str(header.revision), str(header.raft_term)]
     return replies.table(("CLUSTER ID", "MEMBER ID", "REVISION", "RAFT TERM"), [row])

@@ -1,8 +1,9 @@
 """The `lease` commands: grant, revoke, keep-alive, timetolive and list."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy import trio
 
 from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
 from clientctl.cli.options import Quantity, WholeNumber, parse_lease_id
@@ -10,10 +11,11 @@ from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader
+lazy from clientctl.cli.output import replies
+lazy from clientctl.client import Client
+lazy from clientctl.errors import InvalidRequest
+lazy from raftd.shared import errors
+lazy from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader
 
 _SECONDS = Quantity("s", WholeNumber(-(1 << 63)))
 """Any TTL that fits in a request. The server rounds up TTLs that are too short, and rejects those too
@@ -46,8 +48,6 @@ def _grant(settings: Settings, ttl: int) -> int:
 @_ID
 def _revoke(settings: Settings, lease: int) -> int:
     """Revoke a lease and delete the keys attached to it."""
-    from clientctl.errors import InvalidRequest
-
     refuse_formats(settings, "table")
     try:
         reply = with_fast_start(settings, lambda client: client.lease_revoke(lease), writes=True)
@@ -67,9 +67,6 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
 
     Exits with 1 if the lease has ended.
     """
-    from clientctl.errors import InvalidRequest
-    from raftd.shared import errors
-
     refuse_formats(settings, "table")
     if not once:
         return with_client(settings, lambda client: _renew_forever(settings, client, lease), writes=True)
@@ -80,8 +77,7 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
     return DONE
 
 
-async def _renew_forever(settings: Settings, client: "Client", lease: int) -> int:
-    import trio
+async def _renew_forever(settings: Settings, client: Client, lease: int) -> int:
 
     left_s = settings.timeout
     while True:
@@ -96,7 +92,7 @@ async def _renew_forever(settings: Settings, client: "Client", lease: int) -> in
         left_s = max(0.0, requested_at + reply.TTL - trio.current_time())
 
 
-def _show_renewal(settings: Settings, reply: "LeaseKeepAliveResponse") -> None:
+def _show_renewal(settings: Settings, reply: LeaseKeepAliveResponse) -> None:
     write_reply(
         settings,
         reply,
@@ -124,15 +120,14 @@ def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
     return DONE if reply.TTL > 0 else settings.negative
 
 
-def _time_to_live_line(reply: "LeaseTimeToLiveResponse", *, keys: bool) -> bytes:
+def _time_to_live_line(reply: LeaseTimeToLiveResponse, *, keys: bool) -> bytes:
     if reply.TTL <= 0:
         return b"lease %016x already expired\n" % reply.ID
     line = b"lease %016x granted with TTL(%ds), remaining(%ds)" % (reply.ID, reply.grantedTTL, reply.TTL)
     return line + (b", attached keys([%s])" % b" ".join(reply.keys) if keys else b"") + b"\n"
 
 
-def _time_to_live_json(reply: "LeaseTimeToLiveResponse") -> dict[str, Any]:
-    from clientctl.cli.output import replies
+def _time_to_live_json(reply: LeaseTimeToLiveResponse) -> dict[str, Any]:
 
     keys = [replies.json_value(key) for key in reply.keys] or None
     return {"id": reply.ID, "ttl": reply.TTL, "granted-ttl": reply.grantedTTL, "keys": keys}
@@ -154,7 +149,7 @@ def _list(settings: Settings) -> int:
     return DONE
 
 
-def _json(header: "ResponseHeader", fields: dict[str, Any]) -> dict[str, Any]:
+def _json(header: ResponseHeader, fields: dict[str, Any]) -> dict[str, Any]:
     """Build etcdctl's JSON for a lease reply, which has the header's fields at the top level."""
     numbers = ("cluster_id", "member_id", "revision", "raft_term")
     return {**{name: getattr(header, name) for name in numbers}, **fields}

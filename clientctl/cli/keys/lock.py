@@ -3,9 +3,11 @@
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
+lazy import trio
+lazy from trio import sleep_forever
 
 from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.options import TTL, parse_bytes
@@ -14,12 +16,15 @@ from clientctl.cli.output.streams import DONE, Interrupted, is_read_by_person, s
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
-
-if TYPE_CHECKING:
-    from clientctl.cli.jobs.supervisor import Supervisor
-    from clientctl.client import Client
-    from clientctl.leases import Lease
-    from raftd.shared.pb.rpc_pb2 import RangeResponse
+lazy from clientctl.cli.jobs.supervisor import KILL_AFTER_S, Supervisor
+lazy from clientctl.cli.output import replies
+lazy from clientctl.cli.output.quoting import quoted
+lazy from clientctl.client import Client
+lazy from clientctl.config import SUSPENSION_CHECK_S
+lazy from clientctl.errors import KeyValueError, LeaseLost
+lazy from clientctl.leases import Lease
+lazy from raftd.shared.errors import UNAVAILABLE
+lazy from raftd.shared.pb.rpc_pb2 import RangeResponse
 
 _TTL_HELP = "Seconds, or a duration such as 2m, until it is released if this program crashes."
 _GRACE_SHARE: Final = 0.2
@@ -47,14 +52,10 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
     have ended. If the lock cannot be renewed, they get SIGTERM in the last fifth of --ttl, and SIGKILL before
     it expires. If somebody else ends the lock, they get SIGTERM, and SIGKILL 5 seconds later.
     """
-    from trio import sleep_forever
-
-    from clientctl.cli.jobs.supervisor import Supervisor
-
     refuse_formats(settings, "table")
     status: int | None = None
 
-    async def hold(client: "Client") -> None:
+    async def hold(client: Client) -> None:
         nonlocal status
         await _announce_wait(settings, client, name, "the lock")
         async with client.lock(name, ttl=ttl) as lock:
@@ -81,15 +82,8 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
     return status
 
 
-async def _fail_before_expiry(lease: "Lease", jobs: "Supervisor") -> None:
+async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:
     """Raise `LeaseLost` while there is still time to end the jobs before the lock can pass on."""
-    import trio
-
-    from clientctl.cli.jobs.supervisor import KILL_AFTER_S
-    from clientctl.config import SUSPENSION_CHECK_S
-    from clientctl.errors import LeaseLost
-    from raftd.shared.errors import UNAVAILABLE
-
     grace_s = min(lease.ttl * _GRACE_SHARE, KILL_AFTER_S + _KILL_MARGIN_S)
     while (spare_s := lease.remaining_s - grace_s) > 0:  # noqa: ASYNC110 (it waits for a time)
         await trio.sleep(min(spare_s, SUSPENSION_CHECK_S))
@@ -114,7 +108,7 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
     if not listen and value is None:
         raise click.UsageError("elect needs a value, or -l")
 
-    async def campaign(client: "Client") -> int:
+    async def campaign(client: Client) -> int:
         won = False
 
         async def lead() -> None:
@@ -125,14 +119,12 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
                 _show(settings, await client.get(leadership.key))
                 await sleep_forever()
 
-        from trio import sleep_forever
-
         await until_signal(lead)
         if not won:
             raise Interrupted("interrupted; not elected")
         return DONE
 
-    async def observe(client: "Client") -> int:
+    async def observe(client: Client) -> int:
         with client.election(name).observe() as observation:
             while True:
                 _show(settings, await observation.receive())
@@ -140,11 +132,8 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
     return with_client(settings, observe if listen else campaign, writes=not listen)
 
 
-async def _announce_wait(settings: Settings, client: "Client", name: bytes, what: str) -> None:
+async def _announce_wait(settings: Settings, client: Client, name: bytes, what: str) -> None:
     """Tell a person if somebody else is first in line for `what`."""
-    from clientctl.cli.output.quoting import quoted
-    from clientctl.errors import KeyValueError
-
     if is_read_by_person(as_etcdctl=settings.as_etcdctl):
         with suppress(KeyValueError):  # taking the lock reports it
             first = await client.get(name + b"/", prefix=True, sort_by="create", order="ascend", limit=1)
@@ -152,7 +141,6 @@ async def _announce_wait(settings: Settings, client: "Client", name: bytes, what
                 say(f"Waiting for {what}, which {quoted(holder.key)} holds.")
 
 
-def _show(settings: Settings, reply: "RangeResponse") -> None:
-    from clientctl.cli.output import replies
+def _show(settings: Settings, reply: RangeResponse) -> None:
 
     write_reply(settings, reply, lambda: replies.simple_range(reply, replies.show_as(hex=settings.hex)))

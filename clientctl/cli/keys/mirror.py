@@ -1,9 +1,10 @@
 """The `make-mirror` command."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy import trio
 
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.arguments.flags_and_toml import parse_endpoints
@@ -13,12 +14,12 @@ from clientctl.cli.output.streams import Interrupted, say, say_error, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import MIRROR_REPORT_S, MirrorLimits
-
-if TYPE_CHECKING:
-    from clientctl.cli.connecting import CommandClient
-    from clientctl.client import Client
-    from clientctl.errors import InvalidRequest
-    from clientctl.mirror import Mirror
+lazy from clientctl.cli.connecting import CommandClient
+lazy from clientctl.client import Client
+lazy from clientctl.errors import Compacted, InvalidRequest
+lazy from clientctl.mirror import Mirror
+lazy from raftd.shared import errors
+lazy from raftd.shared.settings.sources import Given, respelled
 
 _PLAINTEXT = "--dest-insecure-transport"
 
@@ -78,16 +79,13 @@ def _make_mirror(
     without missing a change. The copy of a key with a lease ends with its original, or at most its TTL after
     the mirror has stopped. Other keys at DESTINATION are left alone.
     """
-    from clientctl.errors import InvalidRequest
-    from clientctl.mirror import Mirror
-
     if no_dest_prefix and dest_prefix:
         raise click.UsageError("--dest-prefix and --no-dest-prefix exclude each other")
     new_prefix = b"" if no_dest_prefix else dest_prefix or prefix
     _check_no_loop(settings.endpoints, destination, prefix, new_prefix)
     target = _destination_client(settings, destination, **dest_settings)
 
-    async def run(source: "Client") -> int:
+    async def run(source: Client) -> int:
         async with target:
             await target.sign_in()
             mirror = Mirror(
@@ -120,10 +118,8 @@ def _destination_client(
     dest_user: str,
     dest_password: str,
     dest_insecure_transport: bool,
-) -> "CommandClient":
+) -> CommandClient:
     """Return the client for the destination. Raises click's UsageError."""
-    from clientctl.cli.connecting import CommandClient
-
     dest_settings = settings._replace(
         endpoints=tuple(destination),
         directory="",
@@ -137,8 +133,6 @@ def _destination_client(
     try:
         return CommandClient(dest_settings)
     except click.UsageError as error:
-        from raftd.shared.settings.sources import Given, respelled
-
         flags = ("cacert", "cert", "key", "user", "password", "insecure-transport")
         message = respelled(error.message, {flag: Given("", f"--dest-{flag}") for flag in flags}, flags)
         raise click.UsageError(f"DESTINATION: {message}") from None
@@ -153,23 +147,20 @@ def _check_no_loop(
         raise click.UsageError("DESTINATION is the source itself; a copy there needs another --dest-prefix")
 
 
-async def _report(mirror: "Mirror") -> None:
-    import trio
+async def _report(mirror: Mirror) -> None:
 
     while True:
         await trio.sleep(MIRROR_REPORT_S)
         write(b"%d\n" % mirror.count)
 
 
-def _resume_hint(mirror: "Mirror") -> str:
+def _resume_hint(mirror: Mirror) -> str:
     if mirror.next_revision:
         return f"to resume, start again with --rev {mirror.next_revision}"
     return "not all keys are copied"
 
 
-def _explained(error: "InvalidRequest", mirror: "Mirror") -> str:
-    from clientctl.errors import Compacted
-    from raftd.shared import errors
+def _explained(error: InvalidRequest, mirror: Mirror) -> str:
 
     if errors.TOO_MANY_OPERATIONS.matches(error):
         return f"{error.text}: give a smaller --max-txn-ops"

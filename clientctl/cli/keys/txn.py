@@ -2,7 +2,6 @@
 
 import os
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +16,16 @@ from clientctl.cli.passwords import password_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.files.standard_streams import input_so_far
-
-if TYPE_CHECKING:
-    from clientctl.requests import Operation
+lazy from clientctl.cli.keys.txn_parser import (
+    ScriptError,
+    check_end,
+    excerpt,
+    parse_comparison,
+    read_section,
+    split_words,
+)
+lazy from clientctl.cli.output import replies
+lazy from clientctl.requests import Operation, txn_request
 
 
 @subcommand(root, "txn")
@@ -33,10 +39,6 @@ def _txn(settings: Settings, interactive: bool) -> int:
 
     Exits with 1 if a condition is false.
     """
-    from clientctl.cli.keys.txn_parser import ScriptError, check_end, parse_comparison, read_section
-    from clientctl.cli.output import replies
-    from clientctl.requests import txn_request
-
     refuse_formats(settings, "table")
     password_of(settings)  # on standard input, it comes first
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
@@ -72,8 +74,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
     return DONE if reply.succeeded else settings.negative
 
 
-def _operation(settings: Settings, line: str) -> "Operation":
-    from clientctl.cli.keys.txn_parser import ScriptError, excerpt, split_words
+def _operation(settings: Settings, line: str) -> Operation:
 
     name, *arguments = split_words(line)
     command = TXN_LINES.get(name)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -20,13 +20,14 @@ from clientctl.cli.output.streams import DONE, say, say_error, write
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
-    from clientctl.tools.backup.catalog import Timeline
-    from clientctl.tools.backup.repository import Repository
-    from clientctl.tools.backup.undelete import Past
-    from clientctl.undelete import Deletion, Parts, Selection
+lazy from clientctl.client import Client
+lazy from clientctl.tools.backup import undelete
+lazy from clientctl.tools.backup.catalog import Timeline
+lazy from clientctl.tools.backup.choice import choose_timeline, require_backup
+lazy from clientctl.tools.backup.repository import Repository
+lazy from clientctl.tools.backup.undelete import Past
+lazy from clientctl.tools.members.survey import revision_times
+lazy from clientctl.undelete import Deletion, Parts, Scope, Selection, deletions, take_back_part
 
 SHOWN_DELETIONS: Final = 20
 _LEASED: Final = "keys that had a lease need --leased"
@@ -47,22 +48,25 @@ class _Request:
     exactly: bool
     leased: bool
 
-    def selection(self, past_revision: int, *, is_one_deletion: bool = False) -> "Selection":
-        from clientctl.undelete import Scope, Selection
+    def selection(self, past_revision: int, *, is_one_deletion: bool = False) -> Selection:
 
         scope = Scope.EXACT if self.exactly else Scope.DELETION if is_one_deletion else Scope.MISSING
         return Selection(*self.keys, past_revision, scope, self.leased)
+
+
+# A dataclass would import a lazy name that is the type of a field, even in quotes.
+type _Selection = Selection
+type _Past = Past
 
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
     """The keys to revert. `past` has their values if these are from a backup."""
 
-    selection: "Selection"
-    past: "Past | None" = None
+    selection: _Selection
+    past: _Past | None = None
 
-    def parts(self, client: "Client", settings: Settings) -> "Parts":
-        from clientctl.undelete import Parts
+    def parts(self, client: Client, settings: Settings) -> Parts:
 
         past = None if self.past is None else self.past.pairs()
         return Parts(client, self.selection, past=past, timeout=settings.timeout)
@@ -131,10 +135,8 @@ def _undelete(
 
 def _plan(request: _Request) -> _Plan:
     """Raises _NoChoice."""
-    from clientctl.tools.members.survey import revision_times
-    from clientctl.undelete import deletions
 
-    async def choose(client: "Client") -> tuple[int, list[int]]:
+    async def choose(client: Client) -> tuple[int, list[int]]:
         timeout = request.settings.timeout
         found = await deletions(client, *request.keys, with_leased=request.leased, timeout=timeout)
         shown = [deletion.revision for deletion in _to_show(found)]
@@ -171,7 +173,7 @@ def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int])
     )
 
 
-def _to_show(found: "Sequence[Deletion]") -> "list[Deletion]":
+def _to_show(found: Sequence[Deletion]) -> list[Deletion]:
     """Return the largest and the newest of the deletions whose keys are missing, oldest first."""
     missing = [deletion for deletion in found if deletion.missing]
     largest = sorted(missing, key=lambda deletion: deletion.missing)[-SHOWN_DELETIONS // 2 :]
@@ -179,7 +181,7 @@ def _to_show(found: "Sequence[Deletion]") -> "list[Deletion]":
     return sorted([*largest, *newest], key=lambda deletion: deletion.revision)
 
 
-def _show(settings: Settings, found: "Sequence[Deletion]", times_s: dict[int, int]) -> None:
+def _show(settings: Settings, found: Sequence[Deletion], times_s: dict[int, int]) -> None:
     show, shown = show_as(hex=settings.hex), _to_show(found)
     for deletion in shown:
         time_s = times_s.get(deletion.revision)
@@ -201,9 +203,6 @@ def _plan_from_backup(
     s3_endpoint: str | None,
 ) -> _Plan:
     """Raises _NoChoice. The plan is valid until `stack` is closed."""
-    from clientctl.tools.backup import undelete
-    from clientctl.tools.backup.choice import choose_timeline, require_backup
-
     rev = request.deletion - 1 if request.deletion else request.rev or None
     with backup.opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
@@ -230,18 +229,14 @@ def _plan_from_backup(
     return _Plan(request.selection(past.revision), past)
 
 
-def _find_deleted(
-    request: _Request, repository: "Repository", history: "list[tuple[Timeline, float]]"
-) -> "Past":
+def _find_deleted(request: _Request, repository: Repository, history: list[tuple[Timeline, float]]) -> Past:
     """Return the keys as they were before the only deletion that could be meant. Raises _NoChoice."""
-    from clientctl.tools.backup import undelete
-
     settings = request.settings
 
-    def has_missing_keys(past: "Past") -> bool:
+    def has_missing_keys(past: Past) -> bool:
         plan = _Plan(replace(request, exactly=False).selection(past.revision), past)
 
-        async def look(client: "Client") -> bool:
+        async def look(client: Client) -> bool:
             return await anext(plan.parts(client, settings), None) is not None
 
         return with_client(settings, look)
@@ -282,7 +277,7 @@ def _carry_out(settings: Settings, plan: _Plan, yes: bool) -> int:
     return settings.not_done if skipped else DONE
 
 
-async def _list_changes(client: "Client", settings: Settings, plan: _Plan) -> tuple[_Plan, int]:
+async def _list_changes(client: Client, settings: Settings, plan: _Plan) -> tuple[_Plan, int]:
     """Print the changes. Return a plan that makes exactly these, and their number."""
     show, total, parts = show_as(hex=settings.hex), 0, plan.parts(client, settings)
     async for part in parts:
@@ -296,10 +291,8 @@ async def _list_changes(client: "Client", settings: Settings, plan: _Plan) -> tu
     return replace(plan, selection=replace(plan.selection, revision=parts.revision)), total
 
 
-async def _revert(client: "Client", settings: Settings, plan: _Plan, total: int) -> int:
+async def _revert(client: Client, settings: Settings, plan: _Plan, total: int) -> int:
     """Return how many keys were left alone."""
-    from clientctl.undelete import take_back_part
-
     done = skipped = 0
     async for part in plan.parts(client, settings):
         skipped += await take_back_part(client, part)

@@ -3,9 +3,10 @@
 import os
 import signal
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy import trio
 
 from clientctl.cli.command import subcommand, until_stdout_closes, with_client, with_fast_start
 from clientctl.cli.input_lines import InputLines
@@ -27,13 +28,16 @@ from clientctl.cli.output.streams import (
 from clientctl.cli.parsing import Command
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from clientctl.cli.jobs.supervisor import Supervisor
-    from clientctl.client import Client
-    from clientctl.watch import Watch
-    from raftd.shared.pb.kv_pb2 import Event
-    from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
+lazy from clientctl.cli.jobs.supervisor import Supervisor
+lazy from clientctl.cli.keys.txn_parser import SPACES, ScriptError, split_words
+lazy from clientctl.cli.output import replies
+lazy from clientctl.cli.output.ranges import json_header, json_pair
+lazy from clientctl.client import Client
+lazy from clientctl.errors import Compacted, KeyValueError, WatchCanceled
+lazy from clientctl.requests import watch_request
+lazy from clientctl.watch import Watch
+lazy from raftd.shared.pb.kv_pb2 import Event
+lazy from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
 _COMMAND = "clientctl.command_of_watch"
 
@@ -69,10 +73,8 @@ def _request(
     rev: int,
     prev_kv: bool,
     progress_notify: bool,
-) -> "tuple[WatchCreateRequest, Sequence[str]]":
+) -> tuple[WatchCreateRequest, Sequence[str]]:
     """Return the request for a watch, and the user's command for its events."""
-    from clientctl.requests import watch_request
-
     command = click.get_current_context().meta.get(_COMMAND, ())
     if key is None:
         key, range_end = _range_from_environment()
@@ -114,20 +116,17 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
 
     With -i, each line of standard input starts a watch ("watch KEY --prefix") or requests "progress".
     """
-    from clientctl.cli.jobs.supervisor import Supervisor
-    from clientctl.errors import Compacted, WatchCanceled
-
     refuse_formats(settings, "table")
     request, command = (None, ()) if interactive else _request(**parameters)
     jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
 
-    async def show(client: "Client") -> int:
+    async def show(client: Client) -> int:
         if request is None:
             return await until_stdout_closes(lambda: _read_watches(settings, client, jobs))
         async with client.watch_request(request) as watch:
             return await until_stdout_closes(lambda: _show_all(settings, watch, command, jobs))
 
-    async def show_and_run(client: "Client") -> int:
+    async def show_and_run(client: Client) -> int:
         status = await jobs.supervise(lambda: show(client))
         if jobs.stop_signal:  # now that the commands have ended, it has its usual effect
             signal.raise_signal(jobs.stop_signal)
@@ -143,7 +142,7 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
         return ETCDCTL_INTERRUPTED
 
 
-async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str], jobs: "Supervisor") -> int:
+async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jobs: Supervisor) -> int:
     """Print events as they arrive. Returns an exit status only if the user's command fails."""
     while True:
         response = await watch.receive()
@@ -155,7 +154,7 @@ async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str], 
                 return NEGATIVE
 
 
-def _show(settings: Settings, response: "WatchResponse") -> None:
+def _show(settings: Settings, response: WatchResponse) -> None:
     response.ClearField("watch_id")  # etcdctl does not write it either
     if settings.write_out == "json":
         write(_json(response))
@@ -163,8 +162,7 @@ def _show(settings: Settings, response: "WatchResponse") -> None:
         write_reply(settings, response, lambda: _simple(settings, response))
 
 
-def _json(response: "WatchResponse") -> bytes:
-    from clientctl.cli.output.ranges import json_header, json_pair
+def _json(response: WatchResponse) -> bytes:
 
     events = []
     for event in response.events:
@@ -178,8 +176,7 @@ def _json(response: "WatchResponse") -> bytes:
     ).encode()
 
 
-def _simple(settings: Settings, response: "WatchResponse") -> bytes:
-    from clientctl.cli.output import replies
+def _simple(settings: Settings, response: WatchResponse) -> bytes:
 
     show = replies.show_as(hex=settings.hex)
     lines = []
@@ -190,10 +187,8 @@ def _simple(settings: Settings, response: "WatchResponse") -> bytes:
     return b"".join(lines)
 
 
-async def _run(jobs: "Supervisor", command: Sequence[str], revision: int, event: "Event") -> bool:
+async def _run(jobs: Supervisor, command: Sequence[str], revision: int, event: Event) -> bool:
     """Run the user's command for one event. If it fails, print an error and return False."""
-    import trio
-
     await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # the command's output follows the event
     variables = {
         "ETCD_WATCH_REVISION": str(revision),
@@ -208,20 +203,15 @@ async def _run(jobs: "Supervisor", command: Sequence[str], revision: int, event:
     return status == 0
 
 
-async def _read_watches(settings: Settings, client: "Client", jobs: "Supervisor") -> int:
+async def _read_watches(settings: Settings, client: Client, jobs: Supervisor) -> int:
     """Start a watch for each input line, until the input ends."""
-    import trio
-
-    from clientctl.cli.keys.txn_parser import SPACES
-    from clientctl.errors import KeyValueError
-
     # Python aborts at its exit if an abandoned thread still holds the lock of the input's buffer.
     lines = InputLines(WATCH_LINE_BYTES_MAX, reads_ahead=False)
     watches: list[Watch] = []
     failures: list[Exception] = []
     status = DONE
 
-    async def show(watch: "Watch", command: Sequence[str]) -> None:
+    async def show(watch: Watch, command: Sequence[str]) -> None:
         nonlocal status
         try:
             async with watch:
@@ -250,10 +240,8 @@ async def _read_watches(settings: Settings, client: "Client", jobs: "Supervisor"
     return status
 
 
-def _parse(text: str) -> "tuple[WatchCreateRequest, Sequence[str]] | None":
+def _parse(text: str) -> tuple[WatchCreateRequest, Sequence[str]] | None:
     """Parse a line such as `watch KEY --prefix`. If it is malformed, print an error and return None."""
-    from clientctl.cli.keys.txn_parser import ScriptError, split_words
-
     try:
         name, *words = split_words(text)
         if name != "watch":

@@ -1,16 +1,12 @@
 """Words a failed call for the command line."""
 
-from typing import TYPE_CHECKING
-
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
-
-if TYPE_CHECKING:  # it loads protobuf, which --help does not need
-    from clientctl.errors import KeyValueError
+lazy from clientctl.errors import KeyValueError
 
 
-def describe(error: "KeyValueError") -> str:
+def describe(error: KeyValueError) -> str:
     """Return an error's message. A connection error is shorter than in the library, which words it for the
     case of many addresses."""
     return _short_text(error.as_status()) + error.outcome_note

@@ -1,15 +1,15 @@
 """Writes replies in the format selected by --write-out."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy from google.protobuf.message import Message
 
 from clientctl.cli.output.streams import write
 from clientctl.cli.settings import Settings
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
+lazy from clientctl.cli.output import replies
+lazy from clientctl.cli.output.fields_format import field_lines
 
 
 class UnsupportedFormat(click.UsageError):
@@ -30,7 +30,7 @@ def refuse_formats(settings: Settings, *write_outs: str) -> None:
 
 def write_reply(
     settings: Settings,
-    reply: "Message",
+    reply: Message,
     simple: Callable[[], bytes],
     *,
     json: Callable[[], Any] | None = None,
@@ -41,14 +41,10 @@ def write_reply(
     `json` returns the value to print as JSON; the default is the reply itself. A command that passes no
     `table` must have rejected that format already.
     """
-    from clientctl.cli.output import replies
-
     match settings.write_out:
         case "json":
             write(replies.json_line(replies.json_value(reply) if json is None else json()))
         case "fields":
-            from clientctl.cli.output.fields_format import field_lines
-
             write(field_lines(reply))
         case "protobuf":
             write(reply.SerializeToString())
@@ -69,8 +65,6 @@ def write_rows(
 ) -> None:
     """Write tabular data, as comma-separated lines in the simple format. The protobuf format is not
     supported."""
-    from clientctl.cli.output import replies
-
     match settings.write_out:
         case "json":
             write(replies.json_line(json()))

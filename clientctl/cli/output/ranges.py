@@ -2,14 +2,12 @@
 
 from binascii import b2a_base64, hexlify
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from clientctl.cli.output.tables import Table, printable, table
-
-if TYPE_CHECKING:
-    from clientctl.cli.settings import Settings
-    from raftd.shared.pb.kv_pb2 import KeyValue
-    from raftd.shared.pb.rpc_pb2 import RangeResponse, ResponseHeader
+lazy from clientctl.cli.output.fields_format import as_lines, field, header_lines, pair_lines
+lazy from clientctl.cli.settings import Settings
+lazy from raftd.shared.pb.kv_pb2 import KeyValue
+lazy from raftd.shared.pb.rpc_pb2 import RangeResponse, ResponseHeader
 
 Show = Callable[[bytes], bytes]
 
@@ -30,10 +28,10 @@ class RangeOutput:
         self._values_only = values_only
         self._count_only = count_only
 
-    def measure(self, page: "RangeResponse") -> None:
+    def measure(self, page: RangeResponse) -> None:
         """Update the column widths for this page."""
 
-    def page(self, page: "RangeResponse") -> bytes:
+    def page(self, page: RangeResponse) -> bytes:
         """Format the next page."""
         return simple_range(page, self._show, values_only=self._values_only, count_only=self._count_only)
 
@@ -43,7 +41,7 @@ class RangeOutput:
 
 
 class _CountTable(RangeOutput):
-    def page(self, page: "RangeResponse") -> bytes:
+    def page(self, page: RangeResponse) -> bytes:
         return table(("COUNT",), [[str(page.count)]])
 
 
@@ -55,7 +53,7 @@ class _Json(RangeOutput):
         self._has_begun = self._has_pairs = self._more = False
         self._count = 0
 
-    def page(self, page: "RangeResponse") -> bytes:
+    def page(self, page: RangeResponse) -> bytes:
         pairs = ",".join([json_pair(pair) for pair in page.kvs])
         self._more = page.more
         if self._has_begun:
@@ -78,8 +76,7 @@ class _Fields(RangeOutput):
         self._count: int | None = None
         self._more = False
 
-    def page(self, page: "RangeResponse") -> bytes:
-        from clientctl.cli.output.fields_format import as_lines, header_lines, pair_lines
+    def page(self, page: RangeResponse) -> bytes:
 
         lines = [pair_lines(pair) for pair in page.kvs]
         self._more = page.more
@@ -89,7 +86,6 @@ class _Fields(RangeOutput):
         return as_lines(lines)
 
     def end(self) -> bytes:
-        from clientctl.cli.output.fields_format import as_lines, field
 
         return as_lines([field("More", self._more), field("Count", self._count or 0)])
 
@@ -102,8 +98,7 @@ class _Protobuf(RangeOutput):
         self._count: int | None = None
         self._more = False
 
-    def page(self, page: "RangeResponse") -> bytes:
-        from raftd.shared.pb.rpc_pb2 import RangeResponse
+    def page(self, page: RangeResponse) -> bytes:
 
         self._more = page.more
         header = page.header if self._count is None else None
@@ -111,7 +106,6 @@ class _Protobuf(RangeOutput):
         return RangeResponse(header=header, kvs=page.kvs).SerializeToString()
 
     def end(self) -> bytes:
-        from raftd.shared.pb.rpc_pb2 import RangeResponse
 
         return RangeResponse(more=self._more, count=self._count or 0).SerializeToString()
 
@@ -124,10 +118,10 @@ class _PairTable(RangeOutput):
         self._table = Table(PAIR_HEADINGS)
         self._has_head = self._has_rows = False
 
-    def measure(self, page: "RangeResponse") -> None:
+    def measure(self, page: RangeResponse) -> None:
         self._table.measure(self._rows(page))
 
-    def page(self, page: "RangeResponse") -> bytes:
+    def page(self, page: RangeResponse) -> bytes:
         head = b"" if self._has_head else self._table.head()
         self._has_head = True
         self._has_rows = self._has_rows or len(page.kvs) > 0
@@ -136,11 +130,11 @@ class _PairTable(RangeOutput):
     def end(self) -> bytes:
         return self._table.rule() if self._has_rows else b""
 
-    def _rows(self, page: "RangeResponse") -> list[list[str]]:
+    def _rows(self, page: RangeResponse) -> list[list[str]]:
         return [pair_row(pair, self._show) for pair in page.kvs]
 
 
-def range_output(settings: "Settings", *, values_only: bool, count_only: bool) -> RangeOutput:
+def range_output(settings: Settings, *, values_only: bool, count_only: bool) -> RangeOutput:
     """Return the formatter selected by the global flags."""
     show = show_as(hex=settings.hex)
     match settings.write_out:
@@ -165,13 +159,13 @@ def _as_hex(data: bytes) -> bytes:
     return b"\\x" + hexlify(data, b" ").replace(b" ", b"\\x") if data else b""
 
 
-def simple_pair(pair: "KeyValue", show: Show) -> bytes:
+def simple_pair(pair: KeyValue, show: Show) -> bytes:
     """Format a key and its value on separate lines."""
     return b"%b\n%b\n" % (show(pair.key), show(pair.value))
 
 
 def simple_range(
-    reply: "RangeResponse", show: Show, *, values_only: bool = False, count_only: bool = False
+    reply: RangeResponse, show: Show, *, values_only: bool = False, count_only: bool = False
 ) -> bytes:
     """Format the reply to a read: keys and values, or with `count_only` the count."""
     if count_only:
@@ -181,19 +175,19 @@ def simple_range(
     return b"".join([simple_pair(pair, show) for pair in reply.kvs])
 
 
-def pair_row(pair: "KeyValue", show: Show) -> list[str]:
+def pair_row(pair: KeyValue, show: Show) -> list[str]:
     """Return the table row for a key-value pair."""
     numbers = (pair.create_revision, pair.mod_revision, pair.version, pair.lease)
     return [printable(show(pair.key)), printable(show(pair.value)), *map(str, numbers)]
 
 
-def json_header(header: "ResponseHeader") -> str:
+def json_header(header: ResponseHeader) -> str:
     """Format a header as Go's JSON encoder does: without unset fields."""
     fields = [f'"{name}":{number}' for name in _HEADER_FIELDS if (number := getattr(header, name))]
     return f"{{{','.join(fields)}}}"
 
 
-def json_pair(pair: "KeyValue") -> str:
+def json_pair(pair: KeyValue) -> str:
     """Like `json_header`, with bytes in base64. It is unrolled, because it runs for each key."""
     fields = f',"key":"{b2a_base64(key, newline=False).decode()}"' if (key := pair.key) else ""
     if number := pair.create_revision:

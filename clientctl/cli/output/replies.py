@@ -4,6 +4,7 @@ raw bytes."""
 import base64
 from collections.abc import Iterable, MutableSequence, Sequence
 from typing import Any
+lazy import json
 
 from google.protobuf.message import Message
 
@@ -77,8 +78,6 @@ def duration(seconds: float) -> str:
 
 def json_line(value: Any) -> bytes:
     """Format a value as one line of JSON, without spaces, as etcdctl does."""
-    import json
-
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace") + b"\n"
 
 

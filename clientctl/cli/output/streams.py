@@ -6,12 +6,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, Self, TextIO
+from typing import Final, Self, TextIO
 
 from raftd.shared.systems import IS_WINDOWS
-
-if TYPE_CHECKING:
-    from clientctl.files.spool import Spool
+lazy from clientctl.files.spool import Spool
 
 DONE: Final = 0
 NEGATIVE: Final = 1
@@ -36,7 +34,7 @@ COMMAND_NOT_RUN: Final = 127
 INTERRUPTED_DRAIN_S: Final = 0.2
 """How long an interrupted command waits for the reader of its last output."""
 
-_spool: Final["ContextVar[Spool | None]"] = ContextVar("spool", default=None)
+_spool: Final[ContextVar[Spool | None]] = ContextVar("spool", default=None)
 _RED_ERROR: Final = "\x1b[31mError:\x1b[0m"
 
 
@@ -91,8 +89,6 @@ def write(data: bytes) -> None:
 def spooled() -> Iterator[None]:
     """Let `write` and `say` queue their output for a slow reader, and wait for it only at the end of the
     block. Raises `NotShown`."""
-    from clientctl.files.spool import Spool
-
     token = _spool.set(spool := Spool())
     try:
         yield

@@ -3,6 +3,10 @@
 import re
 from pathlib import Path
 from typing import Any, Final, NamedTuple
+lazy import tomllib
+lazy import unicodedata
+
+lazy import yaml
 
 from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 
@@ -41,8 +45,6 @@ def read_options(file: Path) -> tuple[dict[str, Any], bool]:
 
 def read_toml(file: Path) -> dict[str, Any]:
     """Read a TOML file. Raises ConfigurationError."""
-    import tomllib  # a command without such a file starts faster
-
     try:
         return tomllib.loads(_text(file))
     except _PARSER_ERRORS as error:
@@ -52,9 +54,6 @@ def read_toml(file: Path) -> dict[str, Any]:
 def read_yaml(file: Path) -> dict[str, Any]:
     """Read a YAML file, omitting keys without a value, as found in etcd's sample. Raises
     ConfigurationError."""
-    import unicodedata
-
-    import yaml  # most programs have no such file
 
     class Loader(yaml.SafeLoader):
         def scan_plain(self) -> yaml.ScalarToken:

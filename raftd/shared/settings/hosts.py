@@ -1,6 +1,7 @@
 """Validates, splits and joins addresses. This module avoids slow imports."""
 
 from typing import Final
+lazy import ipaddress
 
 _LABEL_CHARACTERS_MAX: Final = 63
 
@@ -13,8 +14,6 @@ def checked_host(host: str) -> str:
     if not name.isprintable() or any(character in name for character in "[]/@?# "):
         raise ValueError(host)
     if ":" in name and is_bracketed:
-        import ipaddress
-
         ipaddress.IPv6Address(name)
         return host
     if not name.isascii():

@@ -8,6 +8,7 @@ import os
 import stat
 from contextlib import suppress
 from pathlib import Path
+lazy import grp
 
 from raftd.shared.systems import IS_WINDOWS
 
@@ -38,8 +39,6 @@ def is_in_private_directory(path: Path) -> bool:
 def how_to_read(path: Path) -> str:
     """Return the advice for somebody who may not read a secret file: the group to join, if that would do."""
     with suppress(OSError, KeyError, ImportError):  # Windows has no groups
-        import grp
-
         found = path.stat()
         if found.st_mode & stat.S_IRGRP and found.st_gid:
             group = grp.getgrgid(found.st_gid).gr_name

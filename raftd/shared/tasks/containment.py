@@ -15,6 +15,7 @@ import trio
 
 from raftd.shared.errors import without_groups
 from raftd.shared.limits import HOUSEKEEPING_S, RETRY_S, SLOW_INTERVAL_S
+lazy from raftd.shared.log import get_logger
 
 Piece = Literal["handler", "connection", "page", "watch", "callback", "reload", "task"]
 Run = Callable[[], Awaitable[object]]
@@ -32,14 +33,11 @@ contained_errors: Final[Counter[str]] = Counter()
 """The number of unexpected errors in this process, by piece."""
 task_owner: Final[ContextVar[object]] = ContextVar("task_owner", default=None)
 """Whom the supervised tasks that start in this context work for. Tests run several servers in one process."""
-_failing: Final[dict["_Failures", None]] = {}
+_failing: Final[dict[_Failures, None]] = {}
 
 
 def report(piece: Piece, error: BaseException, **fields: object) -> None:
     """Log and count an unexpected error. May be called on any thread."""
-    # Imported lazily: structlog costs a command-line client 60 ms.
-    from raftd.shared.log import get_logger
-
     contained_errors[piece] += 1
     get_logger().error(f"unexpected error in a {piece}", **fields, exc_info=error)
 

@@ -15,6 +15,7 @@ from raftd.shared.reasons import Reason
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.transport.options import CONNECT_S_MAX
+lazy from raftd.shared.log import get_logger
 
 SLOW_DNS_S: Final = 0.9
 """A server logs a lookup that takes this long, once for each name."""
@@ -52,8 +53,6 @@ def _log_slow_lookup(host: str, took_s: float) -> None:
     """Warn once for each name."""
     if host not in _logged and len(_logged) < CACHE_ENTRIES:
         _logged.add(host)
-        # Imported lazily: structlog costs a command-line client 60 ms.
-        from raftd.shared.log import get_logger
 
         event = (
             "a DNS lookup was slow, which delays each connection: check the name servers in /etc/resolv.conf"
