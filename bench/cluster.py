@@ -142,7 +142,7 @@ class Launcher:
             click.echo(_killed(record.name, record.pid, STOP_TIMEOUT_S), err=True)
 
 
-async def stop_and_report(name: str, child: "subprocess.Popen[bytes]", timeout_s: float) -> None:
+async def stop_and_report(name: str, child: subprocess.Popen[bytes], timeout_s: float) -> None:
     """Stop a child if it is still running, and report an unclean exit."""
     if child.poll() is not None:
         return

@@ -44,7 +44,7 @@ async def serve(
     name: str,
     workers: int,
     start: Barrier,
-    taken: "Synchronized[int]",
+    taken: Synchronized[int],
     keeps_its_job: bool,
 ) -> None:
     async def work() -> None:

@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Self, overload
 
 import trio
 
@@ -85,48 +85,45 @@ __all__ = [
     "Watch",
 ]
 
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
-_T = TypeVar("_T")
 
 _opening = PerProcess(threading.RLock)
 """Held while a client opens or begins to close, because the event loops of several threads may share it."""
 
 
-async def _wait(thread: TrioThread, function: Callable[[], Awaitable[_R]]) -> _R:
+async def _wait[R](thread: TrioThread, function: Callable[[], Awaitable[R]]) -> R:
     """Run an async function on the client's thread and return its result. Cancellation propagates to it."""
     return await asyncio.wrap_future(thread.start(function))
 
 
-def _wrap_call(
-    method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
-) -> Callable[Concatenate[Client, _P], Coroutine[Any, Any, _R]]:
+def _wrap_call[R, **P](
+    method: Callable[Concatenate[trio_client.Client, P], Awaitable[R]],
+) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, R]]:
     """Wrap a method of the Trio client as an asyncio coroutine method."""
 
     @documented_as(method)
-    async def call(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    async def call(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return await _wait(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
     return call
 
 
-def _wrap_iterator(
-    method: Callable[Concatenate[trio_client.Client, _P], Reader[_R]],
-) -> Callable[Concatenate[Client, _P], _Iterator[_R]]:
+def _wrap_iterator[R, **P](
+    method: Callable[Concatenate[trio_client.Client, P], Reader[R]],
+) -> Callable[Concatenate[Client, P], _Iterator[R]]:
     """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="AsyncIterator")
-    def iterate(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Iterator[_R]:
+    def iterate(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> _Iterator[R]:
         return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
 
 
-def _wrap_watch(
-    method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
-) -> Callable[Concatenate[Client, _P], Watch]:
+def _wrap_watch[**P](
+    method: Callable[Concatenate[trio_client.Client, P], WatchOnTrio],
+) -> Callable[Concatenate[Client, P], Watch]:
     @documented_as(method, returns="Watch")
-    def watch(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> Watch:
+    def watch(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> Watch:
         read_filters(kwargs)
         opened = Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
         opened._tell(WatchOnTrio.start)  # the thread gets to this before any later operation
@@ -135,10 +132,10 @@ def _wrap_watch(
     return watch
 
 
-class _Iterator(IteratorHandle[_R], AsyncGenerator[_R, None]):
+class _Iterator[R](IteratorHandle[R], AsyncGenerator[R]):
     """An async iterator. Unlike a generator, it survives a cancelled step, as by `asyncio.wait_for`."""
 
-    async def asend(self, value: None) -> _R:
+    async def asend(self, value: None) -> R:
         while not self._is_closed:
             if not self._items:
                 with self._step():
@@ -147,7 +144,7 @@ class _Iterator(IteratorHandle[_R], AsyncGenerator[_R, None]):
                 return self._items.popleft()
         raise StopAsyncIteration
 
-    async def athrow(self, error: Any, *_: Any) -> _R:
+    async def athrow(self, error: Any, *_: Any) -> R:
         self.close()
         raise error
 
@@ -158,7 +155,7 @@ def _current_task() -> object:
     return None
 
 
-def _when_set(promise: Promise[_T], callback: Callable[[], object]) -> None:
+def _when_set[T](promise: Promise[T], callback: Callable[[], object]) -> None:
     """Call `callback` in the running loop once `promise` is set, perhaps twice."""
     loop = asyncio.get_running_loop()
 
@@ -169,7 +166,7 @@ def _when_set(promise: Promise[_T], callback: Callable[[], object]) -> None:
     promise.when_set(schedule)
 
 
-async def _result(promise: Promise[_T]) -> _T:
+async def _result[T](promise: Promise[T]) -> T:
     is_set = asyncio.Event()
     _when_set(promise, is_set.set)
     await is_set.wait()
@@ -187,7 +184,7 @@ async def _until_closed(closing: list[Promise[None]]) -> None:
         raise
 
 
-async def _enter(context: HeldContext[_T]) -> _T:
+async def _enter[T](context: HeldContext[T]) -> T:
     try:
         return await _result(context.enter())
     except BaseException:
@@ -241,10 +238,10 @@ class _Body:
         return is_ours
 
 
-class _Block(Deferred[holds.Hold[_T]], AsyncGuard):
+class _Block[T](Deferred[holds.Hold[T]], AsyncGuard):
     """Holds a lease, a leadership or a job while its block runs."""
 
-    async def __aenter__(self) -> _T:
+    async def __aenter__(self) -> T:
         self._begin()
         try:
             context = self._source.new_context()
@@ -414,9 +411,9 @@ class Client(AsyncOnly):
     ) -> bytes | None: ...
 
     @overload
-    async def get_value(
-        self, key: Data, default: _T, *, consistency: Consistency = ..., timeout: Duration | None = ...
-    ) -> bytes | _T: ...
+    async def get_value[T](
+        self, key: Data, default: T, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | T: ...
 
     @documented_as(trio_client.Client.get_value)
     async def get_value(self, key: Data, default: object = None, **options: Any) -> object:
@@ -484,14 +481,14 @@ class Client(AsyncOnly):
         return Queue(self, name, ttl, retry_delay, max_retry_delay)
 
     @documented_as(trio_client.Client.lead)
-    async def lead(
+    async def lead[T](
         self,
         name: Data,
-        function: Callable[[Leadership], Awaitable[_T]],
+        function: Callable[[Leadership], Awaitable[T]],
         *,
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
-    ) -> _T:
+    ) -> T:
         return await self.election(name, ttl=ttl).lead(function, value=value)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> _CacheBlock:
@@ -733,7 +730,7 @@ class Election(ElectionHandle):
         return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
     @documented_as(election.Election.lead)
-    async def lead(self, function: Callable[[Leadership], Awaitable[_T]], *, value: Data = b"") -> _T:
+    async def lead[T](self, function: Callable[[Leadership], Awaitable[T]], *, value: Data = b"") -> T:
         refuse_generator(function)
         terms = Terms(self._first_election.name, lambda task: self._thread.start(task))
         task = asyncio.current_task()

@@ -7,7 +7,7 @@ idle watch is silent, so the cache also checks periodically that it has missed n
 import math
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, Mapping, Sequence, ValuesView
-from typing import Final, Self, TypeVar, overload
+from typing import Final, Self, overload
 
 import trio
 
@@ -31,8 +31,6 @@ __all__ = ["Cache", "Snapshot"]
 
 CLOSED_TEXT: Final = "this cache is closed"
 
-_Default = TypeVar("_Default")
-
 
 class _ByKey(Mapping[bytes, bytes]):
     """A mapping whose keys may be looked up as bytes or str."""
@@ -44,7 +42,7 @@ class _ByKey(Mapping[bytes, bytes]):
     def get(self, key: Data, /) -> bytes | None: ...
 
     @overload
-    def get(self, key: Data, /, default: bytes | _Default) -> bytes | _Default: ...
+    def get[Default](self, key: Data, /, default: bytes | Default) -> bytes | Default: ...
 
     def get(self, key: Data, default: object = None) -> object:
         """Return the value of `key`, or `default` if there is no such key."""
@@ -75,7 +73,7 @@ class Snapshot(_ByKey):
     def __repr__(self) -> str:
         return f"Snapshot({dict(self._values)!r}, revision={self.revision})"
 
-    def after(self, responses: Sequence[WatchResponse]) -> "Snapshot":
+    def after(self, responses: Sequence[WatchResponse]) -> Snapshot:
         """Return a snapshot with these events applied, skipping those that this one already reflects.
 
         :meta private:
@@ -91,7 +89,7 @@ class Snapshot(_ByKey):
         changes = {event.kv.key: None if event.type == event.DELETE else event.kv.value for event in events}
         return Snapshot(self._values.updated(changes), events[-1].kv.mod_revision, self.cluster_id)
 
-    def at(self, revision: int) -> "Snapshot":
+    def at(self, revision: int) -> Snapshot:
         """Return the same keys and values, labelled with a later revision.
 
         :meta private:

@@ -12,7 +12,7 @@ from datetime import UTC, tzinfo
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import Self, TypeVar, overload
+from typing import Self, overload
 
 import trio
 from google.protobuf.message import Message
@@ -101,9 +101,6 @@ from raftd.shared.session.session import Session
 lazy from clientctl.user import User
 
 __all__ = ["Client"]
-
-_Reply = TypeVar("_Reply", bound=Message)
-_Value = TypeVar("_Value")
 
 
 class Client(Administration, StoreCalls, Keys, AsyncOnly):
@@ -356,9 +353,9 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     ) -> bytes | None: ...
 
     @overload
-    async def get_value(
-        self, key: Data, default: _Value, *, consistency: Consistency = ..., timeout: Duration | None = ...
-    ) -> bytes | _Value: ...
+    async def get_value[Value](
+        self, key: Data, default: Value, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | Value: ...
 
     async def get_value(
         self,
@@ -617,14 +614,14 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """
         return Queue(self, to_bytes(name), ttl_of(ttl), self._lease_limits, retry_delay, max_retry_delay)
 
-    async def lead(
+    async def lead[Value](
         self,
         name: Data,
-        function: Callable[[Leadership], Awaitable[_Value]],
+        function: Callable[[Leadership], Awaitable[Value]],
         *,
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
-    ) -> _Value:
+    ) -> Value:
         """Run `function(leadership)` whenever this client leads the election `name`, with `value` for its
         observers. If the leader crashes, the next candidate leads after `ttl`.
 
@@ -697,22 +694,24 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
             self.race.deadline = deadline
         return deadline
 
-    async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+    async def _write[Reply: Message](
+        self, kind: Kind, request: Message, reply: Reply, timeout: Duration | None
+    ) -> Reply:
         deadline = self._deadline(timeout)
         if self._watches.starting:
             await self._watches.until_started(deadline)
         return await self._operations.write(kind, request, reply, deadline)
 
-    async def _read(
+    async def _read[Reply: Message](
         self,
         request: RangeRequest | TxnRequest,
-        reply: _Reply,
+        reply: Reply,
         timeout: Duration | None,
         min_revision: int = 0,
-    ) -> _Reply:
+    ) -> Reply:
         return await self._operations.read(request, reply, self._deadline(timeout), min_revision)
 
-    async def _ask(self, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+    async def _ask[Reply: Message](self, request: Message, reply: Reply, timeout: Duration | None) -> Reply:
         return await self._operations.ask(request, reply, self._deadline(timeout))
 
     def _on_revoking(self, lease_id: int) -> None:

@@ -3,7 +3,6 @@ key's value."""
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -25,8 +24,6 @@ from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
 __all__ = ["Election", "Leadership"]
-
-_Value = TypeVar("_Value")
 
 
 class Leadership:
@@ -91,7 +88,9 @@ class Election:
         async with self._queue.acquire(to_bytes(value), self.ttl, lease, timeout, self._waits) as turn:
             yield Leadership(self._client, turn, turn.entry.lease, self._limits)
 
-    async def lead(self, function: Callable[[Leadership], Awaitable[_Value]], *, value: Data = b"") -> _Value:
+    async def lead[Value](
+        self, function: Callable[[Leadership], Awaitable[Value]], *, value: Data = b""
+    ) -> Value:
         """Like `Client.lead`, with this election's name and `ttl`."""
         refuse_generator(function)
         terms = Terms(self.name, self._client.queue_entries.nursery().start_soon)
@@ -112,7 +111,7 @@ class Election:
         leader keeps leading. Any thread or a signal handler may call this."""
         self._waits.cancel()
 
-    def _at(self, client: QueueClient) -> "Election":
+    def _at(self, client: QueueClient) -> Election:
         """Return this election at another client. `cancel` covers both."""
         other = Election(client, self.name, self.ttl, self._limits)
         other._waits = self._waits
@@ -127,7 +126,7 @@ class Election:
         """Like `leader`, but return the server's full reply, including its header."""
         return await self._queue.first()
 
-    def observe(self) -> "Observation":
+    def observe(self) -> Observation:
         """Return an async iterator over the key and value of each leader, starting with the current one.
 
         It yields every value that a leader proclaims, but may miss a leader that resigns immediately. It

@@ -249,7 +249,7 @@ class Differences:
     revision: int
     keys: Sequence[Difference]
 
-    def deleted(self) -> "Differences":
+    def deleted(self) -> Differences:
         """Return only the keys that no longer exist."""
         return replace(self, keys=[key for key in self.keys if key.present is None])
 

@@ -292,7 +292,7 @@ class LeaseKeeper:
                     return Status(errors.UNAVAILABLE, "the server does not answer lease keepalives")
                 with trio.CancelScope(deadline=self._due.peek()[0] if self._due else float("inf")):
                     await self._work.wait()
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             # `_receive` fails with the same error, and returns it.
             return None
 

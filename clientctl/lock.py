@@ -11,7 +11,7 @@ from contextlib import (
 )
 from functools import partial
 from types import TracebackType
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 import trio
 
@@ -31,8 +31,6 @@ __all__ = ["Lock", "Mutex"]
 
 NOT_ACQUIRED: Final = "the lock is not acquired"
 NOT_THE_CALLERS: Final = f"{NOT_ACQUIRED} by this caller, and others must release what they have acquired"
-
-_Lease_co = TypeVar("_Lease_co", covariant=True)
 
 
 def describe_holder(kind: str, key: bytes, revision: int, is_lost: bool) -> str:
@@ -84,7 +82,7 @@ async def hold(
         yield Lock(turn, turn.entry.lease)
 
 
-class Held(Protocol[_Lease_co]):
+class Held[LeaseT](Protocol):
     """A held lock of any of the three clients."""
 
     @property
@@ -97,13 +95,13 @@ class Held(Protocol[_Lease_co]):
     def held(self) -> Compare: ...
 
     @property
-    def lease(self) -> _Lease_co: ...
+    def lease(self) -> LeaseT: ...
 
     @property
     def lost(self) -> bool: ...
 
 
-class BaseMutex(ABC, Generic[_Lease_co]):
+class BaseMutex[LeaseT](ABC):
     """What the locks of all three clients have in common. Attributes that describe the held lock raise
     RuntimeError while it is not acquired."""
 
@@ -125,7 +123,7 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         return f"{'a permit of' if self._has_one_user else 'the lock'} {quoted(self.name)}"
 
     @abstractmethod
-    def _current(self) -> Held[_Lease_co] | None:
+    def _current(self) -> Held[LeaseT] | None:
         """Return the lock that this object has acquired and not yet released."""
 
     def cancel(self) -> None:
@@ -159,11 +157,11 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         return self._acquired().held
 
     @property
-    def lease(self) -> _Lease_co:
+    def lease(self) -> LeaseT:
         """The lease of the holder's key."""
         return self._acquired().lease
 
-    def _acquired(self) -> Held[_Lease_co]:
+    def _acquired(self) -> Held[LeaseT]:
         if (lock := self._current()) is None:
             raise RuntimeError(NOT_ACQUIRED)
         return lock

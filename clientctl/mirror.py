@@ -4,7 +4,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
-from typing import Never, TypeVar
+from typing import Never
 
 import trio
 
@@ -22,7 +22,6 @@ from raftd.shared.pb.rpc_pb2 import PutRequest, TxnResponse, WatchResponse
 
 __all__ = ["Mirror"]
 
-_Value = TypeVar("_Value")
 
 _REQUEST_OVERHEAD_BYTES = 64
 """The overhead that a server may add to a request before checking it against the size limit."""
@@ -207,7 +206,7 @@ class Mirror:
 
     # Failures
 
-    async def _retry(self, side: str, operate: Callable[[], Awaitable[_Value]]) -> _Value:
+    async def _retry[Value](self, side: str, operate: Callable[[], Awaitable[Value]]) -> Value:
         """Retry an operation until it succeeds or is rejected. The mirror's first operation is not
         retried."""
         pause_s = self._limits.pause_min_s

@@ -5,7 +5,7 @@ ValueError or TypeError. All other validation is left to the server.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Final, Literal, Protocol, SupportsIndex, TypeVar
+from typing import Final, Literal, Protocol, SupportsIndex
 
 from clientctl.arguments.key_ranges import Data as Data
 from clientctl.arguments.key_ranges import key_range as key_range
@@ -45,7 +45,6 @@ SortOrder = Literal["none", "ascend", "descend"]
 CompareTarget = Literal["version", "create", "mod", "value", "lease"]
 Comparison = Literal["=", "!=", "<", ">"]
 WatchFilter = Literal["noput", "nodelete"]
-_Value = TypeVar("_Value")
 Operation = PutRequest | RangeRequest | DeleteRangeRequest | TxnRequest
 
 _SORT_TARGETS = {
@@ -237,7 +236,7 @@ def check_nesting(request: TxnRequest, above: int = 0) -> None:
             check_nesting(operation.request_txn, above + 1)
 
 
-def _choice(name: str, values: Mapping[str, _Value], choice: str) -> _Value:
+def _choice[Value](name: str, values: Mapping[str, Value], choice: str) -> Value:
     if choice not in values:
         raise ValueError(f"{name}: {choice!r} is none of {', '.join(values)}")
     return values[choice]

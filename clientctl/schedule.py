@@ -12,7 +12,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -76,9 +75,6 @@ class _Claim:
     is_uncertain: bool = False
 
 
-_Lost = TypeVar("_Lost", Tick, _Claim)
-
-
 class Schedule(Reader[Tick]):
     """Returned by `Client.every`: an async iterator over the ticks that this worker claims. If a step is
     cancelled during its claim, the next step completes that. A claim that is in flight at `close` may
@@ -113,7 +109,7 @@ class Schedule(Reader[Tick]):
                 # No other worker will get a claimed tick, so closing waits briefly for the reply.
                 with self._waits.wait(grace_s=self._limits.release_timeout_s):
                     revision = await self._client.outages.retry(partial(self._attempt, claim))
-            except (trio.Cancelled, KeyboardInterrupt, WaitCancelled):
+            except trio.Cancelled, KeyboardInterrupt, WaitCancelled:
                 claim.is_uncertain = True
                 self._interrupted.append(claim)
                 if self._is_closed:
@@ -234,7 +230,7 @@ class Schedule(Reader[Tick]):
         return found[0].mod_revision if found and found[0].value == claim.value else 0
 
 
-def _warn_of(key: bytes, ticks: deque[_Lost]) -> None:
+def _warn_of[Lost: (Tick, _Claim)](key: bytes, ticks: deque[Lost]) -> None:
     with suppress(IndexError):  # another thread may take the last one
         while True:
             due = ticks.popleft().due

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import trio
 
@@ -15,9 +15,6 @@ from clientctl.recipes.callers import Caller
 from raftd.shared.etcd.lock_recipe import quoted
 
 __all__ = ["Semaphore"]
-
-_Lease_co = TypeVar("_Lease_co", covariant=True)
-_Permit = TypeVar("_Permit", bound=BaseMutex[Any])
 
 
 def checked_limit(limit: int) -> int:
@@ -34,19 +31,19 @@ class _Holder(NamedTuple):
     has_block: bool
 
 
-class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
+class BaseSemaphore[Lease_co, Permit: BaseMutex[Any]](BaseMutex[Lease_co]):
     """What the semaphores of all three clients have in common. Each acquisition takes a permit, which is a
     lock object from `new_permit`. `caller` identifies the current task or thread."""
 
     def __init__(
-        self, name: bytes, limit: int, new_permit: Callable[[], _Permit], caller: Callable[[], object]
+        self, name: bytes, limit: int, new_permit: Callable[[], Permit], caller: Callable[[], object]
     ) -> None:
         super().__init__(None, name)
         self.limit = checked_limit(limit)
         self._new_lock = new_permit
         self._runner = caller
-        self._holders: dict[_Permit, _Holder] = {}
-        self._acquiring: dict[_Permit, Caller] = {}
+        self._holders: dict[Permit, _Holder] = {}
+        self._acquiring: dict[Permit, Caller] = {}
         self._is_shared = False
         """True once different callers have used this object at the same time."""
         new_permit()  # a wrong argument raises here, not at the first use
@@ -54,18 +51,18 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
     def __repr__(self) -> str:
         return f"<Semaphore {quoted(self.name)}, {len(self._holders)} of {self.limit} held by this object>"
 
-    def new_permit(self) -> _Permit:
+    def new_permit(self) -> Permit:
         """Return a permit for one user, which is not acquired yet. It has the methods of a lock, and any task
         or thread may release it."""
         permit = self._new_lock()
         permit._has_one_user, permit._waits.parent = True, self._waits
         return permit
 
-    def _current(self) -> Held[_Lease_co] | None:
+    def _current(self) -> Held[Lease_co] | None:
         permits = self._permits(Caller.of_method(self._runner()))
         return next((permit._current() for permit in permits if permit.locked()), None)
 
-    def _permits(self, caller: Caller) -> list[_Permit]:
+    def _permits(self, caller: Caller) -> list[Permit]:
         """Return a caller's permits, the likeliest first. While this object has had one user at a time,
         anybody may stand in for that user."""
         holders = reversed(self._holders.copy().items())
@@ -74,7 +71,7 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
         return sorted(permits, key=ranks.__getitem__, reverse=True)
 
     @contextmanager
-    def _taking(self, caller: Caller, *, has_block: bool) -> Iterator[_Permit]:
+    def _taking(self, caller: Caller, *, has_block: bool) -> Iterator[Permit]:
         """Yield a new permit. If the block acquires it, it belongs to `caller`."""
         permit = self.new_permit()
         self._acquiring[permit] = caller
@@ -87,7 +84,7 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
         finally:
             del self._acquiring[permit]
 
-    def _to_release(self, caller: Caller, *, has_block: bool) -> _Permit:
+    def _to_release(self, caller: Caller, *, has_block: bool) -> Permit:
         for permit in self._permits(caller):
             holder = self._holders.get(permit)  # another thread may be releasing the same one
             # A forked child holds no permit, but it still leaves its parent's blocks.

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Self, overload
 
 import trio
 
@@ -81,50 +81,46 @@ __all__ = [
     "Watch",
 ]
 
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
-_T = TypeVar("_T")
 
-
-def _wrap_call(
-    method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
-) -> Callable[Concatenate[Client, _P], _R]:
+def _wrap_call[R, **P](
+    method: Callable[Concatenate[trio_client.Client, P], Awaitable[R]],
+) -> Callable[Concatenate[Client, P], R]:
     """Wrap a method of the Trio client as a blocking method."""
 
     @documented_as(method)
-    def wait(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def wait(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return client.thread.wait(partial(method, client.on_trio, *args, **kwargs))
 
     return wait
 
 
-def _wrap_iterator(
-    method: Callable[Concatenate[trio_client.Client, _P], Reader[_R]],
-) -> Callable[Concatenate[Client, _P], _Iterator[_R]]:
+def _wrap_iterator[R, **P](
+    method: Callable[Concatenate[trio_client.Client, P], Reader[R]],
+) -> Callable[Concatenate[Client, P], _Iterator[R]]:
     """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="Iterator")
-    def iterate(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Iterator[_R]:
+    def iterate(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> _Iterator[R]:
         return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
 
 
-def _wrap_watch(
-    method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
-) -> Callable[Concatenate[Client, _P], Watch]:
+def _wrap_watch[**P](
+    method: Callable[Concatenate[trio_client.Client, P], WatchOnTrio],
+) -> Callable[Concatenate[Client, P], Watch]:
     @documented_as(method, returns="Watch")
-    def watch(client: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> Watch:
+    def watch(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> Watch:
         read_filters(kwargs)
         return Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
 
     return watch
 
 
-class _Iterator(IteratorHandle[_R], Generator[_R, None, None]):
+class _Iterator[R](IteratorHandle[R], Generator[R]):
     """A blocking iterator. Unlike a generator, it survives an interrupted or failed step."""
 
-    def send(self, value: None) -> _R:
+    def send(self, value: None) -> R:
         while not self._is_closed:
             if not self._items:
                 try:
@@ -138,21 +134,21 @@ class _Iterator(IteratorHandle[_R], Generator[_R, None, None]):
                 continue
         raise StopIteration
 
-    def throw(self, error: Any, *_: Any) -> _R:
+    def throw(self, error: Any, *_: Any) -> R:
         self.close()
         raise error
 
 
-def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
+def _as_async[T](make: Callable[[], T]) -> Callable[[], Awaitable[T]]:
     """Return an async function that calls `make`."""
 
-    async def call() -> _T:
+    async def call() -> T:
         return make()
 
     return call
 
 
-def _enter(context: HeldContext[_T], handle: object, what: str, *, is_statement: bool) -> _T:
+def _enter[T](context: HeldContext[T], handle: object, what: str, *, is_statement: bool) -> T:
     """Enter a context for `handle`, and return its value. The caller abandons it after an exception."""
     context.abandon_with(handle)  # Ctrl-C can keep a `with` statement from calling `__exit__`
     value = context.enter().result()
@@ -161,7 +157,7 @@ def _enter(context: HeldContext[_T], handle: object, what: str, *, is_statement:
     return value
 
 
-def _leave(context: HeldContext[_T], *, has_failed: bool = False) -> None:
+def _leave[T](context: HeldContext[T], *, has_failed: bool = False) -> None:
     """Exit a context manager. If its block has failed, that error takes precedence."""
     try:
         context.leave().result()
@@ -173,10 +169,10 @@ def _leave(context: HeldContext[_T], *, has_failed: bool = False) -> None:
         raise
 
 
-class _Block(Deferred[holds.Hold[_T]], Guard):
+class _Block[T](Deferred[holds.Hold[T]], Guard):
     """Holds a lease, a leadership or a job while its block runs."""
 
-    def __enter__(self) -> _T:
+    def __enter__(self) -> T:
         self._begin()
         hold, context = self._source, None
         try:
@@ -305,9 +301,9 @@ class Client:
     ) -> bytes | None: ...
 
     @overload
-    def get_value(
-        self, key: Data, default: _T, *, consistency: Consistency = ..., timeout: Duration | None = ...
-    ) -> bytes | _T: ...
+    def get_value[T](
+        self, key: Data, default: T, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | T: ...
 
     @documented_as(trio_client.Client.get_value)
     def get_value(self, key: Data, default: object = None, **options: Any) -> object:
@@ -375,14 +371,14 @@ class Client:
         return Queue(self, name, ttl, retry_delay, max_retry_delay)
 
     @documented_as(trio_client.Client.lead)
-    def lead(
+    def lead[T](
         self,
         name: Data,
-        function: Callable[[Leadership], _T],
+        function: Callable[[Leadership], T],
         *,
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
-    ) -> _T:
+    ) -> T:
         return self.election(name, ttl=ttl).lead(function, value=value)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> Cache:
@@ -673,7 +669,7 @@ class Election(ElectionHandle):
         return _Block("campaign", holds.of_leadership(self, Leadership, value, lease, timeout))
 
     @documented_as(election.Election.lead)
-    def lead(self, function: Callable[[Leadership], _T], *, value: Data = b"") -> _T:
+    def lead[T](self, function: Callable[[Leadership], T], *, value: Data = b"") -> T:
         refuse_async(function)
         refuse_generator(function)
         terms = Terms(self._first_election.name, lambda task: self._thread.start(task))

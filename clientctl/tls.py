@@ -107,11 +107,9 @@ class Credentials:
             self._stamps = stamps
 
     def _file_stamps(self) -> tuple[_Stamp | None, ...]:
-
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)
 
     def _read(self) -> TlsCredentials:
-
         tls = self._tls
         if bool(tls.cert) != bool(tls.key):
             raise ValueError("--cert and --key go together: give both")

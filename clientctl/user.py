@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -24,7 +24,6 @@ AUTH: Final[Mapping[str, MethodDescriptor]] = DESCRIPTOR.services_by_name["Auth"
 SIGN_IN_S: Final = 30.0
 """Timeout for signing in. Servers check passwords one at a time, so a burst of clients has to queue."""
 
-_Received = TypeVar("_Received")
 
 _TOKEN_ATTEMPTS: Final = 3
 """Attempts per call: with an expired token, with the placeholder, and without a token."""
@@ -134,7 +133,7 @@ class _UserStream:
         """See `MessageStream.pass_all`."""
         return await self._report_end(self._stream.pass_all(take))
 
-    async def _report_end(self, receiving: Awaitable[_Received]) -> _Received:
+    async def _report_end[Received](self, receiving: Awaitable[Received]) -> Received:
         try:
             return await receiving
         except StreamEnded:

@@ -43,7 +43,7 @@ class ClusterUnderTest:
     record: ClusterRecord
     directory: Path | None
     prefixes: Mapping[str, Sequence[str]]
-    children: "dict[str, subprocess.Popen[bytes]]"
+    children: dict[str, subprocess.Popen[bytes]]
 
     @property
     def dial(self) -> Dial:
@@ -155,7 +155,7 @@ def address(entry: NodeRecord | ProxyRecord) -> str:
     return parse_endpoint(entry.client_url)
 
 
-def _start_detached(node: NodeRecord) -> "subprocess.Popen[bytes]":
+def _start_detached(node: NodeRecord) -> subprocess.Popen[bytes]:
     """Start a process that outlives the benchmark. The cluster's launcher finds its pid in the record, and
     stops it."""
     with Path(node.log).open("ab") as output:
@@ -219,7 +219,7 @@ async def _until_all_serve(cluster: ClusterUnderTest, timeout_s: float) -> None:
     raise ClusterFailed(f"not all processes are ready after {timeout_s:g} s")
 
 
-async def _fail_on_exit(entry: NodeRecord | ProxyRecord, child: "subprocess.Popen[bytes]") -> None:
+async def _fail_on_exit(entry: NodeRecord | ProxyRecord, child: subprocess.Popen[bytes]) -> None:
     status = await process.wait(child)
     raise ClusterFailed(f"{entry.name} {process.how_it_ended(status)}: {last_line(Path(entry.log))}")
 

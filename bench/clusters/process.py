@@ -25,7 +25,7 @@ def start(
     *,
     environ: Mapping[str, str] | None = None,
     prefix: Sequence[str] = (),
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     """Start `argv` with its stdout and stderr appended to `log`. It dies with the calling thread, so that
     thread must be long-lived.
 
@@ -45,14 +45,14 @@ def start(
         )
 
 
-async def wait(process: "subprocess.Popen[bytes]") -> int:
+async def wait(process: subprocess.Popen[bytes]) -> int:
     """Wait for a child and return its exit status, negative for a signal."""
     if process.returncode is None:
         await until_ended(process.pid)
     return process.wait()
 
 
-async def stop(process: "subprocess.Popen[bytes]", timeout_s: float) -> int:
+async def stop(process: subprocess.Popen[bytes], timeout_s: float) -> int:
     """Send SIGTERM, and SIGKILL after `timeout_s`; return the exit status. The wait is shielded from
     cancellation."""
     with trio.CancelScope(shield=True):
@@ -108,7 +108,7 @@ def _system_call(*arguments: int) -> int:
 def _runs(pid: int, argv: Sequence[str]) -> bool:
     try:
         command_line = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return command_line == b"".join(os.fsencode(argument) + b"\0" for argument in argv)
 

@@ -52,7 +52,7 @@ class ClusterRecord:
     def processes(self) -> tuple[NodeRecord | ProxyRecord, ...]:
         return (*self.nodes, *self.proxies, *([self.relay] if self.relay else []))
 
-    def with_pids(self, pids: Mapping[str, int]) -> "ClusterRecord":
+    def with_pids(self, pids: Mapping[str, int]) -> ClusterRecord:
         """Return the record with these processes' pids replaced."""
         return replace(
             self,

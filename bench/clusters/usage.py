@@ -34,7 +34,7 @@ def usage(pids: Iterable[int]) -> Usage:
             # The name, in parentheses, may contain anything; utime and stime are fields 14 and 15.
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
             status = Path(f"/proc/{pid}/status").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         cpu_s[pid] = (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
         resident += _number(status, "VmRSS") * 1024
@@ -48,7 +48,7 @@ def memory(pid: int) -> Memory:
     PSS. The values are None if it has exited."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return Memory(resident_bytes=None, proportional_bytes=None, anonymous_bytes=None)
     return Memory(
         resident_bytes=_number(text, "Rss") * 1024,
@@ -63,7 +63,7 @@ def thread_cpu_s(pid: int) -> dict[str, float]:
     for task in Path(f"/proc/{pid}/task").glob("*/stat"):
         try:
             text = task.read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         name, fields = text[text.index("(") + 1 : text.rindex(")")], text.rpartition(")")[2].split()
         spent[name] = spent.get(name, 0.0) + (int(fields[11]) + int(fields[12])) / _TICKS_PER_S

@@ -107,7 +107,7 @@ class Generator:
         await stop.wait()
         scope.cancel()
 
-    def _start_next(self, client: "_Client", now: float) -> None:
+    def _start_next(self, client: _Client, now: float) -> None:
         """Start the client's next operation, in an open loop only if one is waiting for a client. Otherwise
         mark the client as free."""
         due = None if self._workload.rate is None else self._due(self._slot)
@@ -117,7 +117,7 @@ class Generator:
             self._free.append(client)
             self._freed.unpark()
 
-    async def _start_next_later(self, client: "_Client") -> None:
+    async def _start_next_later(self, client: _Client) -> None:
         await trio.sleep(ERROR_PAUSE_S)
         self._start_next(client, trio.current_time())
 
@@ -152,7 +152,7 @@ class Generator:
     def _may_send(self) -> bool:
         return self._measured + self._in_flight < self._limit
 
-    def _operate(self, client: "_Client", waiting_since: float | None) -> None:
+    def _operate(self, client: _Client, waiting_since: float | None) -> None:
         reads = self._reads_share and (self._reads_share == 1.0 or self._source.random() < self._reads_share)
         client.key, client.kind = key_at(self._next_key(), self._prefix), READ if reads else WRITE
         client.waiting_since, client.sent = waiting_since, None
@@ -199,7 +199,7 @@ class Generator:
                     assert self._nursery is not None, "the run is over"
                     self._nursery.start_soon(self._await, client)
 
-    async def _await(self, client: "_Client") -> None:
+    async def _await(self, client: _Client) -> None:
         """Run the client's operation on a task, and any that follow it immediately."""
         client.has_task = True
         while client.is_awaited:
@@ -216,7 +216,7 @@ class Generator:
             self._ended(client, answer)
         client.has_task = False
 
-    def _ended(self, client: "_Client", answer: bytes | Exception) -> None:
+    def _ended(self, client: _Client, answer: bytes | Exception) -> None:
         """Record a result, and start the client's next operation."""
         if self._nursery is None:
             return
@@ -275,7 +275,7 @@ class _Client:
 
     __slots__ = ("connection", "ended", "has_task", "is_awaited", "key", "kind", "sent", "waiting_since")
 
-    def __init__(self, connection: Connection, ended: Callable[["_Client", bytes | Exception], None]) -> None:
+    def __init__(self, connection: Connection, ended: Callable[[_Client, bytes | Exception], None]) -> None:
         self.connection = connection
         self.ended = partial(ended, self)
         self.sent: float | None = None

@@ -53,7 +53,7 @@ class PeerLoad:
                 check=False,
                 timeout=PEER_LOAD_HELP_S,
             )
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return []
         return re.findall(r"^\s*(-\w+)", done.stdout + done.stderr, re.M)
 

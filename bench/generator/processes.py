@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
@@ -20,15 +20,13 @@ from bench.generator.json_lines import LineEnd, LineReader
 from bench.generator.recorder import Interval, Recording, merged
 from bench.generator.workload import Workload
 
-_T = TypeVar("_T")
-
 
 class LoadFailed(Exception):
     """The load could not be generated. The text is a one-line message for the user."""
 
 
 @dataclass(slots=True)
-class LoadResult(Generic[_T]):
+class LoadResult[T]:
     """The merged results of all processes. `before` and `after` are the values of `sample` at the start and
     end of the measured window. `cpu_shares` and `wait_shares` give, per process, the fraction of time spent
     running and waiting for a core."""
@@ -36,8 +34,8 @@ class LoadResult(Generic[_T]):
     recording: Recording
     cpu_shares: list[float]
     wait_shares: list[float]
-    before: _T
-    after: _T
+    before: T
+    after: T
     interrupted: bool = False
     operations_limit_reached: bool = False
     space_limit_reached: bool = False
@@ -77,15 +75,15 @@ class _Worker:
             return  # it has exited, which its reader reports
 
 
-async def generate(
+async def generate[T](
     workload: Workload,
     processes: int,
     *,
-    sample: Callable[[], _T],
+    sample: Callable[[], T],
     on_interval: Callable[[Interval], None] | None = None,
     on_start: Callable[[float], None] | None = None,
     stop: trio.Event | None = None,
-) -> LoadResult[_T]:
+) -> LoadResult[T]:
     """Run `workload` on `processes` processes, and merge their results.
 
     `on_interval` receives each process's statistics for the last half second. `on_start` receives the time on
@@ -116,7 +114,7 @@ async def generate(
     return _merged(workers, sampler, stop.is_set())
 
 
-def _merged(workers: list[_Worker], sampler: "_Sampler[_T]", interrupted: bool) -> LoadResult[_T]:
+def _merged[T](workers: list[_Worker], sampler: _Sampler[T], interrupted: bool) -> LoadResult[T]:
     recordings, shares, wait_shares = [], [], []
     limit_reached = is_short_of_space = False
     for worker in workers:
@@ -131,10 +129,10 @@ def _merged(workers: list[_Worker], sampler: "_Sampler[_T]", interrupted: bool) 
     return LoadResult(whole, shares, wait_shares, *samples, interrupted, limit_reached, is_short_of_space)
 
 
-class _Sampler(Generic[_T]):
+class _Sampler[T]:
     """Calls `sample` at the start and at the end of the measured window."""
 
-    def __init__(self, sample: Callable[[], _T], begin: float, end: float) -> None:
+    def __init__(self, sample: Callable[[], T], begin: float, end: float) -> None:
         self._sample, self._begin, self._end = sample, begin, end
         self.before = self.after = sample()
         self._over = False

@@ -45,10 +45,10 @@ class Recording:
 
     kinds: bytearray = field(default_factory=bytearray)
     is_answered: bytearray = field(default_factory=bytearray)
-    ended: "array[int]" = field(default_factory=lambda: array("q"))
-    service: "array[int]" = field(default_factory=lambda: array("q"))
-    queued: "array[int]" = field(default_factory=lambda: array("q"))
-    failed: "array[int]" = field(default_factory=lambda: array("q"))
+    ended: array[int] = field(default_factory=lambda: array("q"))
+    service: array[int] = field(default_factory=lambda: array("q"))
+    queued: array[int] = field(default_factory=lambda: array("q"))
+    failed: array[int] = field(default_factory=lambda: array("q"))
     backlogs: list[tuple[int, range]] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
     unsent: int = 0
@@ -71,7 +71,7 @@ class Recording:
         return len(self.queued) - self.queued.count(0)
 
     @property
-    def response(self) -> "array[int]":
+    def response(self) -> array[int]:
         if not self.queued:
             return self.service
         return array("q", map(int.__add__, self.service, self.queued))
@@ -118,7 +118,7 @@ class Recording:
             )
         return points
 
-    def add(self, other: "Recording") -> None:
+    def add(self, other: Recording) -> None:
         """Merge another process's samples. Its window must not open before this one, which is extended."""
         assert bool(self.queued) == bool(other.queued) or not self.service or not other.service
         self.kinds += other.kinds
@@ -155,8 +155,8 @@ class Recording:
         }
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Recording":
-        def samples(name: str) -> "array[int]":
+    def from_json(cls, document: Mapping[str, Any]) -> Recording:
+        def samples(name: str) -> array[int]:
             return array("q", base64.b64decode(document[name]))
 
         return cls(

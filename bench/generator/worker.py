@@ -147,7 +147,7 @@ def waited_s_by_thread() -> dict[str, float]:
     for path in Path("/proc/self/task").glob("*/schedstat"):
         try:
             waited[path.parent.name] = int(path.read_text().split()[1]) / 1e9
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue
     return waited
 

@@ -70,12 +70,12 @@ class Workload:
         """The fraction of operations that are reads."""
         return {"put": 0.0, "get": 1.0, "mixed": self.read_ratio, "watch": 0.0}[self.operation]
 
-    def with_default_connections(self, processes: int) -> "Workload":
+    def with_default_connections(self, processes: int) -> Workload:
         """Connect each process as a real client would: the library once, etcd's client to every endpoint."""
         each = 1 if self.protocol == "session" else len(self.endpoints)
         return replace(self, connections=min(self.clients, processes * each))
 
-    def share(self, worker: int, workers: int) -> "Workload":
+    def share(self, worker: int, workers: int) -> Workload:
         """Return the share of process number `worker` of `workers`. There must be at least `workers`
         clients."""
         assert self.workers == 1, "shared out already"
@@ -95,7 +95,7 @@ class Workload:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Workload":
+    def from_json(cls, document: Mapping[str, Any]) -> Workload:
         tls = Tls(**document["tls"]) if document["tls"] else None
         return cls(**{**document, "endpoints": tuple(document["endpoints"]), "tls": tls})
 

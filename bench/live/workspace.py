@@ -38,7 +38,7 @@ async def own_prefix(workload: Workload) -> str | None:
             if not await _is_denied(client, workload):
                 return None
             permissions = await permissions_of(client, await user_name(workload.user, certificate))
-        except (KeyValueError, OSError, ValueError):
+        except KeyValueError, OSError, ValueError:
             return None  # the run meets the same trouble, and reports it
     for permission in permissions or ():
         is_prefix = 0 < len(permission.key) <= config.PREFIX_BYTES_MAX and permission.range_end == prefix_end(

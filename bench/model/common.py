@@ -1,8 +1,7 @@
 """The parts that several kinds of document have."""
 
-from typing import Generic, Literal, TypedDict, TypeVar
+from typing import Literal, TypedDict
 
-Flags = TypeVar("Flags")
 Kind = Literal["load", "failover", "measure", "compare", "growth", "kubernetes", "disk"]
 Percentile = Literal["p50", "p90", "p99", "p999", "p9999", "mean", "max"]
 Latencies = dict[Percentile, float | None]
@@ -33,7 +32,7 @@ class Disk(TypedDict):
     lmdb_commit_p99_ms: float
 
 
-class Heading(TypedDict, Generic[Flags]):
+class Heading[Flags](TypedDict):
     """What was run, when, and where."""
 
     schema: str
@@ -48,7 +47,7 @@ class Heading(TypedDict, Generic[Flags]):
     flags: Flags
 
 
-class Document(Heading[Flags]):
+class Document[Flags](Heading[Flags]):
     """The document of a command that keeps its results so far if it ends early."""
 
     interrupted: bool

@@ -51,7 +51,7 @@ class Database:
         """Call a method. Raises Status."""
         return await self.channel.unary(method, request, timeout=self.timeout_s)
 
-    async def timed(self, method: MethodDescriptor, request: Any) -> "Answer":
+    async def timed(self, method: MethodDescriptor, request: Any) -> Answer:
         """Call a method, and measure the time until the whole reply has arrived, excluding parsing. Raises
         Status."""
         encoded = request.SerializeToString()

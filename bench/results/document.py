@@ -19,7 +19,7 @@ from bench.generator.figures import load_figures
 from bench.generator.processes import LoadResult
 from bench.generator.workload import Workload
 from bench.model.cluster import Cluster
-from bench.model.common import Disk, Flags, Heading, Kind
+from bench.model.common import Disk, Heading, Kind
 from bench.model.load import LoadDocument, LoadFlags
 from bench.results import host
 from clientctl.files import output_file
@@ -28,7 +28,7 @@ SCHEMA = "raftd-bench"
 SCHEMA_VERSION = 2
 
 
-def heading(kind: Kind, flags: Flags, disk: DiskFigures | None) -> Heading[Flags]:
+def heading[Flags](kind: Kind, flags: Flags, disk: DiskFigures | None) -> Heading[Flags]:
     """Return the fields common to all documents."""
     return {
         "schema": SCHEMA,
@@ -92,7 +92,7 @@ def write_result(path: Path, content: bytes) -> None:
         raise click.ClickException(f"cannot write {path}: {os.strerror(error.errno or 0)}") from None
 
 
-def write_document(path: Path, document: Heading[Flags]) -> None:
+def write_document[Flags](path: Path, document: Heading[Flags]) -> None:
     """Write a document as JSON, as `write_result` does."""
     write_result(path, (json.dumps(document, indent=2) + "\n").encode())
 

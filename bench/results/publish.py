@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from bench.clusters.disk_latency import DiskFigures
-from bench.model.common import Document, Flags
+from bench.model.common import Document
 from bench.results.document import check_writable, now, shown_afterwards, write_document, write_result
 from bench.results.plots import check_plotting
 from bench.tables import Draw, aligned, markdown
@@ -33,7 +33,7 @@ output_options = combined(
 )
 
 
-def publish(
+def publish[Flags](
     document: Document[Flags],
     tables: Tables,
     notes: Sequence[str],
@@ -56,7 +56,7 @@ def publish(
             plot()
 
 
-def page(document: Document[Flags], tables: Tables, notes: Sequence[str], disk: str) -> str:
+def page[Flags](document: Document[Flags], tables: Tables, notes: Sequence[str], disk: str) -> str:
     """Return a Markdown page with the command, the machine, and the results."""
     host, versions = document["host"], document["versions"]
     etcd = f", etcd {versions['etcd']}" if "etcd" in versions else ""

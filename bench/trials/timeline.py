@@ -56,7 +56,7 @@ def parse(process: str, line: bytes) -> Event | None:
     try:
         fields = json.loads(line)
         moment = datetime.fromisoformat(fields["timestamp"]).timestamp()
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
     return Event(moment, process, fields)
 

@@ -156,7 +156,7 @@ class FailoverRun:
         return check(probe.writes, histories)
 
     @asynccontextmanager
-    async def _first_commit_watch(self, old_term: int) -> AsyncIterator["_FirstCommit"]:
+    async def _first_commit_watch(self, old_term: int) -> AsyncIterator[_FirstCommit]:
         watch = _FirstCommit(old_term)
         async with trio.open_nursery() as nursery:
             if self.with_logs:
@@ -182,7 +182,7 @@ class _FirstCommit:
                         for update in await updates.receive_all():
                             if update.term > self._old_term and update.leader == update.member_id:
                                 await self._read(channel)
-        except (Status, StreamEnded):
+        except Status, StreamEnded:
             return  # this is the failed node; the others are still watched
 
     async def _read(self, channel: Link) -> None:

@@ -34,7 +34,7 @@ class Findings:
     unknown_not_done: int = 0
     problems: list[str] = field(default_factory=list)
 
-    def add(self, other: "Findings") -> None:
+    def add(self, other: Findings) -> None:
         self.acknowledged += other.acknowledged
         self.refused += other.refused
         self.unknown_done += other.unknown_done

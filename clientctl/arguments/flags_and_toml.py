@@ -207,7 +207,6 @@ _WARNED_OF: Final[set[tuple[str, str]]] = set()
 
 
 def _warn_if_exposed(path: str) -> None:
-
     with open(path, "rb") as file:
         if (mode := mode_if_exposed(file.fileno())) and (path, mode) not in _WARNED_OF:
             _WARNED_OF.add((path, mode))

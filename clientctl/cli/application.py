@@ -86,12 +86,10 @@ def _report_as_etcdctl(error: click.ClickException) -> int:
 
 
 def _etcdctl_status(error: Exception) -> int:
-
     return ETCDCTL_BAD_CONNECTION if isinstance(error, SignInFailed) else ETCDCTL_ERROR
 
 
 def _report_failure(error: Exception, *, as_etcdctl: bool) -> int:
-
     if not isinstance(error, NotDone | OutcomeUnknown):
         raise error
     if as_etcdctl:

@@ -9,7 +9,7 @@ import stat
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 lazy import signal
 
 import click
@@ -26,7 +26,6 @@ lazy from clientctl.cli.own_permissions import explain_denial
 lazy from clientctl.errors import InvalidRequest, NotDone, OutcomeUnknown
 lazy from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
 
-_Value = TypeVar("_Value")
 _Handler = Callable[..., int]
 
 _OUTPUT_CHECK_S: Final = 0.1
@@ -85,13 +84,13 @@ def subgroup(
 
 
 @spooled()
-def with_client(
+def with_client[Value](
     settings: Settings,
-    operate: Callable[[CommandClient], Awaitable[_Value]],
+    operate: Callable[[CommandClient], Awaitable[Value]],
     *,
     writes: bool = False,
     waits: bool = False,
-) -> _Value:
+) -> Value:
     """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
     cluster itself, it also runs when no server answers the sign-in; its calls then sign in.
 
@@ -102,14 +101,14 @@ def with_client(
 
 
 @spooled()
-def with_fast_start(
-    settings: Settings, operate: Callable[[FastStartClient], Awaitable[_Value]], *, writes: bool = False
-) -> _Value:
+def with_fast_start[Value](
+    settings: Settings, operate: Callable[[FastStartClient], Awaitable[Value]], *, writes: bool = False
+) -> Value:
     """Like `with_client`, for a function that awaits nothing but its client. Trio is imported only if that
     hands over."""
     client = FastStartClient(settings)
 
-    async def run() -> _Value:
+    async def run() -> Value:
         try:
             return await operate(client)
         except NotDone as error:
@@ -117,7 +116,7 @@ def with_fast_start(
                 await client.hand_over()
             raise
 
-    def take_over(full: CommandClient) -> Awaitable[_Value]:
+    def take_over(full: CommandClient) -> Awaitable[Value]:
         client.full = full
         return resume(steps)
 
@@ -126,7 +125,7 @@ def with_fast_start(
             with closing(client):
                 next(steps)
         except StopIteration as finished:
-            return cast(_Value, finished.value)
+            return cast(Value, finished.value)
         first, *others = settings.endpoints
         # A server that greets, but leaves the sign-in unanswered, would win the race again.
         client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
@@ -138,23 +137,23 @@ def with_fast_start(
                 try:
                     steps.throw(error)
                 except StopIteration as finished:
-                    return cast(_Value, finished.value)
+                    return cast(Value, finished.value)
             raise
 
 
-def _run_on_trio(
+def _run_on_trio[Value](
     settings: Settings,
-    operate: Callable[[CommandClient], Awaitable[_Value]],
+    operate: Callable[[CommandClient], Awaitable[Value]],
     *,
     waits: bool = False,
     session: int = 0,
-) -> _Value:
+) -> Value:
     """`session` is as in `Client.continue_session`."""
     client = CommandClient(settings)
     if session:
         client.continue_session(session)
 
-    async def run() -> _Value:
+    async def run() -> Value:
         async with client:
             try:
                 await client.sign_in()
@@ -176,7 +175,6 @@ def _run_on_trio(
 
 
 def _wants_explanation(error: NotDone, settings: Settings) -> bool:
-
     # A refused watch has etcd's text, but not its code.
     return root_cause(error.as_status()).text == PERMISSION_DENIED_ERROR.text and not settings.as_etcdctl
 
@@ -193,9 +191,9 @@ def _explaining_interrupts(settings: Settings, *, writes: bool) -> Iterator[None
         raise Interrupted.during(writes=writes) from None
 
 
-async def until_signal(
-    operate: Callable[[], Awaitable[_Value]], *, unless_ignored: bool = False
-) -> _Value | None:
+async def until_signal[Value](
+    operate: Callable[[], Awaitable[Value]], *, unless_ignored: bool = False
+) -> Value | None:
     """Run `operate` and return its result. On SIGINT or SIGTERM, cancel it and return None. With
     `unless_ignored`, an ignored SIGINT stays so, for the commands that `operate` starts."""
     is_ignored = unless_ignored and signal.getsignal(signal.SIGINT) == signal.SIG_IGN
@@ -203,15 +201,15 @@ async def until_signal(
         return await race(lambda: anext(signals), operate)
 
 
-async def race(
-    other: Callable[[], Awaitable[object]], operate: Callable[[], Awaitable[_Value]]
-) -> _Value | None:
+async def race[Value](
+    other: Callable[[], Awaitable[object]], operate: Callable[[], Awaitable[Value]]
+) -> Value | None:
     """Run `operate` and `other` concurrently, and return the result of `operate`. If `other` finishes first,
     cancel `operate` and return None.
 
     An exception from either is raised directly, not in an exception group.
     """
-    value: _Value | None = None
+    value: Value | None = None
     failures: list[Exception] = []
 
     async def wait() -> None:

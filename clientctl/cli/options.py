@@ -4,14 +4,12 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from clientctl.arguments.flags_and_toml import described, is_text
 from raftd.shared.settings.units import parse_duration, parse_size
-
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 class WholeNumber(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
@@ -64,10 +62,12 @@ TTL = Quantity("s", WholeNumber(1))
 DAYS = Quantity("d", click.FloatRange(min=0, min_open=True))
 
 
-def combined(*decorators: Callable[[_Function], _Function]) -> Callable[[_Function], _Function]:
+def combined[Function: Callable[..., Any]](
+    *decorators: Callable[[Function], Function],
+) -> Callable[[Function], Function]:
     """Return one decorator that adds several arguments and flags, in this order."""
 
-    def decorate(function: _Function) -> _Function:
+    def decorate(function: Function) -> Function:
         for decorator in reversed(decorators):
             function = decorator(function)
         return function
@@ -75,7 +75,7 @@ def combined(*decorators: Callable[[_Function], _Function]) -> Callable[[_Functi
     return decorate
 
 
-def consistency_option(help: str) -> Callable[[_Function], _Function]:
+def consistency_option[Function: Callable[..., Any]](help: str) -> Callable[[Function], Function]:
     """Return the flag --consistency, whose value is a `clientctl.requests.Consistency`."""
     return click.option(
         "--consistency",

@@ -49,7 +49,6 @@ def client_of_nodes(directory: str) -> Administration:
 
 
 def _logins(folders: MachineFolders) -> Logins:
-
     context = click.get_current_context().find_root()
     made: Logins | None = context.meta.get(_LOGINS)
     if made is None:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -59,7 +59,6 @@ STALE_SNAPSHOT = errors.Error(
     errors.FAILED_PRECONDITION, "the node has no quorum, so its state may lack acknowledged writes"
 )
 
-_Value = TypeVar("_Value")
 _DIGEST_BYTES = 32
 """A snapshot ends with its SHA-256."""
 _EARLY_PROGRESS_VERSIONS = (((3, 4, 0), (3, 4, 25)), ((3, 5, 0), (3, 5, 8)))
@@ -311,15 +310,15 @@ class Administration(ClusterCalls):
         except Status as status:
             raise not_done_error(status) from None
 
-    async def _try_endpoints(
+    async def _try_endpoints[Value](
         self,
         endpoints: Sequence[str],
-        operate: Callable[[links.Link, float], Awaitable[_Value]],
+        operate: Callable[[links.Link, float], Awaitable[Value]],
         timeout: Duration | None,
         is_retryable: Callable[[Status], bool],
         *,
         is_probed: bool = False,
-    ) -> _Value:
+    ) -> Value:
         """Call `operate` with a connection and the remaining seconds, cycling through the endpoints until one
         succeeds or time runs out. If the first one `is_probed`, it gives way to no nearer one.
 
@@ -374,7 +373,9 @@ class Administration(ClusterCalls):
                 cause = silence if silence and status.code == errors.DEADLINE_EXCEEDED else status
                 raise not_done_error(cause) from None
 
-    async def _operate_at(self, endpoint: str, operate: Callable[[links.Link], Awaitable[_Value]]) -> _Value:
+    async def _operate_at[Value](
+        self, endpoint: str, operate: Callable[[links.Link], Awaitable[Value]]
+    ) -> Value:
         """Call `operate` with a new connection, and with another if that ends at the wrong member."""
         dials = 0
         while True:

@@ -4,7 +4,7 @@ them without importing Trio."""
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -40,8 +40,6 @@ from raftd.shared.pb.table_pb2 import (
     TableUpdate,
 )
 lazy from raftd.shared.pb.auth_pb2 import DESCRIPTOR
-
-_Reply = TypeVar("_Reply")
 
 
 class ClusterCalls(ABC):
@@ -186,9 +184,9 @@ class ClusterCalls(ABC):
             text = f"the server has no users, roles and permissions ({error.text})"
             raise InvalidRequest(error.code, text) from None
 
-    async def _change_membership(
-        self, method: str, request: Any, kind: type[_Reply], timeout: Duration | None
-    ) -> _Reply:
+    async def _change_membership[Reply](
+        self, method: str, request: Any, kind: type[Reply], timeout: Duration | None
+    ) -> Reply:
         reply = await self.call_once(links.CLUSTER[method], request, timeout=timeout)
         assert isinstance(reply, kind)
         return reply

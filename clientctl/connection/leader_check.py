@@ -7,7 +7,6 @@ A server names that cause only just before the deadline, and its reply may come 
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 import trio
 
@@ -23,7 +22,6 @@ from raftd.shared.transport.stream import StreamEnded
 
 SEARCH_ROUND_TRIPS = 3
 """Asking another server takes a round trip each for TCP, for TLS and for the question."""
-_Value = TypeVar("_Value")
 
 
 class LeaderCheck:
@@ -119,9 +117,9 @@ async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
     return found[0] if found else None
 
 
-async def with_leader_check(
-    link: Link, call: Callable[[], Awaitable[_Value]], *, gives_up: bool = False
-) -> _Value:
+async def with_leader_check[Value](
+    link: Link, call: Callable[[], Awaitable[Value]], *, gives_up: bool = False
+) -> Value:
     """Make a call on `link`, outside the pipeline. If it times out while that server knows no leader, the
     `Status` says so. With `gives_up` it fails as soon as that is known, so that it can be retried elsewhere.
     """

@@ -4,7 +4,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from google.protobuf.message import Message
 
@@ -39,8 +39,6 @@ Callback = Callable[[bytes | KeyValueError], None]
 CallbackRequest = tuple[bytes, Callback]
 """A callback-based operation: its serialized request and its callback."""
 
-_Reply = TypeVar("_Reply", bound=Message)
-
 
 class Operations:
     """Routes each operation to the session stream or a unary call. Deadlines are on Trio's clock. The async
@@ -63,7 +61,9 @@ class Operations:
         self._seen = seen
         """Serializable reads never return a state older than its revision."""
 
-    async def write(self, kind: Kind, request: Message, reply: _Reply, deadline: float) -> _Reply:
+    async def write[Reply: Message](
+        self, kind: Kind, request: Message, reply: Reply, deadline: float
+    ) -> Reply:
         """Execute one command, and return its reply. `reply` is an empty message of the expected type."""
         # A request too large for the session stream is sent as a unary call, and the server applies its own
         # limit.
@@ -115,9 +115,9 @@ class Operations:
         lease = self._parse_reply(LeaseGrantResponse(), granted.body, error_of_result(granted))
         return lease, None if error_of_result(done) else self._parse_reply(TxnResponse(), done.body, None)
 
-    async def read(
-        self, request: RangeRequest | TxnRequest, reply: _Reply, deadline: float, min_revision: int
-    ) -> _Reply:
+    async def read[Reply: Message](
+        self, request: RangeRequest | TxnRequest, reply: Reply, deadline: float, min_revision: int
+    ) -> Reply:
         """Execute one read, and return its reply. `reply` is an empty message of the expected type."""
         if not self._driver.lacks_sessions:
             self._driver.wake()
@@ -133,11 +133,13 @@ class Operations:
                 return self._parse_reply(reply, result.body, error_of_read(result))
         return await self._call(request, reply, deadline, is_read=True)
 
-    async def ask(self, request: Message, reply: _Reply, deadline: float) -> _Reply:
+    async def ask[Reply: Message](self, request: Message, reply: Reply, deadline: float) -> Reply:
         """Execute a read-only request that the session stream does not support."""
         return await self._call(request, reply, deadline, is_read=True)
 
-    async def ask_on(self, operate: Callable[[links.Link], Awaitable[_Reply]], deadline: float) -> _Reply:
+    async def ask_on[Reply: Message](
+        self, operate: Callable[[links.Link], Awaitable[Reply]], deadline: float
+    ) -> Reply:
         """Like `ask`, for a function that makes its own call on a connection."""
         try:
             return await unary.attempt(
@@ -151,7 +153,7 @@ class Operations:
         except KeyValueError as error:
             raise _with_cause(error, self._side_link.last_error) from None
 
-    def _parse_reply(self, reply: _Reply, body: bytes, error: KeyValueError | None) -> _Reply:
+    def _parse_reply[Reply: Message](self, reply: Reply, body: bytes, error: KeyValueError | None) -> Reply:
         """Parse the response body into `reply`, or raise `error`."""
         if error is not None:
             raise self._with_cause(error)
@@ -205,7 +207,9 @@ class Operations:
             self._pipeline.take_reads(batch, finish)
         return count
 
-    async def _call(self, request: Message, reply: _Reply, deadline: float, *, is_read: bool) -> _Reply:
+    async def _call[Reply: Message](
+        self, request: Message, reply: Reply, deadline: float, *, is_read: bool
+    ) -> Reply:
         """Execute a request as a unary call, because the session stream does not support it or is not
         available."""
         shared_link = self._driver.link if self._driver.lacks_sessions else self._side_link

@@ -2,7 +2,6 @@
 can run them without importing Trio."""
 
 from abc import ABC, abstractmethod
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -29,8 +28,6 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnResponse,
 )
 from raftd.shared.session.kinds import Kind
-
-_Reply = TypeVar("_Reply", bound=Message)
 
 
 class StoreCalls(ABC):
@@ -99,21 +96,23 @@ class StoreCalls(ABC):
         return await self._write(Kind.TXN, request, TxnResponse(), timeout)
 
     @abstractmethod
-    async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+    async def _write[Reply: Message](
+        self, kind: Kind, request: Message, reply: Reply, timeout: Duration | None
+    ) -> Reply:
         """Execute a command exactly once. `reply` is an empty message of the expected type."""
 
     @abstractmethod
-    async def _read(
+    async def _read[Reply: Message](
         self,
         request: RangeRequest | TxnRequest,
-        reply: _Reply,
+        reply: Reply,
         timeout: Duration | None,
         min_revision: int = 0,
-    ) -> _Reply:
+    ) -> Reply:
         """Read keys."""
 
     @abstractmethod
-    async def _ask(self, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+    async def _ask[Reply: Message](self, request: Message, reply: Reply, timeout: Duration | None) -> Reply:
         """Execute any other read-only request."""
 
     def _on_revoking(self, lease_id: int) -> None:  # noqa: B027 (only a client that renews leases cares)

@@ -37,16 +37,16 @@ class Stage(Enum):
 class WatchStream(Protocol):
     """The methods of `WatchStreams` that a watch calls."""
 
-    def add(self, watch: "Subscription") -> None:
+    def add(self, watch: Subscription) -> None:
         """Create the watch on a server, and recreate it whenever the stream is lost."""
 
-    def resume(self, watch: "Subscription") -> None:
+    def resume(self, watch: Subscription) -> None:
         """Recreate the watch, because its reader has caught up."""
 
-    def drop(self, watch: "Subscription") -> None:
+    def drop(self, watch: Subscription) -> None:
         """Cancel the watch, because its reader has closed it."""
 
-    def give_up(self, watch: "Subscription") -> None:
+    def give_up(self, watch: Subscription) -> None:
         """Fail the watch, because no server created it in time."""
 
     def ask_progress(self, *, for_all: bool = True) -> None:

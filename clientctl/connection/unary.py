@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -23,8 +23,6 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
-
-_Value = TypeVar("_Value")
 
 
 async def call(
@@ -63,15 +61,15 @@ def was_turned_away(status: Status) -> bool:
     return is_refused or is_deflected or never_sent(status)
 
 
-async def attempt(
+async def attempt[Value](
     shared_link: SharedLink,
     limits: ClientLimits,
-    operate: Callable[[Link, float], Awaitable[_Value]],
+    operate: Callable[[Link, float], Awaitable[Value]],
     deadline: float,
     *,
     is_read: bool,
     checks_leader: bool,
-) -> _Value:
+) -> Value:
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
     leaderless: Status | None = None
@@ -111,14 +109,16 @@ def _not_served(last: Status, leaderless: Status | None) -> KeyValueError:
     return not_done_error(last)
 
 
-async def _until(deadline: float, operate: Callable[[Link, float], Awaitable[_Value]], link: Link) -> _Value:
+async def _until[Value](
+    deadline: float, operate: Callable[[Link, float], Awaitable[Value]], link: Link
+) -> Value:
     # A unary call enforces its own deadline and then reports its outcome, so allow it a little extra time.
     with trio.CancelScope(deadline=deadline + DEADLINE_GRAIN_S):
         return await operate(link, deadline - trio.current_time())
     raise Status(errors.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
-async def _reported(shared_link: SharedLink, link: Link, pending: Awaitable[_Value]) -> _Value:
+async def _reported[Value](shared_link: SharedLink, link: Link, pending: Awaitable[Value]) -> Value:
     """Await a call on `link`, and tell `shared_link` whether its server is available."""
     try:
         answer = await pending

@@ -174,7 +174,7 @@ class WatchStreams:
                 while (request := self._next_request()) is not None:
                     await stream.send(request)
                 await self._work.wait()
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             # `_receive` gets the same error, after the responses that preceded it.
             return
 

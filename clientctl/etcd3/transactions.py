@@ -89,8 +89,8 @@ class Txn:
     def __init__(
         self,
         compare: Sequence[BaseCompare],
-        success: "Sequence[Part] | None" = None,
-        failure: "Sequence[Part] | None" = None,
+        success: Sequence[Part] | None = None,
+        failure: Sequence[Part] | None = None,
     ) -> None:
         self.compare = compare
         self.success = success

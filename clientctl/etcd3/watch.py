@@ -60,7 +60,7 @@ class Watch:
         try:
             with translated():
                 answer = self._thread.wait(partial(self._receive, timeout_of(timeout)))
-        except (trio.ClosedResourceError, ClientClosed):
+        except trio.ClosedResourceError, ClientClosed:
             if self._is_closed or self._thread.was_closed_on_purpose:
                 return None
             raise

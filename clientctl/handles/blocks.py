@@ -8,14 +8,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Generic, ParamSpec, Self, TypeVar
+from typing import Self
 
 from clientctl.handles.decorators import AsyncGuard
 from clientctl.handles.dropping import warn_of_drop, when_dropped
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
-_Source = TypeVar("_Source")
 
 
 class OpenBlocks:
@@ -35,12 +31,12 @@ class OpenBlocks:
         return not self._blocks
 
 
-class Deferred(Generic[_Source]):
+class Deferred[Source]:
     """The result of a method, named `call`, that does nothing until it is entered. Like a coroutine that is
     never awaited, it warns if that never happens. It serves one block at a time, and as a decorator gives
     each call its own copy."""
 
-    def __init__(self, call: str, source: _Source) -> None:
+    def __init__(self, call: str, source: Source) -> None:
         self._call = call
         self._source = source
         self._in_use = threading.Lock()
@@ -67,10 +63,10 @@ def _warn_of_unused(text: str) -> None:
     warn_of_drop(text, RuntimeWarning)
 
 
-class TrioBlock(Deferred[Callable[[], AbstractAsyncContextManager[_T]]], AsyncGuard):
+class TrioBlock[T](Deferred[Callable[[], AbstractAsyncContextManager[T]]], AsyncGuard):
     """A lease, a campaign or a wait for a job of the Trio client."""
 
-    async def __aenter__(self) -> _T:
+    async def __aenter__(self) -> T:
         self._begin()
         try:
             self._manager = self._source()
@@ -88,12 +84,12 @@ class TrioBlock(Deferred[Callable[[], AbstractAsyncContextManager[_T]]], AsyncGu
             self._end()
 
 
-def trio_block(method: Callable[_P, AsyncIterator[_T]]) -> Callable[_P, TrioBlock[_T]]:
+def trio_block[**P, T](method: Callable[P, AsyncIterator[T]]) -> Callable[P, TrioBlock[T]]:
     """Like `asynccontextmanager`, for a public method of the Trio client."""
     manager = asynccontextmanager(method)
 
     @wraps(method)
-    def call(*args: _P.args, **kwargs: _P.kwargs) -> TrioBlock[_T]:
+    def call(*args: P.args, **kwargs: P.kwargs) -> TrioBlock[T]:
         return TrioBlock(method.__name__, partial(manager, *args, **kwargs))
 
     return call

@@ -13,10 +13,7 @@ from contextlib import (
     ContextDecorator,
 )
 from functools import wraps
-from typing import Any, Final, TypeVar, cast
-
-_Function = TypeVar("_Function", bound=Callable[..., Any])
-_Result = TypeVar("_Result")
+from typing import Any, Final, cast
 
 _NEEDS_ASYNC_CLIENT: Final = "the blocking client cannot run an async function: use clientctl.aio"
 _NEEDS_BLOCK: Final = "its body would run only after the release: write a `with` block instead"
@@ -51,7 +48,7 @@ def refuse_generator(function: object) -> None:
         raise _cannot_guard(function)
 
 
-def finished(function: object, result: _Result) -> _Result:
+def finished[Result](function: object, result: Result) -> Result:
     """Return what a guarded function has returned. Raises TypeError if that is a body which has yet to run,
     as from a lambda that calls an async function."""
     if inspect.iscoroutine(result):
@@ -79,7 +76,7 @@ class Guard(ContextDecorator):
         """Return a function that provides the context manager for one call of a decorated function."""
         return lambda: cast(AbstractContextManager[object], self)
 
-    def __call__(self, func: _Function) -> _Function:
+    def __call__[Function: Callable[..., Any]](self, func: Function) -> Function:
         guard = self._for_each_call()
         refuse_async(func)
 
@@ -91,7 +88,7 @@ class Guard(ContextDecorator):
             with guard():
                 return finished(func, func(*args, **kwargs))
 
-        return cast(_Function, wraps(func)(generate if _is_generator(func) else call))
+        return cast(Function, wraps(func)(generate if _is_generator(func) else call))
 
 
 class AsyncGuard(AsyncContextDecorator):
@@ -102,7 +99,7 @@ class AsyncGuard(AsyncContextDecorator):
         """Return a function that provides the context manager for one call of a decorated function."""
         return lambda: cast(AbstractAsyncContextManager[object], self)
 
-    def __call__(self, func: _Function) -> _Function:
+    def __call__[Function: Callable[..., Any]](self, func: Function) -> Function:
         guard = self._for_each_call()
         refuse_generator(func)
 
@@ -112,4 +109,4 @@ class AsyncGuard(AsyncContextDecorator):
                 result = func(*args, **kwargs)
                 return await result if inspect.isawaitable(result) else finished(func, result)
 
-        return cast(_Function, call)
+        return cast(Function, call)

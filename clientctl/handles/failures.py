@@ -22,7 +22,7 @@ class FailureLog:
         self._idle_since = -math.inf
         """When the last failing work has ended."""
 
-    def on_failure(self, attempts: "Attempts", cause: str, *, is_lasting: bool) -> None:
+    def on_failure(self, attempts: Attempts, cause: str, *, is_lasting: bool) -> None:
         if not self._failing and self.now() - self._idle_since > FAILURE_FORGOTTEN_S:
             self._has_warned = False  # that work was given up, so nobody has seen the recovery
         self._failing.add(attempts)
@@ -30,7 +30,7 @@ class FailureLog:
             self._has_warned = True
             log("%s: %s", self._failing_text, cause)
 
-    def on_end(self, attempts: "Attempts", *, has_succeeded: bool) -> None:
+    def on_end(self, attempts: Attempts, *, has_succeeded: bool) -> None:
         if attempts in self._failing:
             self._failing.remove(attempts)
             self._idle_since = self.now()

@@ -40,11 +40,11 @@ class Moment(NamedTuple):
     suspended_s: float
 
     @classmethod
-    def at(cls, time: float) -> "Moment":
+    def at(cls, time: float) -> Moment:
         return cls(time, suspended_s())
 
     @classmethod
-    def now(cls) -> "Moment":
+    def now(cls) -> Moment:
         return cls.at(trio.current_time())
 
     @property

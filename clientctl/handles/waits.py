@@ -3,15 +3,13 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 import trio
 
 from clientctl.errors import WaitCancelled
 from clientctl.handles.blocks import OpenBlocks
 from raftd.shared import errors
-
-_T = TypeVar("_T")
 
 
 class Waits:
@@ -97,7 +95,7 @@ class Closable(ABC):
         self.__exit__()
 
 
-class Reader(Closable, Generic[_T]):
+class Reader[T](Closable):
     """An iterator of the Trio client."""
 
     def __init__(self) -> None:
@@ -105,16 +103,16 @@ class Reader(Closable, Generic[_T]):
         self._waits = Waits()
 
     @abstractmethod
-    async def _next_item(self) -> _T:
+    async def _next_item(self) -> T:
         """Return the next item. It must wait within `_waits`."""
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> _T:
+    async def __anext__(self) -> T:
         try:
             return await self._next_item()
-        except (WaitCancelled, trio.ClosedResourceError):
+        except WaitCancelled, trio.ClosedResourceError:
             if self._is_closed:
                 raise StopAsyncIteration from None
             raise

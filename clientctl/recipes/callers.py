@@ -19,18 +19,18 @@ class Caller(NamedTuple):
     frames: list[FrameType]
 
     @classmethod
-    def of_method(cls, runner: object, helpers: int = 0) -> "Caller":
+    def of_method(cls, runner: object, helpers: int = 0) -> Caller:
         """Describe the caller of the method that calls this, through a number of `helpers`."""
         frames, frame = [], inspect.currentframe()
         while frame := frame and frame.f_back:
             frames.append(frame)
         return cls(runner, frames[1 + helpers :])
 
-    def to_keep(self) -> "Caller":
+    def to_keep(self) -> Caller:
         """Return it without the outer calls, which may be shared with other users."""
         return Caller(self.runner, self.frames[:1])
 
-    def likeness(self, kept: "Caller") -> int:
+    def likeness(self, kept: Caller) -> int:
         """Rank how likely this is the same user as an earlier one: 3 for the same function call, 2 for the
         same task or thread, 1 for a call within that call, and otherwise 0."""
         if kept.frames and kept.frames == self.frames[:1]:

@@ -3,13 +3,10 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from itertools import islice
-from typing import TypeVar
 
 import trio
 
 from clientctl.errors import KeyValueError
-
-_Item = TypeVar("_Item")
 
 
 @asynccontextmanager
@@ -24,13 +21,13 @@ async def nursery_of_calls() -> AsyncIterator[trio.Nursery]:
         raise group.exceptions[0] from None
 
 
-async def for_each(
-    items: Iterable[_Item], operate: Callable[[_Item], Awaitable[object]], at_once: int
+async def for_each[Item](
+    items: Iterable[Item], operate: Callable[[Item], Awaitable[object]], at_once: int
 ) -> None:
     """Call `operate` with each item. They are taken in order, and only when their turn comes."""
     waiting = iter(items)
 
-    async def work(first: _Item) -> None:
+    async def work(first: Item) -> None:
         await operate(first)
         for item in waiting:
             await operate(item)

@@ -108,7 +108,6 @@ class _Cron:
         raise self._error("it is never due")
 
     def _times(self, fields: str, start: datetime, *, reverse: bool = False) -> Iterable[datetime]:
-
         try:
             return CronSim(fields, start, reverse)
         except CronSimError as error:

@@ -28,7 +28,7 @@ class FrozenMap(Mapping[bytes, bytes]):
     def __len__(self) -> int:
         return self._size
 
-    def updated(self, changes: Mapping[bytes, bytes | None]) -> "FrozenMap":
+    def updated(self, changes: Mapping[bytes, bytes | None]) -> FrozenMap:
         """Return a copy with these values. None deletes a key."""
         by_chunk = defaultdict[int, dict[bytes, bytes | None]](dict)
         for key, value in changes.items():

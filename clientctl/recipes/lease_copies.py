@@ -9,7 +9,7 @@ import heapq
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import trio
 
@@ -21,7 +21,6 @@ from clientctl.requests import put_request
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 
-_Value = TypeVar("_Value")
 Change = PutRequest | DeleteRangeRequest
 """A change to a single key."""
 
@@ -30,7 +29,7 @@ _RENEWAL_SHARE = 1 / 3
 
 
 class _Retry(Protocol):
-    async def __call__(self, side: str, operate: Callable[[], Awaitable[_Value]]) -> _Value: ...
+    async def __call__[Value](self, side: str, operate: Callable[[], Awaitable[Value]]) -> Value: ...
 
 
 class _Renewal(NamedTuple):
@@ -131,8 +130,8 @@ class LeaseCopies:
         heapq.heappush(self._renewals, _Renewal(trio.current_time() + _RENEWAL_SHARE * ttl_s, original, copy))
         self._sleep.deadline = self._renewals[0].due_at
 
-    async def _for_each(
-        self, items: Iterable[_Value], operate: Callable[[_Value], Awaitable[object]]
+    async def _for_each[Value](
+        self, items: Iterable[Value], operate: Callable[[Value], Awaitable[object]]
     ) -> None:
         await for_each(items, operate, self._limits.lease_calls_max)
 

@@ -3,7 +3,7 @@
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Self, TypeVar
+from typing import Self
 
 import trio
 
@@ -19,8 +19,6 @@ from clientctl.errors import (
 )
 from clientctl.handles.failures import Attempts, FailureLog
 from raftd.shared import errors
-
-_Value = TypeVar("_Value")
 
 
 def is_outage(error: KeyValueError) -> bool:
@@ -92,7 +90,7 @@ class Outages:
         """Return a block for the attempts of one operation."""
         return Retries(self._failures, self._lack_of_space)
 
-    async def retry(self, operate: Callable[[], Awaitable[_Value]]) -> _Value:
+    async def retry[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
         """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
 
         The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
@@ -107,12 +105,12 @@ class Outages:
                     retries.failed(error)
                 await trio.sleep(self._pause_s)
 
-    async def outlast(
+    async def outlast[Value](
         self,
-        operate: Callable[[], Awaitable[_Value]],
+        operate: Callable[[], Awaitable[Value]],
         deadline: float = math.inf,
         on_trouble: Callable[[KeyValueError], None] = lambda error: None,
-    ) -> _Value:
+    ) -> Value:
         """Repeat an idempotent operation until it is served, and tell `on_trouble` of each failure. Raises
         the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
         with self.retries() as retries:
@@ -131,9 +129,9 @@ class Outages:
                 await trio.sleep(self._pause_s)
 
     @asynccontextmanager
-    async def rejoining(
-        self, attempt: Callable[[], AbstractAsyncContextManager[_Value]], deadline: float
-    ) -> AsyncIterator[_Value]:
+    async def rejoining[Value](
+        self, attempt: Callable[[], AbstractAsyncContextManager[Value]], deadline: float
+    ) -> AsyncIterator[Value]:
         """Enter a block that waits in line under a lease of its own, and start over whenever that lease is
         lost before the block begins. An attempt with a `deadline` has one more operation's time for that."""
         pause_s = 0.0

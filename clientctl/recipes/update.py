@@ -7,7 +7,6 @@ thread:
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -21,8 +20,6 @@ from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import TxnRequest
-
-_Value = TypeVar("_Value")
 
 
 class Update:
@@ -58,7 +55,7 @@ class Update:
         await self._back_off()
         return False
 
-    async def _call(self, execute: Callable[[], Awaitable[_Value]]) -> _Value:
+    async def _call[Value](self, execute: Callable[[], Awaitable[Value]]) -> Value:
         """Make one call to a server. Raises `WaitTimeout` if the function and the conflicts have left it no
         time, or so little that its failure says nothing about the server."""
         remaining_s, timeout_s = self._remaining_s(), self._timeout_s

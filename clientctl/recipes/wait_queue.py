@@ -42,7 +42,7 @@ ENDED_WHILE_WAITING: Final = "the lease ended while waiting"
 class QueueClient(RecipeClient, Protocol):
     """A client that also tracks its entries in wait queues."""
 
-    queue_entries: "QueueEntries"
+    queue_entries: QueueEntries
 
     def lease_with_txn(
         self, ttl: int, txn_for: Callable[[int], TxnRequest]

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial, wraps
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
@@ -22,22 +22,19 @@ from clientctl.threads import mod_wsgi
 from clientctl.threads.promise import Promise
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 
-_T = TypeVar("_T")
-_F = TypeVar("_F", bound=Callable[..., Any])
-
 _closed = partial(ClientClosed, "this client is closed")
 
 
-class PerProcess(Generic[_T]):
+class PerProcess[T]:
     """A value that is created immediately, and again on first use in each forked child."""
 
-    def __init__(self, make: Callable[[], _T]) -> None:
+    def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
         self._values = {os.getpid(): make()}
         # One lock per process: another thread may hold the parent's lock during the fork.
         self._locks: dict[int, threading.Lock] = {}
 
-    def get(self) -> _T:
+    def get(self) -> T:
         pid = os.getpid()
         if pid not in self._values:
             with self._locks.setdefault(pid, threading.Lock()):
@@ -45,7 +42,7 @@ class PerProcess(Generic[_T]):
                     self._values[pid] = self._make()
         return self._values[pid]
 
-    def peek(self) -> _T | None:
+    def peek(self) -> T | None:
         """Return this process's value, if it has one."""
         return self._values.get(os.getpid())
 
@@ -130,10 +127,10 @@ class Background:
             warn("unclosed clientctl client: close it, or use `with`", ResourceWarning)
 
 
-def documented_as(method: Callable[..., Any], returns: str = "") -> Callable[[_F], _F]:
+def documented_as[F: Callable[..., Any]](method: Callable[..., Any], returns: str = "") -> Callable[[F], F]:
     """Copy the name, signature and docstring of a Trio client method to its wrapper."""
 
-    def document(wrapper: _F) -> _F:
+    def document(wrapper: F) -> F:
         signature = inspect.signature(method)
         wraps(method, assigned=("__name__", "__qualname__", "__doc__"))(wrapper)
         if returns:

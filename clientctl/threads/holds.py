@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from clientctl import election
 from clientctl.arguments.durations import Duration
@@ -22,24 +22,21 @@ from clientctl.threads.thread_safe_handles import (
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 from raftd.shared.etcd.lock_recipe import quoted
 
-_T = TypeVar("_T")
-_Leadership = TypeVar("_Leadership", bound=LeadershipHandle)
-
 
 @dataclass(frozen=True, slots=True)
-class Hold(Generic[_T]):
+class Hold[T]:
     """`what` is held, by a context from `new_context`. `value_of` takes that context's value and the context,
     and returns the block's value and its lease. `on_success` is called if the body raises nothing."""
 
     what: str
     new_context: Callable[[], HeldContext[Any]]
-    value_of: Callable[[Any, HeldContext[Any]], tuple[_T, Lease]]
-    on_success: Callable[[_T], None] = lambda value: None
+    value_of: Callable[[Any, HeldContext[Any]], tuple[T, Lease]]
+    on_success: Callable[[T], None] = lambda value: None
 
 
-def _held(
-    thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]], client: object
-) -> HeldContext[_T]:
+def _held[T](
+    thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[T]], client: object
+) -> HeldContext[T]:
     return HeldContext(thread, manager, waits_for_leave=True, client=client)
 
 
@@ -54,18 +51,18 @@ def of_lease(client: ThreadedClient, ttl: Duration, lease_id: int) -> Hold[Lease
     return Hold("a lease", new_context, value_of)
 
 
-def of_leadership(
+def of_leadership[Leadership: LeadershipHandle](
     handle: ElectionHandle,
-    kind: type[_Leadership],
+    kind: type[Leadership],
     value: Data,
     lease: Lease | None,
     timeout: Duration | None,
-) -> Hold[_Leadership]:
+) -> Hold[Leadership]:
     def new_context() -> HeldContext[Any]:
         campaign = partial(handle._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
         return _held(handle._thread, campaign, handle._client)
 
-    def value_of(on_trio: election.Leadership, context: HeldContext[Any]) -> tuple[_Leadership, Lease]:
+    def value_of(on_trio: election.Leadership, context: HeldContext[Any]) -> tuple[Leadership, Lease]:
         held_by = Lease(on_trio.lease, context)
         return kind(context.thread, on_trio, held_by), held_by
 

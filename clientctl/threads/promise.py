@@ -7,23 +7,20 @@ sets the result then hangs. A promise shares no lock.
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-_T = TypeVar("_T")
 
 
-class Promise(Generic[_T]):
+class Promise[T]:
     """A value or an exception. The first one that is set counts."""
 
     def __init__(self) -> None:
-        self._results: list[_T | Exception] = []
+        self._results: list[T | Exception] = []
         self._callbacks: list[Callable[[], object]] = []
 
     @property
     def is_set(self) -> bool:
         return bool(self._results)
 
-    def set(self, result: _T | Exception) -> None:
+    def set(self, result: T | Exception) -> None:
         if not self._results:
             self._results.append(result)
             while self._callbacks:
@@ -35,7 +32,7 @@ class Promise(Generic[_T]):
         if self._results:
             callback()
 
-    def result(self) -> _T:
+    def result(self) -> T:
         """Wait for the result, and return or raise it."""
         if not self._results:
             pending = threading.Lock()

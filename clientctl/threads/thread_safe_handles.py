@@ -84,7 +84,7 @@ class Lock:
         return self.lease.lost
 
     @classmethod
-    def of(cls, lock: LockOnTrio, context: HeldContext[Any]) -> "Lock":
+    def of(cls, lock: LockOnTrio, context: HeldContext[Any]) -> Lock:
         """Return the handle of a Trio client's lock.
 
         :meta private:

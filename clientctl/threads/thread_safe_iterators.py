@@ -8,7 +8,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
@@ -24,19 +24,17 @@ from clientctl.watch import Watch
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
-_T = TypeVar("_T")
 
-
-class IteratorHandle(Closable, Generic[_T]):
+class IteratorHandle[T](Closable):
     """A handle to an async iterator. It references `owner`, to keep the client from being garbage
     collected."""
 
-    def __init__(self, thread: TrioThread, iterator: Reader[_T], owner: object) -> None:
+    def __init__(self, thread: TrioThread, iterator: Reader[T], owner: object) -> None:
         super().__init__()
         self._thread = thread
         self._iterator = iterator
         self._owner = owner
-        self._items: deque[_T] = deque()
+        self._items: deque[T] = deque()
         self._filling = trio.Lock()  # a cancelled step may still be running
         self._steps: list[None] = []
         self._finalize = weakref.finalize(token_of(self), _clean_up, thread, iterator, self._items)
@@ -77,7 +75,7 @@ class IteratorHandle(Closable, Generic[_T]):
             _discard(self._iterator, self._items)
 
 
-def _clean_up(thread: TrioThread, iterator: Reader[_T], unread: deque[_T]) -> None:
+def _clean_up[T](thread: TrioThread, iterator: Reader[T], unread: deque[T]) -> None:
     thread.call_soon(iterator.close)
     _discard(iterator, unread)
 

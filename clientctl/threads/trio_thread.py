@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
@@ -22,8 +22,6 @@ from clientctl.leases import Lease, log_loss
 from clientctl.threads import forks, greenlets, mod_wsgi
 from clientctl.threads.promise import Promise
 from raftd.shared.tasks import event_loop
-
-_T = TypeVar("_T")
 
 FORKED_TEXT = "this was opened before the process was forked, and belongs to the parent: open a new one"
 
@@ -43,7 +41,7 @@ def _start_thread(function: Callable[[], object], context: Context) -> None:
 class _SharedRun:
     """One Trio run in a greenlet, shared by all clients, because a thread can host only one run."""
 
-    _current: "_SharedRun | None" = None
+    _current: _SharedRun | None = None
 
     def __init__(self) -> None:
         greenlets.check_trio()
@@ -54,7 +52,7 @@ class _SharedRun:
         self.token = self._started.result()
 
     @classmethod
-    def get(cls) -> "_SharedRun":
+    def get(cls) -> _SharedRun:
         if cls._current is None or cls._current.pid != os.getpid():
             cls._current = cls()
         return cls._current
@@ -192,24 +190,24 @@ class TrioThread:
         if self._is_closing or self.over.is_set or self.failure is not None:
             raise self._ended()
 
-    def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
+    def start[T](self, function: Callable[[], Awaitable[T]]) -> Future[T]:
         """Run an async function as a task. Cancelling the returned future cancels the task."""
-        result: Future[_T] = Future()
+        result: Future[T] = Future()
         scope = trio.CancelScope()
         self._spawn(function, scope, partial(_finish, result), partial(_fail, result))
 
-        def ended(_: Future[_T]) -> None:
+        def ended(_: Future[T]) -> None:
             if result.cancelled():
                 self.call_soon(scope.cancel)
 
         result.add_done_callback(ended)
         return result
 
-    def _spawn(
+    def _spawn[T](
         self,
-        function: Callable[[], Awaitable[_T]],
+        function: Callable[[], Awaitable[T]],
         scope: trio.CancelScope,
-        finish: Callable[[_T], None],
+        finish: Callable[[T], None],
         fail: Callable[[Exception], None],
     ) -> None:
         """Run an async function within `scope` as a task, which calls either `finish` or `fail`."""
@@ -251,7 +249,7 @@ class TrioThread:
     def _public(self, error: Exception) -> Exception:
         return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
 
-    async def begin_closing(self, closing: "HeldContext[Any]") -> None:
+    async def begin_closing(self, closing: HeldContext[Any]) -> None:
         """Cancel the context managers that are still being entered, and wait for them and for those that are
         exiting, except `closing`, to clean up. From now on, tasks that find a resource closed fail with the
         error of `ended`."""
@@ -267,16 +265,16 @@ class TrioThread:
             with suppress(trio.RunFinishedError):
                 self._call_on_trio(function)
 
-    def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
+    def wait[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function and return its result. Ctrl-C cancels it."""
         if self.is_current and not self.is_inherited:
             raise RuntimeError("a finalizer cannot make a blocking call on the client's own thread")
         # A bare lock: a future's condition variable costs a blocking get several percent.
         pending = threading.Lock()
         pending.acquire()
-        results: list[_T | Exception] = []
+        results: list[T | Exception] = []
 
-        def finish(result: _T | Exception) -> None:
+        def finish(result: T | Exception) -> None:
             results.append(result)
             pending.release()
 
@@ -307,7 +305,7 @@ class TrioThread:
             self.over.result()
 
 
-class HeldContext(Generic[_T]):
+class HeldContext[T]:
     """Enters an async context manager in a task on the thread, and holds it from `enter` until `leave` or
     `abandon`.
 
@@ -319,7 +317,7 @@ class HeldContext(Generic[_T]):
     def __init__(
         self,
         thread: TrioThread,
-        manager: Callable[[], AbstractAsyncContextManager[_T]],
+        manager: Callable[[], AbstractAsyncContextManager[T]],
         *,
         waits_for_leave: bool = False,
         client: object = None,
@@ -334,14 +332,14 @@ class HeldContext(Generic[_T]):
         self._finalizer: Finalizer | None = None
         self.orphan = ""
         """What is held, once its handle was dropped and nobody can leave."""
-        self.value: Promise[_T] = Promise()
+        self.value: Promise[T] = Promise()
         """The value that the context manager returned on entry."""
         self.ending: Promise[None] = Promise()
         """Set when the block on the thread ends, before the context manager exits."""
         self.over: Promise[None] = Promise()
         """Set once the context manager has exited."""
 
-    def enter(self) -> Promise[_T]:
+    def enter(self) -> Promise[T]:
         """Begin to enter. Whoever is interrupted from here on must call `abandon`."""
         self.thread._spawn(self._hold, self._scope, self.over.set, self._fail)
         return self.value
@@ -430,12 +428,12 @@ def _lease_of(held: Any) -> Lease:
     return held if isinstance(held, Lease) else held.lease
 
 
-def _finish(result: Future[_T], value: _T) -> None:
+def _finish[T](result: Future[T], value: T) -> None:
     """Set a future's result, unless it was cancelled."""
     if result.set_running_or_notify_cancel():
         result.set_result(value)
 
 
-def _fail(result: Future[_T], error: Exception) -> None:
+def _fail[T](result: Future[T], error: Exception) -> None:
     if result.set_running_or_notify_cancel():
         result.set_exception(error)

@@ -104,7 +104,7 @@ class LeaderTable:
     # Updates, from the watch streams.
 
     def start_from_successor(
-        self, previous: "LeaderTable", address: str, update: TableUpdate, now: float
+        self, previous: LeaderTable, address: str, update: TableUpdate, now: float
     ) -> None:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)

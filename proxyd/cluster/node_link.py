@@ -40,7 +40,7 @@ class HasLinks(Protocol):
     """Provides the current links to nodes, by address."""
 
     @property
-    def links(self) -> "Mapping[str, NodeLink]": ...
+    def links(self) -> Mapping[str, NodeLink]: ...
 
 
 class NodeLink:

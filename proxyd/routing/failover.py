@@ -3,7 +3,7 @@
 import math
 import random
 from collections.abc import Awaitable, Callable, Container, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -15,7 +15,6 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 
-_T = TypeVar("_T")
 PASS_PAUSE_S: Final = RETRY_S / 2
 """The pause between two passes over the nodes, before jitter."""
 
@@ -33,13 +32,13 @@ async def pause(table: LeaderTable, deadline: float = math.inf) -> None:
         await table.wait_change()
 
 
-async def with_failover(
+async def with_failover[T](
     table: LeaderTable,
     candidates: Callable[[], list[NodeView]],
-    attempt: Callable[[NodeView], Awaitable[_T]],
+    attempt: Callable[[NodeView], Awaitable[T]],
     deadline: float,
     retryable: Container[int] = (errors.UNAVAILABLE,),
-) -> _T:
+) -> T:
     """Return the result of the first attempt that does not fail with a retryable status code. No attempt
     starts after the deadline. Raises Status."""
     failed: set[int] = set()

@@ -129,7 +129,7 @@ class KeepAlives:
                         await self._receive(stream)
                 except Status as status:
                     is_answered = is_permanent(status) and self._take_refusal(status)
-                except (StreamEnded, OSError):
+                except StreamEnded, OSError:
                     pass  # the renewals go to the next leader
                 nursery.cancel_scope.cancel()
         sent, self._sent = self._sent, {}

@@ -66,7 +66,7 @@ class Reader:
     finish: FinishReads
     fail: Callable[[Exception], None]
     has_capacity: Callable[[], bool] = lambda: True
-    held: deque["_Batch"] = field(default_factory=deque)
+    held: deque[_Batch] = field(default_factory=deque)
     expected_bytes: int = 0
     has_left: bool = False
 

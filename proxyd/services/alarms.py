@@ -50,6 +50,6 @@ class Alarms:
         call = own_call(trio.current_time() + ASK_LEADER_S)
         try:
             reply = rpc_pb2.AlarmResponse.FromString(await self._nodes.ask_leader(_ALARM, b"", call))
-        except (Status, DecodeError):
+        except Status, DecodeError:
             return self._reported()
         return [(alarm.memberID, alarm.alarm) for alarm in reply.alarms]

@@ -73,7 +73,7 @@ class EventBatch:
         self.first = max(since, parts[0].first)
         self.last = parts[-1].last
 
-    def since(self, revision: int) -> "EventBatch | None":
+    def since(self, revision: int) -> EventBatch | None:
         """Return the events from a revision on, if there are any."""
         if self.first >= revision:
             return self

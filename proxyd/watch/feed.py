@@ -31,20 +31,20 @@ class Sink(Protocol):
     def has_capacity_for(self, size_bytes: int) -> bool:
         """True if the stream can accept events of this size without becoming full."""
 
-    def put_events(self, watch: "ClientWatch", encoded: Sequence[bytes], last: int) -> None:
+    def put_events(self, watch: ClientWatch, encoded: Sequence[bytes], last: int) -> None:
         """Queue this watch's events, which cover the revisions up to `last`."""
 
-    def put_to_all(self, watches: Sequence["ClientWatch"], encoded: Sequence[bytes], last: int) -> None:
+    def put_to_all(self, watches: Sequence[ClientWatch], encoded: Sequence[bytes], last: int) -> None:
         """Queue the same events, up to revision `last`, for several watches, with one message each."""
 
-    def on_paused(self, watch: "ClientWatch") -> None:
+    def on_paused(self, watch: ClientWatch) -> None:
         """Called when the sink was too full for the watch's next events. The watch has left its feed, and the
         sink must reattach it later."""
 
-    def on_compacted(self, watch: "ClientWatch", compact_revision: int) -> None:
+    def on_compacted(self, watch: ClientWatch, compact_revision: int) -> None:
         """Cancel a watch because events that it has not received are compacted."""
 
-    def on_failed(self, watch: "ClientWatch", error: Exception) -> None:
+    def on_failed(self, watch: ClientWatch, error: Exception) -> None:
         """Cancel a watch because of an error. It has already left its feed."""
 
 

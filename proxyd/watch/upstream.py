@@ -158,7 +158,7 @@ class Sources:
                     await reader.drive(stream, is_leaving)
             except Status as status:
                 failure = status
-            except (StreamEnded, OSError):
+            except StreamEnded, OSError:
                 pass  # the node has ended the stream, or was never reached: the caller chooses the next
             nursery.cancel_scope.cancel()
         if failure is not None and is_permanent(failure):

@@ -46,7 +46,7 @@ class PreCandidate(_Campaign):
     role: Final = Role.PRE_CANDIDATE
     __slots__ = ("election",)
 
-    def __init__(self, replica: Replica, election: "Candidate | None") -> None:
+    def __init__(self, replica: Replica, election: Candidate | None) -> None:
         super().__init__(replica)
         self.election = election
 

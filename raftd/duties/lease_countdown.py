@@ -72,7 +72,7 @@ class LeaseCountdown:
     def has_long_leases(self) -> bool:
         return self._long_leases > 0
 
-    def inherit(self, earlier: "LeaseCountdown") -> None:
+    def inherit(self, earlier: LeaseCountdown) -> None:
         """Take over the deadlines from an earlier countdown of the same term, however inconsistent it is
         otherwise. Only that one knows whose revocation may have been proposed."""
         for lease_id, countdown in self._countdowns.items():

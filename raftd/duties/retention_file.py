@@ -27,7 +27,7 @@ class RetentionFile:
         """Return what was saved last; nothing if the file is missing, damaged or of another lineage."""
         try:
             (ages,) = unseal(self._key, (self._directory / RETENTION_FILE).read_bytes(), 1)
-        except (OSError, StoreRefused):
+        except OSError, StoreRefused:
             return []
         return [(age_s, revision) for age_s, revision in ages]
 

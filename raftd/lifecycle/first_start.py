@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 import trio
 
@@ -27,8 +26,6 @@ from raftd.store.files.environment import META
 from raftd.store.meta.membership import decode_membership
 
 log = get_logger()
-
-R = TypeVar("R")
 
 
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
@@ -103,7 +100,7 @@ async def enter_cluster(
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
 
 
-async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:
+async def unless_stopped[R](daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:
     """Return the result of `do`, or None if a shutdown is requested first."""
     result: R | None = None
 

@@ -26,7 +26,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -44,7 +44,6 @@ from raftd.store import AppliedState, AppliedView, FlushJob, NeedsWorker, Store,
 
 log = get_logger()
 
-_T = TypeVar("_T")
 ENTRY_ROWS_MAX: Final = 8192
 """The budget of an entry on the event loop: about 10 ms."""
 COMPACTION_STEP_ROWS: Final = 8192
@@ -220,7 +219,7 @@ class Applier:
             with self._store.storage_errors:
                 return self.tables.view()
 
-    async def read(self, work: Callable[[Reader], _T], limiter: trio.CapacityLimiter) -> _T:
+    async def read[T](self, work: Callable[[Reader], T], limiter: trio.CapacityLimiter) -> T:
         """Run one of the node's own reads on the current state: at once if it is small, else on a worker."""
         if self.is_readable:
             with suppress(NeedsWorker), self._store.storage_errors:
@@ -325,7 +324,7 @@ class Applier:
 
     # On a worker thread.
 
-    def _read_view(self, work: Callable[[Reader], _T], view: AppliedView) -> _T:
+    def _read_view[T](self, work: Callable[[Reader], T], view: AppliedView) -> T:
         with self._store.storage_errors, self.page_cache.counting_faults():
             return work(view)
 

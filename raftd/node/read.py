@@ -4,7 +4,6 @@ import math
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
@@ -15,7 +14,6 @@ from raftd.shared.tasks.future import Future
 
 Replies = list[bytes | None]
 """The replies to a batch of gets; None for a key that the user may not read."""
-R = TypeVar("R", bytes, Replies, Serialized)
 
 
 class Cost(Enum):
@@ -35,7 +33,7 @@ class Budget(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class Read(Generic[R]):
+class Read[R: (bytes, Replies, Serialized)]:
     run: Callable[[Reader, Budget], R | None]
     """Returns the serialized reply, or None if that would exceed the budget. Called on any thread."""
     done: Callable[[R | Exception], None] = lambda _: None
@@ -81,7 +79,7 @@ def read_nothing(reader: Reader, budget: Budget) -> bytes:
     return b""
 
 
-async def run_read(submit: Callable[[Read[R]], None], read: Read[R]) -> R:
+async def run_read[R: (bytes, Replies, Serialized)](submit: Callable[[Read[R]], None], read: Read[R]) -> R:
     """Submit a read and return its reply. Raises what the read raises, or Status at its deadline.
 
     The scheduler lifts the deadline of a read that it leaves to a worker, because a large range may rightly

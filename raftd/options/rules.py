@@ -7,7 +7,7 @@ A configuration that starts etcd starts raftd too, unless that would be unsafe.
 import socket
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from raftd import config
@@ -26,8 +26,6 @@ from raftd.shared.tls.options import (
     url_problems,
 )
 
-_C = TypeVar("_C", bound=NodeOptions)
-
 HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 5
 """The election timeout must span at least this many heartbeats, as in etcd."""
 DEFAULT_HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 10
@@ -40,12 +38,12 @@ _MEMBER_FLAGS: Final = {"name", "initial-cluster", "listen-peer-urls", "initial-
 # Defaults and corrections.
 
 
-def completed(node: _C) -> _C:
+def completed[C: NodeOptions](node: C) -> C:
     """Return the configuration with its dependent defaults, and with corrections of what etcd tolerates."""
     return _with_reachable_client_urls(_with_peer_urls(_with_timers(node)))
 
 
-def _with_timers(node: _C) -> _C:
+def _with_timers[C: NodeOptions](node: C) -> C:
     heartbeat_ms, timeout_ms = node.heartbeat_interval_ms, node.election_timeout_ms
     if timeout_ms < HEARTBEATS_PER_ELECTION_TIMEOUT * heartbeat_ms:
         if "election-timeout" in node.given:
@@ -62,7 +60,7 @@ def _with_timers(node: _C) -> _C:
     )
 
 
-def _with_peer_urls(node: _C) -> _C:
+def _with_peer_urls[C: NodeOptions](node: C) -> C:
     secure = tuple(filter(is_secure, node.listen_peer_urls))
     if secure and secure != node.listen_peer_urls:
         reason = "any process could pose as a member at its plaintext URLs, so they are not served"
@@ -102,11 +100,11 @@ def _is_same(url: str, other: str) -> bool:
 def _addresses_of(host: str | None) -> set[object]:
     try:
         return {address[0] for *_, address in socket.getaddrinfo(host, None)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()
 
 
-def _with_reachable_client_urls(node: _C) -> _C:
+def _with_reachable_client_urls[C: NodeOptions](node: C) -> C:
     """Replace 0.0.0.0 in the advertised client URLs, or proxies and clients would dial their own machines."""
     peer_host = _host_of(node.peer_urls[0])
     if peer_host in (None, *_ANY_HOST) or all(_host_of(url) not in _ANY_HOST for url in node.client_urls):

@@ -266,7 +266,7 @@ class PeerLinks:
         stream = first.get(plane) or second.get(plane)
         try:
             is_sent = stream is not None and stream.offer(encoded)
-        except (StreamEnded, Status):  # the stream's own task will notice too
+        except StreamEnded, Status:  # the stream's own task will notice too
             is_sent = False
         if is_sent:
             peer.traffic.sent_bytes += len(encoded)

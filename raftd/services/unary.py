@@ -10,7 +10,7 @@ import trio
 from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
 from raftd.node.node import Node
-from raftd.node.read import R, Read, run_read
+from raftd.node.read import Read, Replies, run_read
 from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
@@ -69,7 +69,7 @@ class Unary:
         await self.read_bare(replace(read, linearizable=False, min_applied_index=applied_index), deadline)
         return self._node.last_index - applied_index
 
-    async def read_bare(self, read: Read[R], deadline: float) -> R:
+    async def read_bare[R: (bytes, Replies, Serialized)](self, read: Read[R], deadline: float) -> R:
         """Execute a read and return its result without adding the header."""
         read.deadline = self._writes.deadline(deadline)
         return await run_read(self._node.read, read)

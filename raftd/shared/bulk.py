@@ -14,9 +14,8 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-_T = TypeVar("_T")
 RUN_ITEMS: Final = 8192
 """The items that are sorted in one call, which takes about 5 ms."""
 BLOCK_ITEMS: Final = 16
@@ -28,26 +27,26 @@ def give_way() -> None:
     """Let a thread that is waiting for the GIL have it. Entering an interpreted function is enough."""
 
 
-def in_batches(items: Iterable[_T], size: int) -> Iterator[list[_T]]:
+def in_batches[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     """Yield the items in lists. Other threads can run before each."""
     remaining = iter(items)
     while batch := list(islice(remaining, size)):
         yield batch
 
 
-def merge_sorted(items: Iterable[_T], key: Callable[[_T], Any], *, reverse: bool = False) -> Iterator[_T]:
+def merge_sorted[T](items: Iterable[T], key: Callable[[T], Any], *, reverse: bool = False) -> Iterator[T]:
     """Yield the items, or copies of them, in the order of `sorted`."""
     runs = [_stored(sorted(batch, key=key, reverse=reverse)) for batch in in_batches(items, RUN_ITEMS)]
     yield from heapq.merge(*runs, key=key, reverse=reverse)
 
 
-def backwards(items: Iterable[_T]) -> Iterator[_T]:
+def backwards[T](items: Iterable[T]) -> Iterator[T]:
     """Yield the items, or copies of them, from the last to the first."""
     for run in reversed([_stored(batch[::-1]) for batch in in_batches(items, RUN_ITEMS)]):
         yield from run
 
 
-def _stored(run: list[_T]) -> Iterator[_T]:
+def _stored[T](run: list[T]) -> Iterator[T]:
     """Return an iterator over a run, which is serialized meanwhile unless it is a short last one.
 
     As objects, a million rows would stall every full garbage collection. Their memory would also return to

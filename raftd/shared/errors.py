@@ -89,7 +89,7 @@ class Status(Exception):
         *,
         reason: Reason | None = None,
         details: Mapping[str, str] | None = None,
-        cause: "Status | None" = None,
+        cause: Status | None = None,
     ) -> None:
         if isinstance(outcome, str):
             outcome = OUTCOMES_BY_TEXT[outcome]
@@ -102,22 +102,22 @@ class Status(Exception):
         self.details: Mapping[str, str] = details or {}
         self.cause = cause
 
-    def with_outcome(self, outcome: Outcome | None) -> "Status":
+    def with_outcome(self, outcome: Outcome | None) -> Status:
         """Return the same failure with another outcome."""
         return type(self)(
             self.code, self.text, outcome, reason=self.reason, details=self.details, cause=self.cause
         )
 
-    def copy(self) -> "Status":
+    def copy(self) -> Status:
         """Return the same failure for another caller, since an exception carries its traceback."""
         return self.with_outcome(self.known_outcome)
 
-    def because(self, cause: "Status") -> "Status":
+    def because(self, cause: Status) -> Status:
         """Return this failure with the one that explains it, whose text is appended after a colon."""
         text, outcome = f"{self.text}: {cause.text}", self.known_outcome
         return Status(self.code, text, outcome, reason=self.reason, details=self.details, cause=cause.copy())
 
-    def at(self, address: str) -> "Status":
+    def at(self, address: str) -> Status:
         """Return this failure with the address of its server in front."""
         return Status(self.code, address).because(self)
 
@@ -217,7 +217,7 @@ class OwnError(Error):
 
     _reason: Reason | None = None
 
-    def __new__(cls, code: int, text: str, reason: Reason | None = None) -> "OwnError":
+    def __new__(cls, code: int, text: str, reason: Reason | None = None) -> OwnError:
         error = super().__new__(cls, code, text)
         error._reason = reason
         return error

@@ -53,7 +53,7 @@ class Lineage:
             return math.inf
         return next((fork.revision for fork in self.ancestors if fork.parent == other_id), 0)
 
-    def forked(self, new_id: int, revision: int) -> "Lineage":
+    def forked(self, new_id: int, revision: int) -> Lineage:
         """Return the lineage that continues from this one's `revision`."""
         return Lineage(new_id, _up_to(revision, [(self.id, revision), *self.ancestors]))
 
@@ -67,7 +67,7 @@ class Lineage:
         return table_pb2.TableHistory(ancestors=forks)
 
     @classmethod
-    def of_table(cls, update: table_pb2.TableUpdate) -> "Lineage":
+    def of_table(cls, update: table_pb2.TableUpdate) -> Lineage:
         """Return the lineage that the first update of a leader table shows."""
         return cls(
             update.cluster_id, tuple(Fork(fork.parent, fork.revision) for fork in update.history.ancestors)
@@ -79,7 +79,7 @@ def ancestors_in(record: bytes, revision: int) -> tuple[Fork, ...]:
     record. An empty or unreadable record gives none, which is safe: clients then resume nothing."""
     try:
         return _up_to(revision, msgpack.unpackb(record))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return ()
 
 

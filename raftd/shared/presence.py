@@ -8,6 +8,6 @@ def is_present(path: str | os.PathLike[str]) -> bool:
     returns False then, and since Python 3.14 so does `Path.exists`."""
     try:
         os.stat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True

@@ -77,7 +77,7 @@ class SnapshotFetcher:
         try:
             await self._fetch(self._leader)
             await self._stage()
-        except (StoreRefused, DiskFull, OSError):
+        except StoreRefused, DiskFull, OSError:
             # The log may need the space, and after a failed sync the file may not hold what it shows.
             self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
             await trio.to_thread.run_sync(discard_part, self._store.files)

@@ -111,7 +111,7 @@ def stage_snapshot(
 
 def _check_table(
     copy: Environment,
-    transaction: "lmdb.Transaction[bytes]",
+    transaction: lmdb.Transaction[bytes],
     table: str,
     expected: TableChecksum,
     checkpoint: Callable[[], None],

@@ -486,7 +486,7 @@ class Store:
 
     @contextmanager
     def _cursors(
-        self, transaction: "lmdb.Transaction[bytes]", table: str
+        self, transaction: lmdb.Transaction[bytes], table: str
     ) -> Iterator[tuple[lmdb.Cursor, lmdb.Cursor]]:
         """Return cursors on a counted table and on its blocks."""
         with (
@@ -508,7 +508,7 @@ class Store:
             self._load_blocks(transaction)
             self.change_buffer.load(transaction)
 
-    def _load_blocks(self, transaction: "lmdb.Transaction[bytes]") -> None:
+    def _load_blocks(self, transaction: lmdb.Transaction[bytes]) -> None:
         for table in self.data.blocks:
             rows = transaction.stat(self.data.handles[table])["entries"]
             with self._cursors(transaction, table) as cursors:

@@ -95,7 +95,7 @@ class Writer:
         self._log_progress.on_written(len(jobs))
 
 
-def _take(jobs: "queue.SimpleQueue[WriteJob | None]", taken: list[WriteJob], until: float | None) -> bool:
+def _take(jobs: queue.SimpleQueue[WriteJob | None], taken: list[WriteJob], until: float | None) -> bool:
     """Move a batch of queued jobs to `taken`, waiting for the first one no longer than `until`. Return False
     if the queue has been closed."""
     try:

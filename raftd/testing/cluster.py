@@ -51,7 +51,7 @@ class _Daemon(Daemon):
 class Member:
     """One node of a `Cluster`, with its `name` and its client address `endpoint`."""
 
-    def __init__(self, cluster: "Cluster", configuration: NodeConfiguration) -> None:
+    def __init__(self, cluster: Cluster, configuration: NodeConfiguration) -> None:
         self.name = configuration.name
         self.endpoint = configuration.client_urls[0].removeprefix("http://")
         """The client address, HOST:PORT."""
@@ -100,7 +100,7 @@ class Member:
     async def _make_daemon(self) -> None:
         self._daemon = _Daemon()
 
-    def wait_until_serving(self, others: Sequence["Member"] = ()) -> None:
+    def wait_until_serving(self, others: Sequence[Member] = ()) -> None:
         """Wait until the node serves. Raises the error that stopped it or one of the `others` first, or
         TimeoutError.
 
@@ -245,7 +245,7 @@ class Cluster:
                 await trio.sleep(config.TICK_MS / 1000)
         raise TimeoutError("no majority of the nodes is running")
 
-    def client(self, **options: Any) -> "Client":
+    def client(self, **options: Any) -> Client:
         """Return a new `clientctl.sync.Client`, which is closed with the cluster."""
         from clientctl.sync import Client  # not needed by tests that use another client
 

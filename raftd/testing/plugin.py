@@ -14,18 +14,18 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def etcd() -> "Iterator[Cluster]":
+def etcd() -> Iterator[Cluster]:
     """A fresh etcd v3 server at `etcd.endpoint`; `etcd.client()` returns a client."""
     yield from _running(1)
 
 
 @pytest.fixture
-def etcd_cluster() -> "Iterator[Cluster]":
+def etcd_cluster() -> Iterator[Cluster]:
     """A fresh three-node cluster. `etcd_cluster.leader.kill()` stops the leader."""
     yield from _running(3)
 
 
-def _running(size: int) -> "Iterator[Cluster]":
+def _running(size: int) -> Iterator[Cluster]:
     failure = partial(pytest.fail.Exception, pytrace=False)
     refuse_on_windows("raftd.testing", failure)
     refuse_without_lmdb("raftd.testing", failure)

@@ -77,7 +77,7 @@ class Watcher:
     is_active: bool = True
     is_quiet: bool = True
     """True if there has been no event since the last periodic progress notification."""
-    group: "Group[Watcher] | None" = None
+    group: Group[Watcher] | None = None
     was_synced: bool = False
     start_revision: int = 0
     """The revision at which the watch began. A client that has seen no event resumes from there."""
@@ -268,7 +268,7 @@ class Hub:
 
     # Events from the history
 
-    def next_catch_up(self) -> "CatchUp | None":
+    def next_catch_up(self) -> CatchUp | None:
         """Choose lagging watchers whose outbox has capacity, and the revisions to read for them."""
         chosen: list[Watcher] = []
         for watcher in self._isolated or self._lagging:
@@ -282,7 +282,7 @@ class Hub:
         first = min(watcher.next_revision for watcher in chosen)
         return CatchUp(first, self.revision, any(watcher.options.prev_kv for watcher in chosen), chosen)
 
-    def deliver_history(self, catch_up: "CatchUp", batch: EventBatch) -> Iterator[None]:
+    def deliver_history(self, catch_up: CatchUp, batch: EventBatch) -> Iterator[None]:
         """Deliver a batch from the history to the chosen watchers, and sync those that have caught up.
 
         A new watcher of a compacted revision is cancelled even if its events still exist; one that was synced
@@ -324,7 +324,7 @@ class Hub:
                 self._lagging[watcher] = None
         self._answer_progress_requests()
 
-    def on_catch_up_failed(self, catch_up: "CatchUp", reason: str) -> Watcher | None:
+    def on_catch_up_failed(self, catch_up: CatchUp, reason: str) -> Watcher | None:
         """Handle a failure to serve the chosen watchers. A single watcher is cancelled and returned. Several
         are served individually from now on, because only one of them may be the cause."""
         watchers = [watcher for watcher in catch_up.watchers if self._is_lagging(watcher)]

@@ -6,11 +6,9 @@ list and rebuilt periodically; ranges added since the last rebuild are scanned l
 """
 
 from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftd.shared.etcd.key_ranges import range_of
-
-T = TypeVar("T")
 
 KeyRange = tuple[bytes, bytes | None]
 
@@ -24,7 +22,7 @@ def key_range(key: bytes, range_end: bytes) -> KeyRange:
     return range_of(key or b"\x00", range_end)
 
 
-class Group(Generic[T]):
+class Group[T]:
     """The members of one range, in insertion order."""
 
     __slots__ = ("end", "members", "start")
@@ -38,7 +36,7 @@ class Group(Generic[T]):
         return self.start <= key and (self.end is None or key < self.end)
 
 
-class RangeIndex(Generic[T]):
+class RangeIndex[T]:
     """Invariant: every non-empty group is in `_groups`, and in exactly one of `_keys`, `_tree` and `_recent`.
     Emptied groups stay in the tree until it is rebuilt."""
 

@@ -50,7 +50,6 @@ async def _member_names(
 
 
 def _show(settings: Settings, reply: AlarmResponse, names: dict[int, str]) -> None:
-
     rows = [[f"{alarm.memberID:x}", _name(alarm)] for alarm in reply.alarms]
     headings = ["MEMBER", "ALARM"]
     if names:
@@ -73,5 +72,4 @@ def _line(alarm: AlarmMember, names: dict[int, str]) -> str:
 
 
 def _name(alarm: AlarmMember) -> str:
-
     return AlarmType.Name(alarm.alarm)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 lazy import trio
@@ -78,23 +78,23 @@ TO = click.option(
 )
 
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
-
 GROUP = subgroup(root, "backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore.")
 _PLACE = combined(click.argument("url"), S3_ENDPOINT)
 _DEFAULT = config.Policy()
 
 
-def _duration_option(
+def _duration_option[Function: Callable[..., Any]](
     flag: str, default_s: float, about: str, parse: Callable[[str], float]
-) -> Callable[[_Function], _Function]:
+) -> Callable[[Function], Function]:
     text = format_duration(default_s)
     name = f"{flag[2:].replace('-', '_')}_s"
     about = f"{about}; default {text}."
     return click.option(flag, name, default=text, metavar="DURATION", callback=_parsed(parse), help=about)
 
 
-def _count_option(flag: str, number: int, about: str) -> Callable[[_Function], _Function]:
+def _count_option[Function: Callable[..., Any]](
+    flag: str, number: int, about: str
+) -> Callable[[Function], Function]:
     about = f"{about}; default {number}."
     return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
 
@@ -192,7 +192,6 @@ def _run(
 
 
 async def _serve_metrics(address: str | None, status: Status) -> None:
-
     if address is None:
         await trio.sleep_forever()
     try:

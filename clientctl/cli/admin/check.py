@@ -138,7 +138,6 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
     workload = DATASCALE_LOADS[_LOADS[load]]
 
     async def check(client: Client) -> bool:
-
         networks = networks_of(settings.plaintext_networks)
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
         await keys.require_empty(settings)

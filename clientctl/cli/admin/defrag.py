@@ -27,7 +27,6 @@ def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
         raise click.UsageError("--data-dir is not supported: start the server, and defragment it then")
 
     async def ask(client: Client) -> Sequence[str]:
-
         failed = []
         for endpoint in await servers(client, settings, cluster=cluster):
             try:

@@ -113,7 +113,6 @@ def _deliver(
 def _next_commands(
     description: Description, ssh: SshCommand, directory: Path | None, *, has_users: bool
 ) -> Iterator[str]:
-
     flag = f" --dir {shlex.quote(str(directory))}" if directory else ""
     yield "\nThe cluster is ready. Check it with:"
     yield f"    clientctl doctor{flag}"

@@ -116,7 +116,6 @@ def _is_local(found: Survey) -> bool:
 
 
 def _survey_over_ssh(directory: Path) -> Survey:
-
     try:
         return examine(directory, survey_with_paths, say)
     except (CertificatesRefused, Refused, OSError, ValueError) as error:
@@ -124,7 +123,6 @@ def _survey_over_ssh(directory: Path) -> Survey:
 
 
 def _survey_directly(settings: Settings) -> Survey:
-
     # Without the user: signing in needs a quorum, or a long wait.
     found = with_client(settings._replace(user="", password=""), survey_with_paths)
     if not IS_WINDOWS:
@@ -146,7 +144,6 @@ def _own_revocation_lists(certificate: str) -> list[RevocationList]:
 
 
 def _own_certificate_warning(path: str) -> str:
-
     if not path:
         return ""
     own = parse_certificate(Path(path).read_bytes())

@@ -36,7 +36,6 @@ def _cancel(settings: Settings) -> int:
 
 
 def _call(settings: Settings, action: str, version: str) -> int:
-
     refuse_formats(settings, "table")
     request = DowngradeRequest(action=DowngradeRequest.DowngradeAction.Value(action), version=version)
     reply: DowngradeResponse = with_fast_start(

@@ -90,7 +90,6 @@ def _status(settings: Settings, cluster: bool) -> int:
     found = [(response.endpoint, response.status) for response in responses if response.status]
 
     def fields() -> bytes:
-
         return b"".join(status_lines(*one) for one in found)
 
     headings, rows = list(replies.STATUS_HEADINGS), [replies.status_row(*one) for one in found]
@@ -111,7 +110,6 @@ def _status(settings: Settings, cluster: bool) -> int:
 
 
 def _status_json(response: _Response) -> dict[str, Any]:
-
     shown = {"Endpoint": response.endpoint, "Status": replies.json_value(response.status)}
     if response.name:
         shown["Name"] = response.name
@@ -171,7 +169,6 @@ async def _active_alarms(client: ClusterCalls, endpoint: str) -> str:
 
 
 def _health_json(response: _Response) -> dict[str, Any]:
-
     shown = {
         "endpoint": response.endpoint,
         "health": not response.error,
@@ -197,7 +194,6 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     found = [(response.endpoint, response.hash) for response in responses if response.hash]
 
     def fields() -> bytes:
-
         return b"".join(hash_lines(*one) for one in found)
 
     write_rows(

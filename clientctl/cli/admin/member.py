@@ -244,7 +244,6 @@ def find_member(listed: MemberListResponse, member: str, *, is_id: bool = False,
 
 
 def _show(settings: Settings, reply: Any, *lines: str) -> None:
-
     write_reply(
         settings,
         reply,

@@ -17,7 +17,6 @@ lazy from raftd.shared.settings.configuration import url
 
 
 def _parse_members(_context: click.Context, _parameter: click.Parameter, text: str) -> dict[str, str]:
-
     declared: dict[str, str] = {}
     for part in text.split(","):
         name, _, address = part.strip().partition("=")

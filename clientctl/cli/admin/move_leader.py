@@ -32,7 +32,6 @@ def _move_leader(settings: Settings, member: str) -> int:
     refuse_formats(settings, "table")
 
     async def move(client: Client) -> tuple[str, str, MoveLeaderResponse]:
-
         listed = await client.member_list()
         target = find_member(listed, member, is_id=True).ID
         leader, endpoint = await _leader(client, listed)

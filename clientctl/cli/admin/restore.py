@@ -106,7 +106,6 @@ def _apply(run: Restore) -> None:
 def _source(
     file: Path | None, to: str | None, rev: int | None, timeline: int | None, *, undo: bool
 ) -> Source:
-
     if file and os.path.isdir(file):
         raise click.UsageError(
             f"{file} is a directory; if it has a backup, make a snapshot with `clientctl backup restore "

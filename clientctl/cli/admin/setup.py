@@ -181,7 +181,6 @@ def _cost_of_renewal(description: Description, days: float) -> str:
 
 
 def _holders(flags: dict[str, tuple[str, ...]]) -> list[Holder]:
-
     holders = []
     for role in (Role.NODE, Role.PROXY, Role.CLIENT, Role.ADMIN):
         for text in flags[role]:

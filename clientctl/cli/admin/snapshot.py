@@ -53,7 +53,6 @@ _FILE = click.argument("file", type=OutputPath())
 
 
 def _revision_bump(value: str) -> int:
-
     try:
         return revision_bump(value)
     except ValueError as error:
@@ -61,7 +60,6 @@ def _revision_bump(value: str) -> int:
 
 
 def _members(value: str) -> str:
-
     try:
         return ",".join(map("=".join, member_urls(value))) if value else ""
     except ValueError as error:
@@ -226,7 +224,6 @@ def _status(settings: Settings, file: Path) -> int:
     numbers = (found.hash, found.revision, found.keys, found.size_bytes)
 
     def fields() -> bytes:
-
         return as_lines(map(field, ("Hash", "Revision", "Keys", "Size"), numbers))
 
     write_rows(

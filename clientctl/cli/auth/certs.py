@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from datetime import datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 lazy import secrets
 
 import click
@@ -26,8 +26,6 @@ lazy from clientctl.tools.machines.describe.preparation import Change, MachineFo
 lazy from clientctl.tools.machines.system_python.host import Refused
 lazy from raftd.shared.tls.identity import Role
 
-_Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
-
 _PASSWORD_BYTES = 12
 _DAYS = click.option("--days", type=DAYS, help="Lifetime.  Default: that of `setup --lifetime`, or 30d.")
 
@@ -35,7 +33,7 @@ _DAYS = click.option("--days", type=DAYS, help="Lifetime.  Default: that of `set
 GROUP = subgroup(root, "certs", "Issue, renew and revoke the certificates of a cluster.")
 
 
-def _directory(function: _Decorated) -> _Decorated:
+def _directory[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     return click.option(
         "--dir",
         "directory",
@@ -47,7 +45,7 @@ def _directory(function: _Decorated) -> _Decorated:
     )(function)
 
 
-def _holders(function: _Decorated) -> _Decorated:
+def _holders[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     for flag, metavar, about in reversed(
         (
             (
@@ -288,7 +286,6 @@ def _print_folders(directory: Path, names: Iterable[str]) -> None:
 def _parse_holders(
     nodes: Iterable[str], proxies: Iterable[str], clients: Iterable[str], admins: Iterable[str]
 ) -> list[Holder]:
-
     holders = []
     for role, texts in (
         (Role.NODE, nodes),

@@ -152,7 +152,6 @@ class _Import:
             await for_each(self._batches(), operate_and_show, BULK_CALLS_MAX)
 
     def _batches(self) -> Iterator[Batch]:
-
         batch: list[Record] = []
         size_bytes = 0
         for key, packed in self._scratch.items():

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import trio
 
@@ -21,7 +21,6 @@ from clientctl.requests import compare, put_request, range_request, txn_request
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import Compare
 
-_Value = TypeVar("_Value")
 Batch = Sequence[Record]
 
 _SPLITTING_CODES: Final = (errors.INVALID_ARGUMENT, errors.PERMISSION_DENIED, errors.RESOURCE_EXHAUSTED)
@@ -128,7 +127,7 @@ class Loader:
             for half in _halves(due):
                 await self._write(half, await self._read(half), attempts_left - 1)
 
-    async def _call_for(self, batch: Batch, call: Callable[[], Awaitable[_Value]]) -> _Value | None:
+    async def _call_for[Value](self, batch: Batch, call: Callable[[], Awaitable[Value]]) -> Value | None:
         """Make a call about these records. Return None if it is refused, but may work for fewer."""
         try:
             return await self._call(call)
@@ -139,7 +138,7 @@ class Loader:
                 raise _refusal(batch[0], error.code, error.text) from None
             return None
 
-    async def _call(self, call: Callable[[], Awaitable[_Value]]) -> _Value:
+    async def _call[Value](self, call: Callable[[], Awaitable[Value]]) -> Value:
         """Once the cluster has answered, outlast a failover that takes longer than one call's timeout."""
         deadline = trio.current_time() + IMPORT_RETRY_S
         while True:

@@ -3,7 +3,7 @@
 import types
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -34,8 +34,6 @@ lazy from clientctl.client import Client
 lazy from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 lazy from raftd.shared.transport.client.connection import status_of_trailers
 
-_Reply = TypeVar("_Reply", bound=Message)
-_Item = TypeVar("_Item")
 _FINISHED: Final = object()
 
 
@@ -68,7 +66,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
         assert self.full is not None
         return self.full
 
-    async def for_each(self, read: Callable[[_Item], Awaitable[None]], items: Sequence[_Item]) -> None:
+    async def for_each[Item](self, read: Callable[[Item], Awaitable[None]], items: Sequence[Item]) -> None:
         """Call `read` with each item: in turn, but concurrently once there is trouble. It may be repeated."""
         left = list(items)
         while left and self.full is None:
@@ -134,8 +132,9 @@ class FastStartClient(ClusterCalls, StoreCalls):
             self.endpoints if len(self.endpoints) == 1 else await (await self.hand_over())._live_endpoints()
         )
 
-    async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
-
+    async def _write[Reply: Message](
+        self, kind: Kind, request: Message, reply: Reply, timeout: Duration | None
+    ) -> Reply:
         if (write := OneWrite(kind, request)).is_repeatable:
             try:
                 reply.ParseFromString(write.execute(self._connection(self.endpoints)))
@@ -144,22 +143,22 @@ class FastStartClient(ClusterCalls, StoreCalls):
                 self.session_in_doubt = write.session_in_doubt
         return await (await self.hand_over())._write(kind, request, reply, timeout)
 
-    async def _read(
+    async def _read[Reply: Message](
         self,
         request: RangeRequest | TxnRequest,
-        reply: _Reply,
+        reply: Reply,
         timeout: Duration | None,
         min_revision: int = 0,
-    ) -> _Reply:
+    ) -> Reply:
         with suppress(_Trouble):
             answer = self._try(self.endpoints, links.METHOD_OF[type(request)], request)
             if answer.header.revision >= min_revision:
-                return cast(_Reply, answer)
+                return cast(Reply, answer)
         return await (await self.hand_over())._read(request, reply, timeout, min_revision)
 
-    async def _ask(self, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
+    async def _ask[Reply: Message](self, request: Message, reply: Reply, timeout: Duration | None) -> Reply:
         with suppress(_Trouble):
-            return cast(_Reply, self._try(self.endpoints, links.METHOD_OF[type(request)], request))
+            return cast(Reply, self._try(self.endpoints, links.METHOD_OF[type(request)], request))
         return await (await self.hand_over())._ask(request, reply, timeout)
 
     def _table(self, endpoints: Sequence[str]) -> TableUpdate | None:
@@ -214,7 +213,6 @@ class FastStartClient(ClusterCalls, StoreCalls):
         return self._connections[key]
 
     def _sign_in(self, connection: BlockingConnection, password: str) -> str:
-
         method = DESCRIPTOR.services_by_name["Auth"].methods_by_name["Authenticate"]
         request = AuthenticateRequest(name=self._settings.user_name, password=password)
         return str(connection.call(method, request, {}).token)
@@ -226,11 +224,11 @@ def _metadata(endpoints: Sequence[str], request: Message) -> dict[str, str]:
 
 
 @types.coroutine
-def _suspend() -> Generator[None, None, None]:
+def _suspend() -> Generator[None]:
     yield
 
 
 @types.coroutine
-def resume(steps: Generator[Any, Any, _Item]) -> Generator[Any, Any, _Item]:
+def resume[Item](steps: Generator[Any, Any, Item]) -> Generator[Any, Any, Item]:
     """Await the rest of a coroutine that has handed over."""
     return (yield from steps)

@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -40,8 +40,6 @@ _STOP_SIGNALS: Final = (
 )
 _OTHER_SIGNALS: Final = () if IS_WINDOWS else (signal.SIGUSR1, signal.SIGUSR2)
 
-_Value = TypeVar("_Value")
-
 
 class Supervisor:
     """Call `run` within `supervise`. `stop_signal` is the last signal that has asked for a stop, or 0."""
@@ -63,7 +61,7 @@ class Supervisor:
         self._received: set[int] = set()
         self._changed = trio.Event()
 
-    async def supervise(self, operate: Callable[[], Awaitable[_Value]]) -> _Value | None:
+    async def supervise[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value | None:
         """Return the result of `operate`. After a stop signal, wait for its jobs however long they take, then
         cancel it and return None. If this call is cancelled or fails, the jobs are terminated."""
         # An ignored signal stays so, for the job too, as `nohup` expects.

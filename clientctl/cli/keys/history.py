@@ -54,7 +54,6 @@ def _history(
 
 
 def _show_history(settings: Settings, found: History, limit: int) -> None:
-
     newest_first = list(reversed(found.changes))[:limit]
     has_more = len(found.changes) > limit
     if settings.write_out == "json":

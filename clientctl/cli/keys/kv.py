@@ -113,7 +113,6 @@ _DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _RANGE_FLAG)
 def _put_request(
     key: bytes, value: bytes | None, prev_kv: bool, ignore_value: bool, ignore_lease: bool, lease: int
 ) -> PutRequest:
-
     if ignore_value and value is not None:
         raise click.UsageError("put needs no value when --ignore-value is set")
     if value is None and not ignore_value:
@@ -143,7 +142,6 @@ def _get_request(
     min_create_rev: int,
     max_create_rev: int,
 ) -> RangeRequest:
-
     check_range(range_end, prefix, from_key)
     if keys_only and count_only:
         raise click.UsageError("--keys-only and --count-only exclude each other")
@@ -175,7 +173,6 @@ def _del_request(
     prev_kv: bool,
     is_range: bool,
 ) -> DeleteRangeRequest:
-
     check_range(range_end, prefix, from_key)
     if range_end is not None and not (is_range or settings.as_etcdctl):
         raise click.UsageError(
@@ -219,7 +216,6 @@ def _put(
         raise click.UsageError("--ttl excludes --lease and --ignore-lease")
 
     async def put(client: FastStartClient) -> PutResponse:
-
         if ttl:
             request.lease = (await client.lease_grant(ttl)).ID
         try:
@@ -354,12 +350,10 @@ def _show_delete(settings: Settings, reply: DeleteRangeResponse) -> None:
 
 
 def _pairs(settings: Settings, pairs: Sequence[KeyValue]) -> bytes:
-
     rows = [replies.pair_row(pair, replies.show_as(hex=settings.hex)) for pair in pairs]
     return replies.table(replies.PAIR_HEADINGS, rows)
 
 
 def _header(header: ResponseHeader) -> bytes:
-
     row = [f"{header.cluster_id:x}", f"{header.member_id:x}", str(header.revision), str(header.raft_term)]
     return replies.table(("CLUSTER ID", "MEMBER ID", "REVISION", "RAFT TERM"), [row])

@@ -78,7 +78,6 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
 
 
 async def _renew_forever(settings: Settings, client: Client, lease: int) -> int:
-
     left_s = settings.timeout
     while True:
         requested_at = trio.current_time()
@@ -128,7 +127,6 @@ def _time_to_live_line(reply: LeaseTimeToLiveResponse, *, keys: bool) -> bytes:
 
 
 def _time_to_live_json(reply: LeaseTimeToLiveResponse) -> dict[str, Any]:
-
     keys = [replies.json_value(key) for key in reply.keys] or None
     return {"id": reply.ID, "ttl": reply.TTL, "granted-ttl": reply.grantedTTL, "keys": keys}
 

@@ -142,5 +142,4 @@ async def _announce_wait(settings: Settings, client: Client, name: bytes, what: 
 
 
 def _show(settings: Settings, reply: RangeResponse) -> None:
-
     write_reply(settings, reply, lambda: replies.simple_range(reply, replies.show_as(hex=settings.hex)))

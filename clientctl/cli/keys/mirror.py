@@ -148,7 +148,6 @@ def _check_no_loop(
 
 
 async def _report(mirror: Mirror) -> None:
-
     while True:
         await trio.sleep(MIRROR_REPORT_S)
         write(b"%d\n" % mirror.count)
@@ -161,7 +160,6 @@ def _resume_hint(mirror: Mirror) -> str:
 
 
 def _explained(error: InvalidRequest, mirror: Mirror) -> str:
-
     if errors.TOO_MANY_OPERATIONS.matches(error):
         return f"{error.text}: give a smaller --max-txn-ops"
     if not (isinstance(error, Compacted) or errors.COMPACTED.matches(error)):

@@ -75,7 +75,6 @@ def _txn(settings: Settings, interactive: bool) -> int:
 
 
 def _operation(settings: Settings, line: str) -> Operation:
-
     name, *arguments = split_words(line)
     command = TXN_LINES.get(name)
     if command is None:

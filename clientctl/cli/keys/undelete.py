@@ -49,7 +49,6 @@ class _Request:
     leased: bool
 
     def selection(self, past_revision: int, *, is_one_deletion: bool = False) -> Selection:
-
         scope = Scope.EXACT if self.exactly else Scope.DELETION if is_one_deletion else Scope.MISSING
         return Selection(*self.keys, past_revision, scope, self.leased)
 
@@ -67,7 +66,6 @@ class _Plan:
     past: _Past | None = None
 
     def parts(self, client: Client, settings: Settings) -> Parts:
-
         past = None if self.past is None else self.past.pairs()
         return Parts(client, self.selection, past=past, timeout=settings.timeout)
 

@@ -163,7 +163,6 @@ def _show(settings: Settings, response: WatchResponse) -> None:
 
 
 def _json(response: WatchResponse) -> bytes:
-
     events = []
     for event in response.events:
         kind = f'"type":{event.type},' if event.type else ""
@@ -177,7 +176,6 @@ def _json(response: WatchResponse) -> bytes:
 
 
 def _simple(settings: Settings, response: WatchResponse) -> bytes:
-
     show = replies.show_as(hex=settings.hex)
     lines = []
     for event in response.events:

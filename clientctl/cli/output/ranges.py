@@ -77,7 +77,6 @@ class _Fields(RangeOutput):
         self._more = False
 
     def page(self, page: RangeResponse) -> bytes:
-
         lines = [pair_lines(pair) for pair in page.kvs]
         self._more = page.more
         if self._count is None:
@@ -86,7 +85,6 @@ class _Fields(RangeOutput):
         return as_lines(lines)
 
     def end(self) -> bytes:
-
         return as_lines([field("More", self._more), field("Count", self._count or 0)])
 
 
@@ -99,14 +97,12 @@ class _Protobuf(RangeOutput):
         self._more = False
 
     def page(self, page: RangeResponse) -> bytes:
-
         self._more = page.more
         header = page.header if self._count is None else None
         self._count = page.count if self._count is None else self._count
         return RangeResponse(header=header, kvs=page.kvs).SerializeToString()
 
     def end(self) -> bytes:
-
         return RangeResponse(more=self._more, count=self._count or 0).SerializeToString()
 
 

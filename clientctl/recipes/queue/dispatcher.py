@@ -19,7 +19,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 from weakref import WeakValueDictionary
 
 import trio
@@ -43,8 +43,6 @@ from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 from raftd.shared.tasks.future import Future
-
-_Value = TypeVar("_Value")
 
 
 def now() -> datetime:
@@ -337,7 +335,7 @@ class JobDispatcher:
                 self._answer(waiter, self._timeout_of(waiter))
         return True
 
-    async def _outlast(self, operate: Callable[[], Awaitable[_Value]]) -> _Value:
+    async def _outlast[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
         value = await self._client.outages.outlast(operate, on_trouble=self._on_trouble)
         self._trouble = None
         return value

@@ -42,7 +42,7 @@ class Attempts(NamedTuple):
     revision: int = 0
 
     @classmethod
-    def of(cls, found: KeyValue) -> "Attempts":
+    def of(cls, found: KeyValue) -> Attempts:
         if fields := _RECORD.fullmatch(found.value):
             return cls(int(fields[1]), int(fields[2]), fields[3], found.mod_revision)
         return cls(revision=found.mod_revision)

@@ -60,7 +60,7 @@ class Timeline:
     def of_kind(self, *kinds: str) -> list[Entry]:
         return [entry for entry in self.entries if entry.kind in kinds]
 
-    def without(self, names: Collection[str]) -> "Timeline":
+    def without(self, names: Collection[str]) -> Timeline:
         if not names:
             return self
         return Timeline(self.id, (entry for entry in self.entries if entry.name not in names), self.marks)

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from struct import Struct
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -30,7 +30,6 @@ from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
-_Value = TypeVar("_Value")
 _ROWS_PER_PROGRESS: Final = 4096
 _ATTACHMENT: Final = Struct("qqq")
 """A key's lease, its TTL or 0, and when the key was written."""
@@ -240,13 +239,13 @@ class Replay:
             raise Damaged(entry.name, f"is damaged: {error}") from None
 
 
-def replayed(
+def replayed[Value](
     repository: Repository,
     timeline: Timeline,
     moment: Moment,
-    consume: Callable[[Replay], _Value],
+    consume: Callable[[Replay], Value],
     scratch: Path | None = None,
-) -> tuple[_Value, list[Damaged]]:
+) -> tuple[Value, list[Damaged]]:
     """Return what `consume` makes of a replay, and the damaged objects that others have stood in for. Each
     attempt excludes one more object."""
     bypassed: list[Damaged] = []

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import IO, Final, TypeVar
+from typing import IO, Final
 
 import msgspec
 
@@ -24,7 +24,6 @@ from clientctl.tools.backup.objects import DIGEST_DIGITS, MARKS, Check, Entry, M
 from clientctl.tools.backup.storage import Storage
 
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
-_Record = TypeVar("_Record", Segment, Check)
 
 Progress = Callable[[str, int, int], None]
 """Called with a step's label, the work done and the total. It may raise to abort."""
@@ -76,10 +75,12 @@ class Repository:
                 path.unlink()
             return self._put(entry, packed)
 
-    def get_record(self, entry: Entry, kind: type[_Record]) -> _Record:
+    def get_record[Record: (Segment, Check)](self, entry: Entry, kind: type[Record]) -> Record:
         return _decoded(entry, kind, partial(self._fetch, entry))
 
-    def get_records(self, entries: Sequence[Entry], kind: type[_Record]) -> Iterator[Callable[[], _Record]]:
+    def get_records[Record: (Segment, Check)](
+        self, entries: Sequence[Entry], kind: type[Record]
+    ) -> Iterator[Callable[[], Record]]:
         """Yield a function for each entry, which returns its record or raises as `get_record` does. The next
         objects are fetched meanwhile."""
         ahead, ahead_bytes = deque[tuple[Entry, Callable[[], bytes]]](), 0
@@ -161,7 +162,9 @@ def _started(fetch: Callable[[], bytes]) -> Callable[[], bytes]:
     return fetched.result
 
 
-def _decoded(entry: Entry, kind: type[_Record], fetch: Callable[[], bytes]) -> _Record:
+def _decoded[Record: (Segment, Check)](
+    entry: Entry, kind: type[Record], fetch: Callable[[], bytes]
+) -> Record:
     packed = fetch()
     try:
         return msgspec.msgpack.decode(gzip.decompress(packed), type=kind)

@@ -31,7 +31,7 @@ class Period:
     end: datetime
 
     @classmethod
-    def from_now(cls, days: float) -> "Period":
+    def from_now(cls, days: float) -> Period:
         """Return a period from now until `days` days from now. Raises CertificatesRefused."""
         if not 0 < days <= DAYS_MAX:
             raise CertificatesRefused(f"a lifetime of {days:g} days is refused; give 0 to {DAYS_MAX} days")
@@ -47,7 +47,7 @@ class Authority:
     key: ec.EllipticCurvePrivateKey
 
     @classmethod
-    def make(cls, name: str, period: Period) -> "Authority":
+    def make(cls, name: str, period: Period) -> Authority:
         """Create a self-signed authority."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _common_name(name)
@@ -94,7 +94,7 @@ class Authority:
         if this authority did not issue `old`, or has expired."""
         try:
             old.verify_directly_issued_by(self.certificate)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             raise CertificatesRefused("another authority issued it") from None
         period = self._within_lifetime(period)
         builder = x509.CertificateBuilder(

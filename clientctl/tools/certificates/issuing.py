@@ -421,7 +421,7 @@ class CertificateDirectory:
             raise CertificatesRefused(
                 f"{key_path} is missing; run this on the machine that keeps the authorities' keys"
             ) from None
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise CertificatesRefused(f"{key_path} or its certificate cannot be read") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise CertificatesRefused(f"{key_path} is not a key that this program made")
@@ -623,7 +623,7 @@ def _lists_all(path: Path, serials: Iterable[int]) -> bool:
     try:
         parts = pem_blocks(path.read_bytes(), REVOCATION_LIST)
         listed = {entry.serial_number for part in parts for entry in x509.load_pem_x509_crl(part)}
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return False
     return bool(parts) and listed.issuperset(serials)
 

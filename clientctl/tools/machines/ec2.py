@@ -70,7 +70,7 @@ class Arguments:
     auth: str
 
     @classmethod
-    def parse(cls, words: Sequence[str]) -> "Arguments":
+    def parse(cls, words: Sequence[str]) -> Arguments:
         parser = argparse.ArgumentParser("setup.sh", allow_abbrev=False)
         parser.add_argument("role", type=Role)
         for field in fields(cls)[1:]:
@@ -78,7 +78,7 @@ class Arguments:
         return cls(**vars(parser.parse_known_args(words)[0]))
 
     @classmethod
-    def of_user_data(cls, path: Path) -> "Arguments":
+    def of_user_data(cls, path: Path) -> Arguments:
         """Raises Refused or OSError."""
         command = (read_text(path) or "").replace("\\\n", "").partition("/deploy/ec2/setup.sh ")[2]
         if not command:

@@ -48,7 +48,7 @@ def evaluate_group(group: Group, state: ProposedState, revision: int, bugs: list
             counts.append(len(keys.changes))
             changes += keys.changes
             keys.end_command()
-    except (_Deferred, Status):
+    except _Deferred, Status:
         pass  # every replica evaluates the rest at apply time, and so records the same refusal
     except BUGS:
         bugs.append(traceback.format_exc())

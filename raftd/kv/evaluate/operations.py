@@ -55,7 +55,7 @@ class Operation:
     ignore_lease = False
     request: rpc_pb2.RangeRequest | None = None
     """All options of a RANGE. None for a get of the latest version of `key`."""
-    txn: "Txn | None" = None
+    txn: Txn | None = None
     """The nested transaction of a TXN."""
 
     def __init__(self, kind: int, key: bytes) -> None:

@@ -122,7 +122,7 @@ def parse_single_key_write(kind: int, request: bytes) -> Txn | None:
         else:
             return None
         fields.leave(0)
-    except (_Unusual, IndexError):
+    except _Unusual, IndexError:
         return None
     return write
 

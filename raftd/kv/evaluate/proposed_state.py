@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import chain, islice
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.version_rows import KeyRow, Version, version_of
@@ -32,7 +32,6 @@ Attempt = Callable[[int, Callable[[], None]], int | None]
 """Runs a read of the applied state, and returns how many rows it has touched. Returns None if it was ended
 because it exceeded the given number of rows, or had to wait for the disk."""
 
-_T = TypeVar("_T")
 _ABSENT: Final = Version()
 _revision_of: Final[Callable[[Change], int]] = attrgetter("revision")
 
@@ -158,9 +157,9 @@ class ProposedState:
             range_with(ranges, key) is not None for key in attached
         )
 
-    def _scan(self, work: Callable[[], _T]) -> _T | None:
+    def _scan[T](self, work: Callable[[], T]) -> T | None:
         """Return `work()`, or None if it would hold up the event loop."""
-        results: list[_T] = []
+        results: list[T] = []
         rows = self._attempt(SCAN_ROWS_MAX, lambda: results.append(work()))
         in_flight_rows = (len(self._indexed) + len(self._unindexed)) // CHANGES_PER_ROW
         self._read_bytes += SCANNED_ROW_BYTES * ((SCAN_ROWS_MAX if rows is None else rows) + in_flight_rows)

@@ -209,7 +209,7 @@ class View:
             raise COMPACTED.status()
         return revision
 
-    def through(self, wrap: Callable[[Reader], Reader]) -> "View":
+    def through(self, wrap: Callable[[Reader], Reader]) -> View:
         """Return the same view with its reader wrapped."""
         view = View(self.reader, self._state, self.counts, self._version_cache)
         view.reader = wrap(self.reader)

@@ -181,7 +181,7 @@ class _DeletedKeys:
         self._starts[first:last] = [start]
         self._ends[first:last] = [end]
 
-    def add_all(self, other: "_DeletedKeys") -> None:
+    def add_all(self, other: _DeletedKeys) -> None:
         for start, end in zip(other._starts, other._ends, strict=True):
             self.add(start, end)
 

@@ -135,7 +135,7 @@ class _Level:
         self._scan, self._node, self._depth, self._start, self._end = scan, node, depth, start, end
         self.rows = scan(*_bounds(node, depth, start, end))
 
-    def child(self, link: bytes, node: bytes) -> "_Level":
+    def child(self, link: bytes, node: bytes) -> _Level:
         start = _below(self._node, self._depth, self._start, link)
         end = _below(self._node, self._depth, self._end, link)
         return _Level(self._scan, node, self._depth + 1, start, end)

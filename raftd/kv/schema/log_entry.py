@@ -101,11 +101,11 @@ class Group(NamedTuple):
     requests: tuple[bytes, ...]
 
     @classmethod
-    def of(cls, session: int, first_outstanding: int, commands: Sequence[Command]) -> "Group":
+    def of(cls, session: int, first_outstanding: int, commands: Sequence[Command]) -> Group:
         kinds, sequences, requests, keys = zip(*commands, strict=True) if commands else [()] * 4
         return cls(session, first_outstanding, sequences, bytes(kinds), keys, requests)
 
-    def between(self, start: int, end: int) -> "Group":
+    def between(self, start: int, end: int) -> Group:
         """Return a slice of the commands."""
         return Group._make((*self[:2], *(column[start:end] for column in self[2:])))
 

@@ -88,7 +88,7 @@ class State:
         return self.has_links and not self.prunes_links
 
     @classmethod
-    def load(cls, reader: Reader) -> "State":
+    def load(cls, reader: Reader) -> State:
         row = reader.get(STATE, STATE_KEY)
         if row is None:
             return cls()

@@ -144,7 +144,7 @@ class KeyQueues:
     @asynccontextmanager
     async def watching(
         self, ranges: Sequence[tuple[bytes, bytes]], start_revision: int
-    ) -> "AsyncIterator[Events]":
+    ) -> AsyncIterator[Events]:
         """Watch ranges, given as (key, range_end), from within this process."""
         events = Events(self._publisher)
         try:

@@ -32,7 +32,7 @@ class BatchTicket(Ticket):
     """The ticket of a batch. Its operations have a `session`, and within that the ascending `numbers`."""
 
     def __init__(
-        self, meter: "StreamMeter", lane: Lane, session: int, numbers: Sequence[int], size_bytes: int
+        self, meter: StreamMeter, lane: Lane, session: int, numbers: Sequence[int], size_bytes: int
     ) -> None:
         super().__init__(meter.client, lane, len(numbers), size_bytes)
         self.meter = meter
@@ -64,7 +64,7 @@ class BatchTicket(Ticket):
 
 
 class ReadTicket(BatchTicket):
-    def __init__(self, meter: "StreamMeter", reads: Sequence[Read]) -> None:
+    def __init__(self, meter: StreamMeter, reads: Sequence[Read]) -> None:
         size_bytes = sum([len(read.request) for read in reads])
         super().__init__(meter, meter.admission.lanes.reads, _READS, [read.id for read in reads], size_bytes)
         self._reads = reads
@@ -80,7 +80,7 @@ class ReadTicket(BatchTicket):
 
 
 class CommandTicket(BatchTicket):
-    def __init__(self, meter: "StreamMeter", batch: Batch) -> None:
+    def __init__(self, meter: StreamMeter, batch: Batch) -> None:
         size_bytes = sum(map(len, batch.requests))
         super().__init__(meter, meter.admission.lanes.commands, batch.session, batch.sequences, size_bytes)
         self._batch = batch

@@ -48,12 +48,12 @@ class Ticket:
     """A call or a session stream's batch, from its arrival to its result: `count` requests of `size_bytes` in
     total, which wait in `default_lane` unless they are large."""
 
-    lane: "Lane | None" = None
+    lane: Lane | None = None
     """The lane that it has entered or waits for."""
     cost = 0
     is_queued = False
 
-    def __init__(self, client: Client, default_lane: "Lane | None", count: int, size_bytes: int) -> None:
+    def __init__(self, client: Client, default_lane: Lane | None, count: int, size_bytes: int) -> None:
         self.client = client
         self.default_lane = default_lane
         self.count = count
@@ -126,7 +126,7 @@ class Lanes:
         self.queued_bytes += change_bytes
         client.queued_bytes += change_bytes
 
-    def _lane_for(self, ticket: Ticket) -> "Lane | None":
+    def _lane_for(self, ticket: Ticket) -> Lane | None:
         client, is_large = ticket.client, ticket.size_bytes > ticket.count * SMALL_BYTES
         if (
             ticket.default_lane is None

@@ -30,7 +30,7 @@ RELIEVED_BYTES: Final = BUFFER_BYTES // 2
 class Holder(Account):
     """One connection's part of the account. It counts for `client`, the client of its last call."""
 
-    def __init__(self, unsent: "UnsentBytes", connection: Connection) -> None:
+    def __init__(self, unsent: UnsentBytes, connection: Connection) -> None:
         self.unsent = unsent
         self.connection = connection
         self.client: Client = NOBODY

@@ -1,7 +1,7 @@
 """Parses client requests, using a worker thread for large ones."""
 
 from collections.abc import Callable, Sequence
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 import trio
 from google.protobuf.message import DecodeError, Message
@@ -10,9 +10,6 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 
-_Request = TypeVar("_Request", bound=Message)
-_Checked = TypeVar("_Checked")
-_P = ParamSpec("_P")
 CHECKED_INLINE_BYTES_MAX: Final = 8 * 1024
 
 
@@ -22,16 +19,16 @@ def is_slow_to_check(request: bytes) -> bool:
     return len(request) > CHECKED_INLINE_BYTES_MAX
 
 
-async def off_trio_if_large(
-    requests: Sequence[bytes], check: Callable[_P, _Checked], *args: _P.args, **kwargs: _P.kwargs
-) -> _Checked:
+async def off_trio_if_large[**P, Checked](
+    requests: Sequence[bytes], check: Callable[P, Checked], *args: P.args, **kwargs: P.kwargs
+) -> Checked:
     """Return `check(*args, **kwargs)`, computed on a worker thread if any of `requests` is large."""
     if not any(map(is_slow_to_check, requests)):
         return check(*args, **kwargs)
     return await trio.to_thread.run_sync(lambda: check(*args, **kwargs))
 
 
-def parse(request_type: type[_Request], serialized: bytes) -> _Request:
+def parse[Request: Message](request_type: type[Request], serialized: bytes) -> Request:
     """Parse a serialized message. Raises Status if it is malformed."""
     request = request_type()
     try:

@@ -64,5 +64,5 @@ def send_at_once(stream: MessageStream, pacing: SendPacing, message: Serialized)
     also detects a disconnected client."""
     try:
         return stream.is_writable() and pacing.may_send_at_once() and stream.offer(message)
-    except (StreamEnded, Status):
+    except StreamEnded, Status:
         return False

@@ -9,7 +9,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import structlog
 import trio
@@ -63,8 +63,6 @@ objects."""
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
-_C = TypeVar("_C", bound=Configuration)
-
 
 class Daemon(ServiceManager):
     """The program's interface to its process: shutdown, reload and systemd."""
@@ -87,14 +85,14 @@ class Daemon(ServiceManager):
         """Cancels the program at the end of its grace period."""
 
 
-def run(
-    kind: type[_C],
+def run[C: Configuration](
+    kind: type[C],
     program: str,
     about: str,
-    main: Callable[[_C, Daemon], Awaitable[int]],
+    main: Callable[[C, Daemon], Awaitable[int]],
     *,
     exit_statuses: Mapping[type[Exception], int] | None = None,
-    file_problems: Callable[[_C], Iterable[str]] = lambda configuration: (),
+    file_problems: Callable[[C], Iterable[str]] = lambda configuration: (),
     arguments: Sequence[str] | None = None,
     environ: Mapping[str, str] = os.environ,
 ) -> int:

@@ -25,7 +25,7 @@ def writes_to_journal(stream: TextIO, environ: Mapping[str, str]) -> bool:
     JOURNAL_STREAM."""
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError):  # a stream without a file
+    except OSError, ValueError:  # a stream without a file
         return False
     return environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 

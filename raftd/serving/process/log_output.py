@@ -82,7 +82,7 @@ class LogOutput:
     def _try(self, write: Callable[[], None]) -> None:
         try:
             write()
-        except (OSError, ValueError):  # the reader is gone, the disk is full, or the stream is closed
+        except OSError, ValueError:  # the reader is gone, the disk is full, or the stream is closed
             self._drop()
             return
         with self._changed:
@@ -100,5 +100,5 @@ class LogOutput:
 def _may_block(stream: TextIO) -> bool:
     try:
         return not stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-    except (OSError, ValueError):  # a stream without a file
+    except OSError, ValueError:  # a stream without a file
         return False

@@ -92,7 +92,7 @@ class Monitoring:
     async def serve(
         self,
         addresses: Sequence[str],
-        guard: "Guard | None" = None,
+        guard: Guard | None = None,
         *,
         task_status: trio.TaskStatus[list[str]] = trio.TASK_STATUS_IGNORED,
     ) -> None:

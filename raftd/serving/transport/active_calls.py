@@ -18,7 +18,7 @@ class Calls:
     """The calls in flight. `guard` is the access control that admitted them, if any. `why_closed` returns
     the status with which they end when the port is closed."""
 
-    def __init__(self, guard: "Guard | None") -> None:
+    def __init__(self, guard: Guard | None) -> None:
         self.why_closed: Callable[[], Status] = STOPPING.status
         self._guard = guard
         self.in_flight: set[Call] = set()

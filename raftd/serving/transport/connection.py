@@ -52,7 +52,7 @@ class ServedCall(Call):
     """True if the request is not gRPC."""
 
     def __init__(
-        self, connection: "ServedConnection", route: Route, stream: Stream, metadata: Metadata
+        self, connection: ServedConnection, route: Route, stream: Stream, metadata: Metadata
     ) -> None:
         super().__init__(route.method, route.start, metadata, connection.peer)
         self.certificate = connection.certificate
@@ -77,7 +77,7 @@ class ServedConnection:
         connected: Socket,
         peer: str,
         certificate: bytes,
-        on_close: Callable[["ServedConnection"], None],
+        on_close: Callable[[ServedConnection], None],
     ) -> None:
         self.has_ended = trio.Event()
         self.port = port

@@ -42,5 +42,5 @@ def raise_soft_limit() -> None:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return
-        except (OSError, ValueError):
+        except OSError, ValueError:
             wanted //= 2  # macOS has a lower maximum than it reports

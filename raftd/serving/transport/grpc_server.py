@@ -72,7 +72,7 @@ async def serve(
     services: Sequence[Service],
     *,
     application: Application | None = None,
-    guard: "Guard | None" = None,
+    guard: Guard | None = None,
     grace_s: float = 1.0,
     log_failure: LogFailure = log_unexpected,
     admission: Admission | None = None,

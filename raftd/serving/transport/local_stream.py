@@ -34,7 +34,7 @@ class LocalStream(StreamMessages):
         self.carry(requests, detached_stream())
         self._call.carry(replies, detached_stream())
 
-    async def __aenter__(self) -> "LocalStream":
+    async def __aenter__(self) -> LocalStream:
         self._call.execute()
         return self
 
@@ -67,7 +67,7 @@ class _LocalCall(Call):
 class _Direction:
     """Carries messages from one end to the other; see `raftd.shared.transport.http2_stream.Carrier`."""
 
-    opposite: "_Direction"
+    opposite: _Direction
 
     def __init__(self, stream: LocalStream, sender: StreamMessages, receiver: StreamMessages) -> None:
         self._stream = stream

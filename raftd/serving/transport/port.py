@@ -28,7 +28,7 @@ class Port:
         self,
         services: Iterable[Service],
         application: Application | None,
-        guard: "Guard | None",
+        guard: Guard | None,
         log_failure: LogFailure,
         receive_bytes: int,
         traffic: Traffic,

@@ -53,7 +53,7 @@ class Service:
             for method in descriptor.methods
         }
 
-    def wrapped(self, wrap: Callable[[Method, Start], Start]) -> "Service":
+    def wrapped(self, wrap: Callable[[Method, Start], Start]) -> Service:
         """Return a copy in which each implementation is replaced by what `wrap` returns for it."""
         starts = {
             name: wrap(method, start)

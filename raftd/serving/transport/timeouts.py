@@ -16,7 +16,7 @@ class Timeouts:
     """One per Trio run; `get` returns it. Hardly any call times out, so setting and clearing a timeout only
     change a dictionary, which one task searches when the earliest of them would have been due."""
 
-    _current: Final[trio.lowlevel.RunVar["Timeouts | None"]] = trio.lowlevel.RunVar("Timeouts", None)
+    _current: Final[trio.lowlevel.RunVar[Timeouts | None]] = trio.lowlevel.RunVar("Timeouts", None)
 
     def __init__(self) -> None:
         self._calls: dict[Call, tuple[float, Callable[[], Status]]] = {}
@@ -24,7 +24,7 @@ class Timeouts:
         self._sleeping = trio.CancelScope()
 
     @classmethod
-    def get(cls) -> "Timeouts":
+    def get(cls) -> Timeouts:
         timeouts = cls._current.get()
         if timeouts is None:
             timeouts = cls()

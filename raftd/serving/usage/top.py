@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from raftd.serving.usage.client import CONNECTION, HOST, PROXY, Client, host_of
 from raftd.serving.usage.operations import prefix_of
@@ -16,7 +16,6 @@ from raftd.shared.pb.usage_pb2 import ClientUsage, PrefixUsage, TopResponse
 TOP_ROWS: Final = 20
 """The default number of rows for each measure."""
 
-_Row = TypeVar("_Row", ClientUsage, PrefixUsage)
 _CLIENT_MEASURES: Final = (
     *("calls_per_second", "received_bytes_per_second", "sent_bytes_per_second", "refusals_per_second"),
     *("in_flight", "streams", "watches", "connections"),
@@ -159,18 +158,20 @@ def _merge(
         prefixes[prefix] = _larger(total, own, _PREFIX_MEASURES)
 
 
-def _add(total: _Row, row: _Row, measures: Iterable[str]) -> None:
+def _add[Row: (ClientUsage, PrefixUsage)](total: Row, row: Row, measures: Iterable[str]) -> None:
     for field in measures:
         setattr(total, field, getattr(total, field) + getattr(row, field))
 
 
-def _larger(row: _Row, other: _Row | None, measures: Iterable[str]) -> _Row:
+def _larger[Row: (ClientUsage, PrefixUsage)](row: Row, other: Row | None, measures: Iterable[str]) -> Row:
     for field in measures:
         setattr(row, field, max(getattr(row, field), getattr(other, field, 0)))
     return row
 
 
-def _highest(candidates: Iterable[_Row], measures: Iterable[str], rows: int) -> list[_Row]:
+def _highest[Row: (ClientUsage, PrefixUsage)](
+    candidates: Iterable[Row], measures: Iterable[str], rows: int
+) -> list[Row]:
     listed = list(candidates)
     chosen: set[int] = set()
     for field in measures:

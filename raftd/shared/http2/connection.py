@@ -8,7 +8,7 @@ call.
 import math
 from collections.abc import Sequence
 from struct import Struct
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raftd.shared.errors import INTERNAL, RESOURCE_EXHAUSTED, Status
 from raftd.shared.http2 import frames
@@ -19,7 +19,6 @@ from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import NOTHING_READ, BadMessage, MessageReader, message_prefix
 from raftd.shared.http2.header_blocks import Block, BlockReader, KnownBlocks, Malformed
 
-T = TypeVar("T")
 _SETTING: Final = Struct(">HI")
 
 STREAM_WINDOW: Final = 1024 * 1024
@@ -58,7 +57,7 @@ class Failure(Exception):
         self.code, self.text = code, text
 
 
-class Connection(Generic[T]):
+class Connection[T]:
     """The common base of both sides. `receive` returns events, and `data_to_send` returns the output."""
 
     held_bytes_max = HELD_BYTES_MAX

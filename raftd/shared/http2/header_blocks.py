@@ -10,12 +10,11 @@ effect, so such blocks are cached too.
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     import hpack
 
-T = TypeVar("T")
 Headers = list[tuple[bytes, bytes]]
 
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
@@ -41,7 +40,7 @@ class Malformed(Exception):
     """The block cannot be decoded, which invalidates the connection's HPACK state."""
 
 
-class Block(Generic[T]):
+class Block[T]:
     """A decoded block: its parsed content, and the value of `grpc-timeout`, if any."""
 
     __slots__ = ("content", "timeout")
@@ -67,7 +66,7 @@ class _Known:
         self.adds_to_table = adds_to_table
 
 
-class KnownBlocks(Generic[T]):
+class KnownBlocks[T]:
     """The cache of decoded blocks. `parse` converts a block's headers to the content that is cached."""
 
     def __init__(self, parse: Callable[[Headers], T]) -> None:
@@ -121,7 +120,7 @@ class KnownBlocks(Generic[T]):
             self._known[block[:at] + block[at + 1 + (block[at] & 127) :]] = _Known(at, content, adds)
 
 
-class BlockReader(Generic[T]):
+class BlockReader[T]:
     """Decodes the blocks of one connection.
 
     Our settings ask for no dynamic table, but several clients acknowledge that and go on using the default

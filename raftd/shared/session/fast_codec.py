@@ -67,7 +67,7 @@ def has_leading_write(txn: bytes) -> bool:
             if tag != _COMPARE_TAG:
                 return tag == _SUCCESS_TAG and size > 0 and txn[at] in _WRITE_TAGS
             at += size
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         pass  # truncated; protobuf will reject it when the caller parses it
     return False
 
@@ -82,7 +82,7 @@ def revision_of(reply: bytes) -> int:
         if start < end and reply[start] == _REVISION_TAG[0]:
             return read_varint(reply, start + 1)[0]
         return rpc_pb2.CompactionResponse.FromString(reply[:end]).header.revision
-    except (DecodeError, IndexError, ValueError):
+    except DecodeError, IndexError, ValueError:
         return 0
 
 

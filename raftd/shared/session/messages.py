@@ -7,7 +7,7 @@ below; the receiver validates their meaning.
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from types import GenericAlias
-from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, get_type_hints
 
 import msgspec
 
@@ -21,10 +21,9 @@ from raftd.shared.session.fast_codec import headers_only
 from raftd.shared.session.kinds import Kind as Kind
 
 Number = Annotated[int, msgspec.Meta(ge=0)]
-_Row = TypeVar("_Row", bound=tuple[Any, ...])
 
 
-def named(kind: type[_Row], rows: Iterable[tuple[Any, ...]]) -> list[_Row]:
+def named[Row: tuple[Any, ...]](kind: type[Row], rows: Iterable[tuple[Any, ...]]) -> list[Row]:
     """Convert complete plain tuples to a NamedTuple type, twice as fast as calling its constructor."""
     return list(map(tuple.__new__, repeat(kind), rows))
 
@@ -53,7 +52,7 @@ class Batch(NamedTuple):
     remaining_ms: tuple[Number, ...]
 
     @classmethod
-    def of(cls, session: int, first_outstanding: int, commands: Sequence[Command]) -> "Batch":
+    def of(cls, session: int, first_outstanding: int, commands: Sequence[Command]) -> Batch:
         sequences, kinds, requests, remaining_ms = zip(*commands, strict=True) if commands else [()] * 4
         return cls(session, first_outstanding, sequences, bytes(kinds), requests, remaining_ms)
 
@@ -62,11 +61,11 @@ class Batch(NamedTuple):
         columns = zip(self.sequences, self.kinds, self.requests, self.remaining_ms, strict=True)
         return named(Command, columns)
 
-    def between(self, start: int, end: int) -> "Batch":
+    def between(self, start: int, end: int) -> Batch:
         """Return a batch with the commands at the indexes from `start` up to `end`."""
         return Batch._make((*self[:2], *(column[start:end] for column in self[2:])))
 
-    def in_parts(self, commands_max: int) -> Sequence["Batch"]:
+    def in_parts(self, commands_max: int) -> Sequence[Batch]:
         """Split into batches of at most `commands_max` commands. A batch that is small enough is returned as
         it is."""
         count = len(self.kinds)
@@ -235,7 +234,9 @@ def read_results_of(reply: Reply) -> list[ReadResult]:
     return _unpacked(ReadResult, _read_results, reply.read_results)
 
 
-def _unpacked(kind: type[_Row], decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes) -> list[_Row]:
+def _unpacked[Row: tuple[Any, ...]](
+    kind: type[Row], decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes
+) -> list[Row]:
     try:
         return named(kind, decoder.decode(packed)) if packed else []
     except msgspec.DecodeError:

@@ -522,7 +522,7 @@ class Pipeline:
                 return
             try:
                 self._stream.offer(request)
-            except (StreamEnded, Status):
+            except StreamEnded, Status:
                 return  # `_receive` gets the same error after the earlier replies
         self._start_batch_timer()
 

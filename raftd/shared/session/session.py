@@ -34,7 +34,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
@@ -48,15 +48,13 @@ from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.queues import CommandQueue
 from raftd.shared.tasks.future import result_of
 
-_Waiter = TypeVar("_Waiter")
-
 NewCommand = tuple[Kind, bytes, float, Callable[[Result], None]]
 """The arguments of `Session.begin`."""
 
 _EXPIRED: Final = int(Outcome.SESSION_EXPIRED)
 
 
-class Numbering(Generic[_Waiter]):
+class Numbering[Waiter]:
     """Assigns a session's sequence numbers 1, 2, 3…, and holds the waiter for each one's result.
 
     A number whose caller gave up counts as settled, although its command may still be in flight. This is safe
@@ -70,21 +68,21 @@ class Numbering(Generic[_Waiter]):
         `first_outstanding_rpc`."""
         self._next = 1
         # In ascending order of sequence number.
-        self._outstanding: dict[int, _Waiter] = {}
+        self._outstanding: dict[int, Waiter] = {}
 
     def __len__(self) -> int:
         """Return the window's size: the count of numbers from the lowest outstanding one to the last
         assigned."""
         return self._next - self.first_outstanding
 
-    def take(self, waiters: Sequence[_Waiter]) -> range:
+    def take(self, waiters: Sequence[Waiter]) -> range:
         """Assign a new number to each waiter. The numbers are outstanding until they are settled."""
         numbers = range(self._next, self._next + len(waiters))
         self._outstanding.update(zip(numbers, waiters, strict=True))
         self._next = numbers.stop
         return numbers
 
-    def settle(self, numbers: Iterable[int]) -> list[_Waiter]:
+    def settle(self, numbers: Iterable[int]) -> list[Waiter]:
         """Remove numbers whose results have arrived or whose callers have given up, and return their waiters.
 
         Each number must be settled only once.
@@ -97,13 +95,13 @@ class Numbering(Generic[_Waiter]):
 class _Command:
     """A command that has no result yet: in its session's queue, or with a `number` in a `registration`."""
 
-    registration: "_Registration | None" = None
+    registration: _Registration | None = None
     number = 0
     expired_sessions = 0
 
     def __init__(
         self,
-        session: "Session",
+        session: Session,
         kind: Kind,
         request: bytes,
         deadline: float,
@@ -123,7 +121,7 @@ class _Command:
 class _Registration:
     """A session that the server has registered, and its outstanding commands."""
 
-    def __init__(self, session: int, finish: Callable[["_Registration", Results], None]) -> None:
+    def __init__(self, session: int, finish: Callable[[_Registration, Results], None]) -> None:
         self.id = session
         self.numbering = Numbering[_Command]()
         self.finish = partial(finish, self)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Final, Self, TypeVar, cast
+from typing import Any, ClassVar, Final, Self, cast
 
 from raftd.shared.limits import BUMP_REVISION_AUTO, BUMP_REVISION_MAX
 from raftd.shared.settings.configuration_files import ConfigurationError
@@ -29,8 +29,6 @@ from raftd.shared.settings.sources import (
 from raftd.shared.settings.units import format_duration, parse_duration
 from raftd.shared.settings.unix_urls import socket_path
 
-_T = TypeVar("_T")
-_C = TypeVar("_C", bound="Configuration")
 _Fields = Mapping[str, "dataclasses.Field[Any]"]
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
@@ -47,20 +45,20 @@ class Answered(Exception):
 class Refused(ConfigurationError):
     """The problems of a configuration. `configuration` has the defaults in place of invalid values."""
 
-    def __init__(self, problems: Iterable[str], configuration: "Configuration") -> None:
+    def __init__(self, problems: Iterable[str], configuration: Configuration) -> None:
         super().__init__("\n".join(dict.fromkeys(problems)))
         self.configuration = configuration
 
 
-def option(
+def option[T](
     flag: str,
-    parse: Callable[[str], _T],
+    parse: Callable[[str], T],
     help: str,
     metavar: str = "",
     *,
     default: Any = dataclasses.MISSING,
     is_secret: bool = False,
-) -> _T:
+) -> T:
     """Return the dataclass field for an option: `name: str = option("name", text, "...", default="default")`.
 
     `flag`, without leading dashes ("data-dir"), is also the key in the file, and determines the environment
@@ -70,7 +68,7 @@ def option(
     """
     metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
     return cast(
-        _T,
+        T,
         field(
             default=default,
             repr=not is_secret,
@@ -139,7 +137,7 @@ def log_level(value: str) -> str:
     return choice(*LOG_LEVELS)(_ETCD_LEVELS.get(value.lower(), value))
 
 
-def listing(parse: Callable[[str], _T]) -> Callable[[str], tuple[_T, ...]]:
+def listing[T](parse: Callable[[str], T]) -> Callable[[str], tuple[T, ...]]:
     """Return a parser for comma-separated values. The file may also use an array."""
     return lambda value: tuple(parse(part.strip()) for part in text(value).split(","))
 
@@ -272,14 +270,14 @@ def problem_of(check: Callable[[], object]) -> Iterator[str]:
         yield str(error)
 
 
-def load(
-    kind: type[_C],
+def load[C: Configuration](
+    kind: type[C],
     program: str,
     version: str,
     about: str,
     arguments: Sequence[str],
     environ: Mapping[str, str],
-) -> _C:
+) -> C:
     """Load and validate the configuration. Raises `ConfigurationError` with all of its problems, or
     `Answered` for --help and --version."""
     fields = _fields_of(kind)
@@ -332,7 +330,7 @@ def listening_flag(configuration: Configuration, address: str) -> str | None:
     return None
 
 
-def grouped_options(kind: type[Configuration]) -> "dict[str, list[dataclasses.Field[Any]]]":
+def grouped_options(kind: type[Configuration]) -> dict[str, list[dataclasses.Field[Any]]]:
     """Return the options that the help lists, by heading."""
     fields = dict(_fields_of(kind))
     groups = {
@@ -341,7 +339,7 @@ def grouped_options(kind: type[Configuration]) -> "dict[str, list[dataclasses.Fi
     return groups | ({"Other flags": list(fields.values())} if fields else {})
 
 
-def _options_of(configuration: Configuration | type[Configuration]) -> "list[dataclasses.Field[Any]]":
+def _options_of(configuration: Configuration | type[Configuration]) -> list[dataclasses.Field[Any]]:
     return [declared for declared in dataclasses.fields(configuration) if "flag" in declared.metadata]
 
 
@@ -349,12 +347,12 @@ def _fields_of(configuration: Configuration | type[Configuration]) -> _Fields:
     return {declared.metadata["flag"]: declared for declared in _options_of(configuration)}
 
 
-def _as_option(declared: "dataclasses.Field[Any]") -> Option:
+def _as_option(declared: dataclasses.Field[Any]) -> Option:
     parse = declared.metadata["parse"]
     return Option(parse, is_boolean=parse is boolean)
 
 
-def _is_required(declared: "dataclasses.Field[Any]") -> bool:
+def _is_required(declared: dataclasses.Field[Any]) -> bool:
     return declared.default is dataclasses.MISSING
 
 
@@ -381,7 +379,7 @@ def _help(program: str, about: str, kind: type[Configuration]) -> str:
     return "\n\n".join([*parts, _wrapped(sources)])
 
 
-def _option_help(program: str, declared: "dataclasses.Field[Any]") -> str:
+def _option_help(program: str, declared: dataclasses.Field[Any]) -> str:
     about = declared.metadata
     usage = about["flag"] if about["parse"] is boolean else f"{about['flag']} {about['metavar']}"
     default = ""

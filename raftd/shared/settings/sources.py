@@ -100,7 +100,7 @@ class Given:
     name: str
     spell: Callable[[str], str] = lambda flag: f"--{flag}"
     file: Path | None = None
-    overrides: "Given | None" = None
+    overrides: Given | None = None
     """The same option in the file, if this is a flag or a variable."""
 
     @property

@@ -29,7 +29,7 @@ class AwakeClock:
     """One per Trio run; `get` returns it. It detects pauses while a `Timeout` or a block of `ticking` is
     active, and otherwise advances like Trio's clock."""
 
-    _current: Final[trio.lowlevel.RunVar["AwakeClock | None"]] = trio.lowlevel.RunVar("AwakeClock", None)
+    _current: Final[trio.lowlevel.RunVar[AwakeClock | None]] = trio.lowlevel.RunVar("AwakeClock", None)
 
     def __init__(self) -> None:
         self._paused_s = 0.0
@@ -39,7 +39,7 @@ class AwakeClock:
         self._timer = trio.CancelScope()
 
     @classmethod
-    def get(cls) -> "AwakeClock":
+    def get(cls) -> AwakeClock:
         clock = cls._current.get()
         if clock is None:
             cls._current.set(clock := cls())
@@ -56,13 +56,13 @@ class AwakeClock:
             self._watch(never)
             yield
 
-    def _watch(self, timeout: "Timeout") -> None:
+    def _watch(self, timeout: Timeout) -> None:
         self._timeouts[timeout] = None
         if self._tick_at == math.inf:
             spawn_supervised(self._run)
         self._tick_at = self._timer.deadline = min(self._tick_at, self._tick_for(timeout))
 
-    def _tick_for(self, timeout: "Timeout") -> float:
+    def _tick_for(self, timeout: Timeout) -> float:
         left_s = timeout.expires_at - self.now()
         return trio.current_time() + max(0.0, min(TICK_S, timeout.seconds / TICKS_PER_TIMEOUT, left_s))
 
@@ -97,7 +97,7 @@ class Timeout:
         """Never expire, unless restarted."""
         self._clock._timeouts.pop(self, None)
 
-    def __enter__(self) -> "Timeout":
+    def __enter__(self) -> Timeout:
         self.scope.__enter__()
         if self.seconds < math.inf:
             self.restart(self.seconds)

@@ -16,14 +16,13 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.tasks.priority import LoopPriority
 
-_T = TypeVar("_T")
 CallFromThread = Callable[[Callable[[], object]], None]
 
 TESTED_TRIO_VERSIONS: Final = ("0.30.0", "0.35.0")
@@ -110,7 +109,7 @@ class _PollingClock(trio.abc.Clock):
 
     current_time = staticmethod(time.perf_counter)
 
-    async def serve(self, main: Callable[[], Awaitable[_T]]) -> _T:
+    async def serve[T](self, main: Callable[[], Awaitable[T]]) -> T:
         """Run `main`, with the fast path if possible."""
         try:
             # Trio has no public way to ask whether it has work.
@@ -158,11 +157,11 @@ def untested_trio() -> str:
     return "" if trio.__version__ in TESTED_TRIO_VERSIONS else trio.__version__
 
 
-def run(main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
+def run[T](main: Callable[..., Awaitable[T]], *arguments: object) -> T:
     """Like `trio.run`."""
     loop_priority = LoopPriority()
 
-    async def with_priority() -> _T:
+    async def with_priority() -> T:
         _priority.set(loop_priority)
         return await main(*arguments)
 

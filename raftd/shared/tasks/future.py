@@ -2,15 +2,13 @@
 
 import math
 from collections.abc import Callable
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 import outcome
 import trio
 
-T = TypeVar("T")
 
-
-class Future(Generic[T]):
+class Future[T]:
     """The producer calls `set` once, and the consumer awaits `wait`."""
 
     __slots__ = ("_arrived", "value")
@@ -34,7 +32,7 @@ class Future(Generic[T]):
         return self.value
 
 
-async def result_of(begin: Callable[[Callable[[T], None]], Callable[[], None]]) -> T:
+async def result_of[T](begin: Callable[[Callable[[T], None]], Callable[[], None]]) -> T:
     """Start a callback-based operation, and wait for its result.
 
     `begin` receives the callback, and returns a function that withdraws the operation. That function is

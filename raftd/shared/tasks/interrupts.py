@@ -1,14 +1,12 @@
 """Keeps Ctrl-C in a client program from leaving a connection in an inconsistent state."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from trio.lowlevel import enable_ki_protection
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def uninterrupted(function: F) -> F:
+def uninterrupted[F: Callable[..., Any]](function: F) -> F:
     """Defer KeyboardInterrupt until this function has returned."""
     if hasattr(function, "__code__"):
         return enable_ki_protection(function)

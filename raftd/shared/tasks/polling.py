@@ -88,7 +88,7 @@ class Poller:
     """One per Trio run; `get` returns it. An exception in a callback is only reported, because the
     poller serves all connections."""
 
-    _current: Final[trio.lowlevel.RunVar["Poller | None"]] = trio.lowlevel.RunVar("Poller", None)
+    _current: Final[trio.lowlevel.RunVar[Poller | None]] = trio.lowlevel.RunVar("Poller", None)
 
     def __init__(self) -> None:
         self._readers: dict[int, Callable[[], None]] = {}
@@ -103,7 +103,7 @@ class Poller:
 
     @classmethod
     @uninterrupted
-    def get(cls) -> "Poller":
+    def get(cls) -> Poller:
         poller = cls._current.get()
         if poller is None:
             poller = cls()

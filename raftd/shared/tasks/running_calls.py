@@ -2,11 +2,8 @@
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import TypeVar
 
 import trio
-
-_Stream = TypeVar("_Stream")
 
 
 class RunningCalls:
@@ -25,7 +22,7 @@ class RunningCalls:
             self._waiters.unpark_all()
 
     @asynccontextmanager
-    async def counting(self, opened: AbstractAsyncContextManager[_Stream]) -> AsyncIterator[_Stream]:
+    async def counting[Stream](self, opened: AbstractAsyncContextManager[Stream]) -> AsyncIterator[Stream]:
         """Count a stream for as long as it is open."""
         with self:
             async with opened as stream:

@@ -2,15 +2,13 @@
 
 import heapq
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 SWEPT_PER_CANCELLATION: Final = 4
 """With this many, cancelled timers take about as much memory as the others, at most."""
 
-_Timer = TypeVar("_Timer", bound=tuple[Any, ...])
 
-
-class TimerHeap(Generic[_Timer]):
+class TimerHeap[Timer: tuple[Any, ...]]:
     """Timers are tuples that begin with their time. `is_active` tells whether one is still wanted; a
     cancelled one may still be returned, until it has been swept.
 
@@ -18,23 +16,23 @@ class TimerHeap(Generic[_Timer]):
     from one heap to a second one, and drops the cancelled among them.
     """
 
-    def __init__(self, is_active: Callable[[_Timer], bool], timers: Iterable[_Timer] = ()) -> None:
+    def __init__(self, is_active: Callable[[Timer], bool], timers: Iterable[Timer] = ()) -> None:
         self._is_active = is_active
         self._swept = list(timers)
         heapq.heapify(self._swept)
-        self._unswept: list[_Timer] = []
+        self._unswept: list[Timer] = []
 
     def __len__(self) -> int:
         return len(self._swept) + len(self._unswept)
 
-    def push(self, timer: _Timer) -> None:
+    def push(self, timer: Timer) -> None:
         heapq.heappush(self._swept, timer)
 
-    def peek(self) -> _Timer:
+    def peek(self) -> Timer:
         """Return the earliest timer. There must be one."""
         return self._earlier_heap()[0]
 
-    def pop(self) -> _Timer:
+    def pop(self) -> Timer:
         """Remove and return the earliest timer. There must be one."""
         return heapq.heappop(self._earlier_heap())
 
@@ -47,7 +45,7 @@ class TimerHeap(Generic[_Timer]):
             if self._is_active(timer):
                 self.push(timer)
 
-    def _earlier_heap(self) -> list[_Timer]:
+    def _earlier_heap(self) -> list[Timer]:
         if self._unswept and (not self._swept or self._unswept[0] < self._swept[0]):
             return self._unswept
         return self._swept

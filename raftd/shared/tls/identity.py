@@ -62,7 +62,7 @@ class Identity:
         return f"{SCHEME}://{quote(self.cluster, safe='')}/{self.role}/{quote(self.name, safe='')}"
 
     @classmethod
-    def parse(cls, uri: str) -> "Identity":
+    def parse(cls, uri: str) -> Identity:
         """Parse an identity URI. Raises ValueError with a readable message."""
         scheme, _, rest = uri.partition("://")
         parts = rest.split("/")
@@ -77,7 +77,7 @@ class Identity:
         return identity
 
     @classmethod
-    def of(cls, uris: Iterable[str]) -> "Identity":
+    def of(cls, uris: Iterable[str]) -> Identity:
         """Return the one identity among a certificate's URIs. Raises NoIdentity if there is none, and
         ValueError if there are several or it is malformed."""
         # Schemes are case-insensitive: an upper-case one must be an error, not a missing identity.

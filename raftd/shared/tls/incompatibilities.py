@@ -6,13 +6,11 @@ warning and not a refusal. docs/guides/migrate.md lists them.
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.x509.oid import ExtendedKeyUsageOID
-
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 _WITH_KEY_ID: Final = "reissue it with authorityKeyIdentifier=keyid"
 
@@ -59,7 +57,9 @@ def ambiguity_in(authorities: Sequence[x509.Certificate]) -> str:
     )
 
 
-def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+def _extension[Extension: x509.ExtensionType](
+    certificate: x509.Certificate, kind: type[Extension]
+) -> Extension | None:
     try:
         return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
@@ -69,6 +69,6 @@ def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extens
 def _is_self_signed(certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(certificate)
-    except (InvalidSignature, TypeError, ValueError):
+    except InvalidSignature, TypeError, ValueError:
         return False
     return True

@@ -81,7 +81,7 @@ class Revoked(NamedTuple):
     serials: frozenset[Serial] = frozenset()
     issued_s: int = 0
 
-    def joined(self, other: "Revoked") -> "Revoked":
+    def joined(self, other: Revoked) -> Revoked:
         return Revoked(self.serials | other.serials, max(self.issued_s, other.issued_s))
 
 
@@ -97,7 +97,7 @@ class Revocations:
     unlisted: int = 0
     """How many of `serials` the file no longer lists."""
 
-    def succeeding(self, former: "Revocations", *, may_shrink: bool) -> "Revocations":
+    def succeeding(self, former: Revocations, *, may_shrink: bool) -> Revocations:
         """Return these revocations with those of `former` whose authorities are still trusted. With
         `may_shrink`, a list that was issued later replaces the former one."""
         joined = {}
@@ -325,7 +325,7 @@ def _parsed(path: Path, part: str) -> Iterator[None]:
 def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key: bytes) -> None:
     try:
         private = serialization.load_pem_private_key(key, password=None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise CertificateRefused(f"{key_path} holds no unencrypted PEM key") from None
     form = (serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     if private.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):

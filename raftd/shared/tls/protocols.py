@@ -26,7 +26,7 @@ class Protocols(NamedTuple):
     newest: ssl.TLSVersion = TLS_1_3
     ciphers: tuple[str, ...] = ()
 
-    def usable_with(self, *, is_rsa_key: bool) -> "Protocols":
+    def usable_with(self, *, is_rsa_key: bool) -> Protocols:
         """Return these protocols, or TLS 1.3 alone if no allowed suite fits the server's key."""
         fits = not self.ciphers or any(("ECDSA" in cipher) != is_rsa_key for cipher in self.ciphers)
         return self if fits else self._replace(oldest=TLS_1_3, newest=TLS_1_3)

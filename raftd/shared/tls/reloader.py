@@ -75,7 +75,7 @@ class Certificates:
         objection: Callable[[Identity], str],
         *,
         needs_identity: bool = True,
-    ) -> "Certificates | None":
+    ) -> Certificates | None:
         """Load the certificates, or return None for plaintext if no files are given."""
         return None if files is None else cls(files, usages, objection, needs_identity=needs_identity)
 

@@ -55,7 +55,7 @@ class EndOfRequests(StreamEnded):
     """The end of one particular call's request stream. A handler may let it propagate to end that call
     normally."""
 
-    def __init__(self, call: "Call") -> None:
+    def __init__(self, call: Call) -> None:
         super().__init__()
         self.call = call
 

@@ -40,7 +40,7 @@ class Method:
     @classmethod
     def of(
         cls, descriptor: MethodDescriptor, *, raw: bool, waits: bool = False, is_finite: bool = False
-    ) -> "Method":
+    ) -> Method:
         """Build a method from its descriptor. With `raw`, requests and replies are serialized bytes instead
         of message objects."""
         request, reply = GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type)
@@ -60,7 +60,7 @@ class Method:
         )
 
     @classmethod
-    def unknown(cls, path: str) -> "Method":
+    def unknown(cls, path: str) -> Method:
         """Return a method known only by its path, which is called with serialized bytes."""
         return cls(
             path=path,
@@ -74,7 +74,7 @@ class Method:
         )
 
     @classmethod
-    def unary(cls, path: str) -> "Method":
+    def unary(cls, path: str) -> Method:
         """Like `unknown`, for one request and one reply."""
         return cls(
             path=path,

@@ -60,7 +60,7 @@ class ClientOptions(NamedTuple):
     logs_slow_dns: bool = False
     plaintext_networks: Networks = ()
     """A connection without TLS goes only to these, or to loopback, however its address was learned."""
-    tunnel: "Callable[[str, int], Awaitable[trio.SocketStream]] | None" = None
+    tunnel: Callable[[str, int], Awaitable[trio.SocketStream]] | None = None
     """Connects to a host and port from another machine, which also resolves the name. It raises OSError."""
 
 

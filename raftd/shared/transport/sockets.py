@@ -200,7 +200,7 @@ class Socket:
         try:
             info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
             in_flight, acknowledged_bytes, unsent_bytes = _TCP_INFO.unpack(info)
-        except (AttributeError, OSError, StructError):
+        except AttributeError, OSError, StructError:
             return 0, 0, 0  # not TCP, or not Linux
         return in_flight, acknowledged_bytes, unsent_bytes
 

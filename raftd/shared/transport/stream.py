@@ -5,11 +5,9 @@ The real implementations are a server's `Call` and a client's `DialedStream`; te
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Concatenate, Protocol, cast
 
 from raftd.shared.errors import Status
-
-_P = ParamSpec("_P")
 
 
 class StreamEnded(Exception):
@@ -99,22 +97,18 @@ class Serving(Protocol):
     _stream: ServedStream
 
 
-_S = TypeVar("_S", bound=Serving)
-_Done = TypeVar("_Done", bound=int | None)
-
-
-def ends_its_call(
-    method: Callable[Concatenate[_S, _P], _Done],
-) -> Callable[Concatenate[_S, _P], _Done]:
+def ends_its_call[Done: int | None, S: Serving, **P](
+    method: Callable[Concatenate[S, P], Done],
+) -> Callable[Concatenate[S, P], Done]:
     """Decorate a method that is called from tasks shared by many clients, so that an exception fails only
     this client's call. The method then returns False."""
 
     @wraps(method)
-    def guarded(serving: _S, /, *args: _P.args, **kwargs: _P.kwargs) -> _Done:
+    def guarded(serving: S, /, *args: P.args, **kwargs: P.kwargs) -> Done:
         try:
             return method(serving, *args, **kwargs)
         except Exception as error:
             serving._stream.fail(error)
-            return cast(_Done, False)
+            return cast(Done, False)
 
     return guarded

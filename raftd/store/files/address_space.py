@@ -21,6 +21,6 @@ def map_size_within(wanted_bytes: int, parts: int) -> int:
 def _is_free(size_bytes: int) -> bool:
     try:
         mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, prot=0).close()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True

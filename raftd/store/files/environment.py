@@ -86,7 +86,7 @@ def _write_in_place(descriptor: int) -> None:
             fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
 
 
-def _bytes_of(found: "_StatDict") -> int:
+def _bytes_of(found: _StatDict) -> int:
     """Return the size of a table's pages, given its statistics."""
     return (found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"]) * found["psize"]
 
@@ -94,7 +94,7 @@ def _bytes_of(found: "_StatDict") -> int:
 class _Timer:
     """Times a commit. A class rather than a generator, because it wraps every write."""
 
-    def __init__(self, environment: "Environment") -> None:
+    def __init__(self, environment: Environment) -> None:
         self._environment = environment
 
     def __enter__(self) -> None:
@@ -172,7 +172,7 @@ class Environment:
         """The same for the commit in progress, by its id. Readers may see it before `commit` returns."""
         self._switching = threading.Lock()
 
-    def begin_read(self) -> "tuple[lmdb.Transaction[bytes], Mapping[str, BufferedRows]]":
+    def begin_read(self) -> tuple[lmdb.Transaction[bytes], Mapping[str, BufferedRows]]:
         """Return a read transaction, and the buffered rows that belong to it."""
         with self._switching:
             transaction = self.lmdb.begin()
@@ -194,7 +194,7 @@ class Environment:
             cache = self._block_caches[table] = BlockCache(commit)
         return cache if cache.commit == commit else BlockCache(commit)
 
-    def open_tables(self, transaction: "lmdb.Transaction[bytes]") -> None:
+    def open_tables(self, transaction: lmdb.Transaction[bytes]) -> None:
         """Open all tables, creating missing ones. They persist if this write transaction is committed."""
         if transaction.stat()["entries"] and transaction.get(META.encode()) is None:
             if self._file_size.is_recorded:
@@ -209,7 +209,7 @@ class Environment:
             if table in COUNTED
         }
 
-    def nonempty_tables(self, transaction: "lmdb.Transaction[bytes]") -> list[str]:
+    def nonempty_tables(self, transaction: lmdb.Transaction[bytes]) -> list[str]:
         """Return the names of the tables that have rows."""
         return [table for table, handle in self.handles.items() if transaction.stat(handle)["entries"]]
 
@@ -232,13 +232,13 @@ class Environment:
         """Return the size of a table's pages, as the open write transaction sees it."""
         return _bytes_of(self.write_transaction().stat(self.handles[table]))
 
-    def put_meta(self, transaction: "lmdb.Transaction[bytes]", key: bytes, sealed: bytes) -> None:
+    def put_meta(self, transaction: lmdb.Transaction[bytes], key: bytes, sealed: bytes) -> None:
         transaction.put(key, sealed, db=self.handles[META])
 
-    def get_meta(self, transaction: "lmdb.Transaction[bytes]", key: bytes) -> bytes | None:
+    def get_meta(self, transaction: lmdb.Transaction[bytes], key: bytes) -> bytes | None:
         return transaction.get(key, db=self.handles[META])
 
-    def write_transaction(self) -> "lmdb.Transaction[bytes]":
+    def write_transaction(self) -> lmdb.Transaction[bytes]:
         """Return the open write transaction, or begin one, which then belongs to this thread."""
         if self._writing is None:
             self._writing = self.lmdb.begin(write=True)

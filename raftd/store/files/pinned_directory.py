@@ -37,7 +37,7 @@ class PinnedDirectory:
     def _is_at(self, path: Path) -> bool:
         try:
             return os.path.samestat(path.stat(), self._opened)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return False
         except OSError:
             return path == self._given  # a failing disk, which the next write fences

@@ -91,6 +91,6 @@ class StorageErrors:
         try:
             for environment in self._environments:
                 environment.check_durable()
-        except (lmdb.Error, OSError):
+        except lmdb.Error, OSError:
             return False
         return True

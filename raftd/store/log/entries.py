@@ -51,7 +51,7 @@ def read_position(sealed: bytes | None) -> LogPosition:
     return LogPosition(*unseal(POSITION_KEY, sealed, 5))
 
 
-def append_entries(changes: "Changes", position: LogPosition, entries: Sequence[Entry]) -> None:
+def append_entries(changes: Changes, position: LogPosition, entries: Sequence[Entry]) -> None:
     """Replace the log from `entries[0].index` on. Updates `position`, which the caller stores."""
     first = entries[0].index
     assert position.base_index < first <= position.last_index + 1, (position, first)
@@ -64,7 +64,7 @@ def append_entries(changes: "Changes", position: LogPosition, entries: Sequence[
         position.last_index, position.last_crc = entry.index, crc
 
 
-def trim_entries(changes: "Changes", position: LogPosition, last: int) -> None:
+def trim_entries(changes: Changes, position: LogPosition, last: int) -> None:
     """Delete the oldest entries, up to `last`; updates `position`, which the caller stores."""
     first = position.base_index + 1
     assert first <= last <= position.last_index, (position, last)
@@ -76,7 +76,7 @@ def trim_entries(changes: "Changes", position: LogPosition, last: int) -> None:
     position.base_index, position.base_term, position.base_crc = last, newest.term, crc
 
 
-def reset_to_snapshot(changes: "Changes", position: LogPosition, index: int, term: int) -> bool:
+def reset_to_snapshot(changes: Changes, position: LogPosition, index: int, term: int) -> bool:
     """Align the log with a snapshot that ends at this entry. A log that contains the entry is kept; any other
     is cleared and continues after it. Return True if it was cleared. Updates `position`, which the caller
     stores."""
@@ -91,7 +91,7 @@ def reset_to_snapshot(changes: "Changes", position: LogPosition, index: int, ter
     return True
 
 
-def _truncate(changes: "Changes", position: LogPosition, first: int) -> None:
+def _truncate(changes: Changes, position: LogPosition, first: int) -> None:
     for index in range(first, position.last_index + 1):
         if not changes.delete(LOG, log_key(index)):
             raise CorruptRecord(LOG, index, "it is missing")
@@ -104,7 +104,7 @@ def _truncate(changes: "Changes", position: LogPosition, first: int) -> None:
     )
 
 
-def read_entries(reader: "ReadTransaction", position: LogPosition, first: int) -> Iterator[tuple[Entry, int]]:
+def read_entries(reader: ReadTransaction, position: LogPosition, first: int) -> Iterator[tuple[Entry, int]]:
     """Yield each entry from `first` on with its CRC, verified against the chain. Raises `CorruptRecord` at
     the first entry that is corrupt, missing or beyond the recorded end."""
     assert position.base_index < first <= position.last_index + 1, (position, first)
@@ -140,7 +140,7 @@ class Trimmed(Exception):
 
 
 def load_entries(
-    reader: "ReadTransaction", position: LogPosition, first_index: int, max_bytes: int
+    reader: ReadTransaction, position: LogPosition, first_index: int, max_bytes: int
 ) -> tuple[int, list[Entry]]:
     """Return the term of the entry before `first_index`, and entries from `first_index` on: as many as fit
     into `max_bytes`, but at least one if any exists. Raises `Trimmed`."""

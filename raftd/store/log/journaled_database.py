@@ -32,7 +32,7 @@ enough never to overflow."""
 class Changes:
     """An open write transaction that records the changes made through it."""
 
-    def __init__(self, environment: Environment, transaction: "lmdb.Transaction[bytes]") -> None:
+    def __init__(self, environment: Environment, transaction: lmdb.Transaction[bytes]) -> None:
         self.made: list[tuple[str, bytes, bytes | None]] = []
         """Table, key, and the record or None for a deletion."""
         self.size_bytes = 0
@@ -74,7 +74,7 @@ class Writing(Changes):
     def __init__(
         self,
         environment: Environment,
-        transaction: "lmdb.Transaction[bytes]",
+        transaction: lmdb.Transaction[bytes],
         end: Callable[[Changes], None],
         abort: Callable[[], None],
     ) -> None:
@@ -204,7 +204,7 @@ class JournaledEnvironment:
         self._environment.close()
         self._journal.close()
 
-    def _write_transaction(self) -> "lmdb.Transaction[bytes]":
+    def _write_transaction(self) -> lmdb.Transaction[bytes]:
         if self.commit_due is None:
             self.commit_due = time.monotonic() + JOURNAL_COMMIT_DELAY_S
         return self._environment.write_transaction()

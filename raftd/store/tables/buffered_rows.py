@@ -47,7 +47,7 @@ class BufferedRows:
         self._growths = [0]
         """For each bucket, the rows that it creates minus those that it deletes."""
 
-    def copy(self) -> "BufferedRows":
+    def copy(self) -> BufferedRows:
         rows = BufferedRows()
         rows.count = self.count
         rows._starts, rows._buckets, rows._growths = self._starts[:], self._buckets[:], self._growths[:]

@@ -140,7 +140,7 @@ class ChangeBuffer:
         finally:
             self._suspensions -= 1
 
-    def load(self, transaction: "lmdb.Transaction[bytes]") -> Mapping[str, BufferedRows]:
+    def load(self, transaction: lmdb.Transaction[bytes]) -> Mapping[str, BufferedRows]:
         """Return to the buffer of the last flush, and return its rows. Raises CorruptRecord."""
         self._tables = {}
         with transaction.cursor(self._environment.handles[CHANGE_BUFFER]) as cursor:
@@ -203,7 +203,7 @@ class ChangeBuffer:
         if rows.inserted or rows.changed:
             self._write_in_place(buffer.table, rows, pause)
 
-    def _are_scattered(self, cursor: "lmdb.Cursor", rows: Sequence[tuple[bytes, Any]]) -> bool:
+    def _are_scattered(self, cursor: lmdb.Cursor, rows: Sequence[tuple[bytes, Any]]) -> bool:
         """True if sorted rows lie far apart in the table, to judge by a sample from their middle."""
         first = max(0, len(rows) - _SAMPLED_KEYS) // 2
         keys, _ = columns(rows[first : first + _SAMPLED_KEYS])
@@ -239,7 +239,7 @@ def _runs_to_sample(rows: Mapping[bytes, Any]) -> Iterator[list[tuple[bytes, Any
 
 
 def _buffer_small_rows(
-    buffer: _TableBuffer, cursor: "lmdb.Cursor", rows: Sequence[tuple[bytes, Any]], source: ImmutableMemtable
+    buffer: _TableBuffer, cursor: lmdb.Cursor, rows: Sequence[tuple[bytes, Any]], source: ImmutableMemtable
 ) -> list[tuple[bytes, Any]]:
     """Buffer rows of `source`. Return those that would take much memory, or keep much space from being
     freed."""

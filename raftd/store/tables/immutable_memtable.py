@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, pairwise, repeat
 from math import isqrt
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from raftd.shared.bulk import in_batches
 from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL, SORT_CHUNK_KEYS
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     import lmdb
 
 
-_T = TypeVar("_T")
 _key_of: Final[Callable[[tuple[bytes, Any]], bytes]] = itemgetter(0)
 _NOT_READ: Final = -1
 """A placeholder for a CRC that has not been read yet."""
@@ -50,7 +49,7 @@ class ImmutableMemtable:
         self.inserted, self.changed, self.crcs = {}, {}, {}
 
     def write(
-        self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None, pause: Callable[[], None]
+        self, cursor: lmdb.Cursor, checksum: TableChecksum, blocks: Blocks | None, pause: Callable[[], None]
     ) -> None:
         """Write all rows through a cursor on the table. Update the table's checksum and, for a counted table,
         its blocks. `pause` is called before each chunk of rows."""
@@ -92,7 +91,7 @@ class ImmutableMemtable:
         return len(self.changed) <= CACHED_BATCH_ROWS_MAX
 
     def _insert(
-        self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None, pause: Callable[[], None]
+        self, cursor: lmdb.Cursor, checksum: TableChecksum, blocks: Blocks | None, pause: Callable[[], None]
     ) -> None:
         if not self.inserted:
             return
@@ -111,7 +110,7 @@ class ImmutableMemtable:
         checksum.keys += len(rows)
 
     def _crcs_before(
-        self, cursor: "lmdb.Cursor", checksum: TableChecksum, keys: Sequence[bytes]
+        self, cursor: lmdb.Cursor, checksum: TableChecksum, keys: Sequence[bytes]
     ) -> list[int | None]:
         """Return the CRCs of the stored records of these keys, with None for a missing one."""
         crcs = list(map(self.crcs.get, keys, map(checksum.crcs.get, keys, repeat(_NOT_READ))))
@@ -135,9 +134,7 @@ class ImmutableMemtable:
             self.large += [key for key, record in rows if len(record) > MAX_CACHED_RECORD_BYTES]
         return zip(keys, records, strict=True)
 
-    def _delete(
-        self, cursor: "lmdb.Cursor", checksum: TableChecksum, keys: Sequence[bytes]
-    ) -> Sequence[bytes]:
+    def _delete(self, cursor: lmdb.Cursor, checksum: TableChecksum, keys: Sequence[bytes]) -> Sequence[bytes]:
         """Delete rows, and return the keys of those that existed. Some rows were created and deleted since
         the last flush."""
         if not checksum.crcs.keys().isdisjoint(keys):
@@ -154,7 +151,7 @@ TableChanges = Mapping[str, ImmutableMemtable]
 """Immutable memtables by table name."""
 
 
-def in_order(rows: Iterable[tuple[bytes, _T]]) -> Iterator[tuple[bytes, _T]]:
+def in_order[T](rows: Iterable[tuple[bytes, T]]) -> Iterator[tuple[bytes, T]]:
     """Sort rows by key, in steps that hold the GIL only briefly. The keys must be distinct."""
     unsorted = iter(rows)
     parts = list(iter(lambda: untracked(sorted(islice(unsorted, SORT_CHUNK_KEYS), key=_key_of)), []))
@@ -170,9 +167,9 @@ def in_order(rows: Iterable[tuple[bytes, _T]]) -> Iterator[tuple[bytes, _T]]:
     return _merge_parts(parts, zip(*cuts, strict=True))
 
 
-def _merge_parts(
-    parts: Sequence[Sequence[tuple[bytes, _T]]], cuts: Iterable[Sequence[tuple[int, int]]]
-) -> Iterator[tuple[bytes, _T]]:
+def _merge_parts[T](
+    parts: Sequence[Sequence[tuple[bytes, T]]], cuts: Iterable[Sequence[tuple[int, int]]]
+) -> Iterator[tuple[bytes, T]]:
     """Merge sorted parts, given each part's slice between every two adjacent split points."""
     for pieces in cuts:
         # Each piece is already sorted, which `sorted` exploits.
@@ -182,7 +179,7 @@ def _merge_parts(
         )
 
 
-def _chunks(items: Iterable[_T], pause: Callable[[], None]) -> Iterator[list[_T]]:
+def _chunks[T](items: Iterable[T], pause: Callable[[], None]) -> Iterator[list[T]]:
     """Yield the items in chunks, so that no call holds the GIL for long."""
     for chunk in in_batches(items, ROWS_PER_CALL):
         pause()

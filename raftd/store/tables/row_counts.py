@@ -36,7 +36,7 @@ class Blocks:
         self._changed: set[bytes] = set()
 
     @classmethod
-    def load(cls, table: str, rows: "lmdb.Cursor", blocks: "lmdb.Cursor", total: int) -> "Blocks":
+    def load(cls, table: str, rows: lmdb.Cursor, blocks: lmdb.Cursor, total: int) -> Blocks:
         """Load the blocks. If they do not add up to `total`, an earlier release wrote the rows, so recount
         them."""
         found = [(bytes(key), bytes(record)) for key, record in blocks]
@@ -49,7 +49,7 @@ class Blocks:
         return cls.counted(rows)
 
     @classmethod
-    def counted(cls, rows: "lmdb.Cursor") -> "Blocks":
+    def counted(cls, rows: lmdb.Cursor) -> Blocks:
         blocks = cls({FIRST: 0})
         blocks._changed.add(FIRST)
         blocks._counts[FIRST] = sum(1 for _ in rows.iternext(values=False)) if rows.first() else 0
@@ -70,7 +70,7 @@ class Blocks:
         self._counts[start] += change * len(keys)
         self._changed.add(start)
 
-    def write(self, rows: "lmdb.Cursor", blocks: "lmdb.Cursor") -> None:
+    def write(self, rows: lmdb.Cursor, blocks: lmdb.Cursor) -> None:
         """Write the changed blocks, in the same transaction as the rows."""
         for start in list(self._changed):
             if self._counts[start] > MAX_ROWS_PER_BLOCK:
@@ -87,7 +87,7 @@ class Blocks:
             if start not in self._counts and blocks.set_key(start):
                 blocks.delete()
 
-    def _split(self, rows: "lmdb.Cursor", start: bytes) -> None:
+    def _split(self, rows: lmdb.Cursor, start: bytes) -> None:
         """Split an oversized block into blocks of half the maximum size."""
         size = ROWS_PER_SPLIT_BLOCK
         while self._counts[start] > MAX_ROWS_PER_BLOCK:
@@ -101,7 +101,7 @@ class Blocks:
 
 
 def count_between(
-    rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end: bytes | None, charge: Callable[[int], None]
+    rows: lmdb.Cursor, blocks: lmdb.Cursor, start: bytes, end: bytes | None, charge: Callable[[int], None]
 ) -> int:
     """Return the number of rows with start ≤ key < end (None: unbounded). Only the partial blocks at both
     ends are counted row by row. `charge` is told of the work as it proceeds, and may raise."""
@@ -121,7 +121,7 @@ def count_between(
     return sum(counts) + count_by_one(rows, start, keys[0], charge)
 
 
-def bounds_around(blocks: "lmdb.Cursor", key: bytes) -> tuple[bytes, bytes | None] | None:
+def bounds_around(blocks: lmdb.Cursor, key: bytes) -> tuple[bytes, bytes | None] | None:
     """Return the first key of the block that contains `key`, and that of the next block, if any. Return None
     if the table was written by an earlier release and has no blocks yet."""
     if not blocks.set_range(max(key, FIRST)):
@@ -132,7 +132,7 @@ def bounds_around(blocks: "lmdb.Cursor", key: bytes) -> tuple[bytes, bytes | Non
     return bytes(blocks.key()) if blocks.prev() else FIRST, found
 
 
-def starts_between(blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> list[bytes]:
+def starts_between(blocks: lmdb.Cursor, start: bytes, end: bytes | None) -> list[bytes]:
     """Return the first keys of blocks, for start < key < end."""
     if not blocks.set_range(start + b"\0"):
         return []
@@ -140,7 +140,7 @@ def starts_between(blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> li
     return list(keys if end is None else takewhile(end.__gt__, keys))
 
 
-def count_by_one(rows: "lmdb.Cursor", start: bytes, end: bytes | None, charge: Callable[[int], None]) -> int:
+def count_by_one(rows: lmdb.Cursor, start: bytes, end: bytes | None, charge: Callable[[int], None]) -> int:
     """Count the rows with start ≤ key < end by walking them."""
     if not (rows.set_range(start) if start else rows.first()):
         return 0

@@ -6,14 +6,13 @@ LMDB has no checksums. The CRC is verified on every read, so a flipped bit is re
 import struct
 from collections.abc import Sequence
 from operator import add, itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import google_crc32c
 
 from raftd.shared.encoding.msgpack_packer import packer, unpack
 from raftd.store.errors import CorruptRecord
 
-_T = TypeVar("_T")
 MAX_UNPACK_BYTES: Final = 1 << 20
 """Unpacking more in one call would hold the GIL for too long."""
 _CRC: Final = struct.Struct(">I")
@@ -69,7 +68,7 @@ def _checked_crcs(
     return crcs
 
 
-def columns(rows: Sequence[tuple[bytes, _T]]) -> tuple[Sequence[bytes], Sequence[_T]]:
+def columns[T](rows: Sequence[tuple[bytes, T]]) -> tuple[Sequence[bytes], Sequence[T]]:
     """Split rows into a sequence of keys and a sequence of records or values."""
     if not rows:
         return (), ()

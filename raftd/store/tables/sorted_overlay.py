@@ -36,7 +36,7 @@ class Overlay:
         self._missing_in_lmdb: list[bytes] = []
         self._deleted: list[bytes] = []
 
-    def copied(self) -> "Overlay":
+    def copied(self) -> Overlay:
         """Return an overlay of the same rows, without readers."""
         overlay = copy(self)
         overlay.readers, overlay.rows = 0, self.rows.copy()

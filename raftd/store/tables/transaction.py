@@ -233,7 +233,7 @@ class ReadTransaction(FlushedTables):
         self.lmdb.abort()
 
 
-def _seek_first(cursor: "lmdb.Cursor", start: bytes, end: bytes | None, reverse: bool) -> bool:
+def _seek_first(cursor: lmdb.Cursor, start: bytes, end: bytes | None, reverse: bool) -> bool:
     """Move the cursor to the first row of a scan. Return False if there is none."""
     if reverse:
         return cursor.prev() if end is not None and cursor.set_range(end) else cursor.last()

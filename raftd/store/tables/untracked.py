@@ -7,13 +7,12 @@ second, whatever the thresholds.
 
 import ctypes
 import gc
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-_C = TypeVar("_C", bound=dict[bytes, Any] | list[Any])
 _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
 
-def untracked(container: _C) -> _C:
+def untracked[C: dict[bytes, Any] | list[Any]](container: C) -> C:
     """Return the container, which must never hold a reference to itself, however indirect. It is freed as
     usual when its last reference goes. Python may track a dictionary again when rows are added to it."""
     if gc.is_tracked(container):  # much cheaper than the call

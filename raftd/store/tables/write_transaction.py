@@ -6,7 +6,7 @@ from functools import partial
 from heapq import merge
 from itertools import compress, repeat
 from operator import is_, itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES
 from raftd.shared.bulk import give_way
@@ -29,7 +29,6 @@ from raftd.store.tables.row_encoding import crc_of, decode_row, decode_rows_with
 from raftd.store.tables.transaction import FlushedTables, describe_bad_key
 from raftd.store.tables.unflushed_index import UnflushedIndex
 
-_T = TypeVar("_T")
 _Write = tuple[str, Sequence[bytes], Sequence[Any] | None]
 """A table, the keys that were written to it, and their previous values unless all are new."""
 _Columns = tuple[Sequence[bytes], Sequence[Any]]
@@ -88,7 +87,7 @@ class WriteTransaction(FlushedTables):
 
     # Work with a budget.
 
-    def attempt(self, rows_max: int, work: Callable[[], _T]) -> _T:
+    def attempt[T](self, rows_max: int, work: Callable[[], T]) -> T:
         """Return `work()`, unless that touches more than `rows_max` rows of this transaction, waits for the
         disk, or raises `NeedsWorker`. Then undo its writes, and raise `NeedsWorker`.
 

@@ -27,10 +27,10 @@ class Chain:
     def _ends(self) -> list[Entry]:
         return [self.base, *self.segments[-1:]]
 
-    def extended(self, segment: Entry) -> "Chain":
+    def extended(self, segment: Entry) -> Chain:
         return replace(self, segments=[*self.segments, segment])
 
-    def rebased(self, snapshot: Entry) -> "Chain":
+    def rebased(self, snapshot: Entry) -> Chain:
         return Chain(snapshot, [segment for segment in self.segments if segment.revision > snapshot.revision])
 
     def check_last(self, repository: Repository) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -19,8 +19,6 @@ from raftd.shared.bolt.reader import NotBolt
 FAILURES: Final = (KeyValueError, BackupError, OSError, NotBolt)
 """What the cluster, the storage and local files may raise."""
 
-_Value = TypeVar("_Value")
-
 
 @dataclass(slots=True)
 class Context:
@@ -35,6 +33,6 @@ class Context:
     """None for a bucket."""
 
 
-async def in_thread(work: Callable[..., _Value], *arguments: object) -> _Value:
+async def in_thread[Value](work: Callable[..., Value], *arguments: object) -> Value:
     """Call the storage. A cancellation does not wait for it, because it may hang."""
     return await trio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)

@@ -56,7 +56,7 @@ class Edition:
     """By their keys in cluster.toml."""
 
     @classmethod
-    def parse(cls, text: str) -> "Edition":
+    def parse(cls, text: str) -> Edition:
         """A missing or damaged record gives an edition without `id`."""
         with suppress(ValueError, TypeError, KeyError):
             record = json.loads(text)
@@ -79,10 +79,10 @@ class Edition:
         """True if this holder was valid, as a retiring node is although it is not among the `holders`."""
         return _keys_label(name) in self.digests
 
-    def has_content_of(self, other: "Edition") -> bool:
+    def has_content_of(self, other: Edition) -> bool:
         return replace(other, history=self.history, author=self.author) == self
 
-    def following(self, others: Iterable["Edition"]) -> "Edition":
+    def following(self, others: Iterable[Edition]) -> Edition:
         """Return this content with a history that includes the `others`."""
         unknown = {other.id: other for other in others if other.id and other.id not in self.history}
         if self.id and not unknown:

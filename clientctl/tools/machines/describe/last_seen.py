@@ -22,7 +22,7 @@ class LastSeen(NamedTuple):
     """The URL and the retention of the last backup, whose files outlast its uploader; empty if unknown."""
 
     @classmethod
-    def of_texts(cls, texts: Iterable[str]) -> "LastSeen":
+    def of_texts(cls, texts: Iterable[str]) -> LastSeen:
         """Combine the copies of the file. An unreadable one counts for nothing, and is replaced."""
         copies = []
         for text in texts:
@@ -34,7 +34,7 @@ class LastSeen(NamedTuple):
         return cls.combined(copies)
 
     @classmethod
-    def of_survey(cls, found: Survey) -> "LastSeen":
+    def of_survey(cls, found: Survey) -> LastSeen:
         """Without a leader, nodes may not know yet that authentication is on."""
         reports = [*filter(None, [found.leader]), *(report for _, report in found.servers())]
         tables = [report.table for report in reports if report.table.cluster_id]
@@ -45,7 +45,7 @@ class LastSeen(NamedTuple):
         return cls(has_auth if has_auth or found.leader else None, [ids[0], ids[-1]])
 
     @classmethod
-    def combined(cls, copies: Sequence["LastSeen"]) -> "LastSeen":
+    def combined(cls, copies: Sequence[LastSeen]) -> LastSeen:
         """Return the strictest requirement, and the first lineage and backup."""
         known = [copy.requires_auth for copy in copies if copy.requires_auth is not None]
         lineage = next((copy.lineage for copy in copies if copy.lineage), ())

@@ -19,7 +19,7 @@ class _Bound(NamedTuple):
     amount: float
     unit: str = ""
 
-    def is_below(self, other: "_Bound") -> bool:
+    def is_below(self, other: _Bound) -> bool:
         """True if it keeps less, or may."""
         return self.amount < other.amount or len({self.unit, other.unit} - {""}) > 1
 

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -19,9 +19,6 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import CLIENT_OPTIONS
 
 PARALLEL_MACHINES: Final = 32
-
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
 class Logins:
@@ -64,7 +61,7 @@ class Logins:
         """Have `to` refuse a machine from now on."""
         self._failures[machine.ssh] = reason
 
-    def each(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+    def each[Item, Result](self, function: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """Call a function for all items at once, and return the results."""
         with ThreadPoolExecutor(PARALLEL_MACHINES) as pool:
             try:

@@ -60,7 +60,7 @@ def ask(connection: Connection, action: Request, identity: str, files: Mapping[s
         return Reply(**json.loads(done["output"].splitlines()[-1]))
     except Refused as refused:
         return Reply(error=str(refused))
-    except (IndexError, ValueError, TypeError):
+    except IndexError, ValueError, TypeError:
         last = ["", *done["errors"].strip().splitlines()][-1]
         return Reply(
             error=f"its installation of raftd does not work: {last}; run `clientctl deliver --upgrade`"

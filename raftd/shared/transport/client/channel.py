@@ -5,7 +5,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -34,7 +34,6 @@ from raftd.shared.transport.tls import TlsSession
 CALL_ATTEMPTS: Final = 3
 """The number of attempts for a call that the server has certainly not processed."""
 
-_Result = TypeVar("_Result")
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
 """If this is a function, it is called for each new connection, so that renewed certificates are picked up."""
 ConnectionCheck = Callable[["Channel"], Awaitable[None]]
@@ -101,7 +100,7 @@ class Server:
                     raise
                 await trio.sleep(RETRY_S)
 
-    async def add_check(self, channel: "Channel", check: ConnectionCheck) -> None:
+    async def add_check(self, channel: Channel, check: ConnectionCheck) -> None:
         """See `Channel.check_connections`."""
         async with self._connecting:
             self.checks[channel] = check
@@ -336,7 +335,7 @@ class Channel:
         """
         self._server.fallback = fallback
 
-    def bound_to(self, connection: DialedConnection, on_call: Callable[[], None]) -> "Channel":
+    def bound_to(self, connection: DialedConnection, on_call: Callable[[], None]) -> Channel:
         """Return a channel like this one, whose calls all use `connection`.
 
         :meta private:
@@ -358,9 +357,9 @@ class Channel:
         if not connection.takes_calls:
             raise Status(UNAVAILABLE, "the connection was lost")
 
-    async def _attempt(
-        self, call: Callable[[DialedConnection], Awaitable[_Result]], deadline: float, wait_for_ready: bool
-    ) -> _Result:
+    async def _attempt[Result](
+        self, call: Callable[[DialedConnection], Awaitable[Result]], deadline: float, wait_for_ready: bool
+    ) -> Result:
         """Make a call, retrying on a new connection if the server has certainly not processed it."""
         outcome: Outcome | None = Outcome.NOT_DONE
         with trio.CancelScope(deadline=deadline):

@@ -57,7 +57,7 @@ class _Unary:
 class DialedStream(StreamMessages):
     """The client's end of a streaming call; `Channel.stream` yields it."""
 
-    def __init__(self, method: Method, connection: "DialedConnection", stream: Stream) -> None:
+    def __init__(self, method: Method, connection: DialedConnection, stream: Stream) -> None:
         super().__init__(method.encode_request, method.decode_reply)
         self.carry(connection, stream)
         self.metadata: Mapping[str, str] = {}
