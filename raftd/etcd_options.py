@@ -148,7 +148,7 @@ ETCD: Final = Foreign(
         "client-key-file": "the JSON gateway needs no connection of its own",
         "cors": "cross-origin requests are not supported",
         "bcrypt-cost": "it is always 10",
-        "enable-pprof": "use py-spy",
+        "enable-pprof": "use python -m profiling.sampling attach PID",
         "metrics": "the same metrics are always served",
         "logger": _OWN_LOGS,
         "log-output": _OWN_LOGS,

@@ -57,7 +57,7 @@ def input_so_far() -> Iterator[None]:
             undo.callback(setattr, file, "waits", True)
             file.waits = False
         else:  # Windows offers no other way
-            with suppress(OSError, AttributeError):  # not a pipe
+            with suppress(OSError):  # not a pipe
                 undo.callback(os.set_blocking, sys.stdin.fileno(), os.get_blocking(sys.stdin.fileno()))
                 os.set_blocking(sys.stdin.fileno(), False)
         yield

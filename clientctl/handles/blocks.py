@@ -105,5 +105,5 @@ def is_with_statement() -> bool:
     if caller is None:
         return False
     code, at = caller.f_code.co_code, caller.f_lasti
-    # Since Python 3.14, the statement loads the method, and then makes an ordinary call.
-    return opcode.opname[code[at]] == "BEFORE_WITH" or opcode.opname[code[at - 2]] == "LOAD_SPECIAL"
+    # The statement loads the method, and then makes an ordinary call.
+    return opcode.opname[code[at - 2]] == "LOAD_SPECIAL"

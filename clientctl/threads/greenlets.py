@@ -60,16 +60,13 @@ def _originals(*names: str) -> Iterator[dict[str, ModuleType]]:
 
 @contextmanager
 def _eager_imports() -> Iterator[None]:
-    """Turn off the lazy imports of Python 3.15, which would find the patched modules when they are used."""
-    mode, set_mode = vars(sys).get("get_lazy_imports", lambda: None)(), vars(sys).get("set_lazy_imports")
-    if set_mode is None or mode != "all":
-        yield
-        return
-    set_mode("normal")
+    """Turn off lazy imports, which would find the patched modules when they are used."""
+    mode = sys.get_lazy_imports()
+    sys.set_lazy_imports("normal")
     try:
         yield
     finally:
-        set_mode(mode)
+        sys.set_lazy_imports(mode)
 
 
 _real_epoll: Any = None

@@ -15,7 +15,6 @@ from enum import StrEnum
 from functools import partial
 from itertools import cycle
 from secrets import token_hex
-from types import MappingProxyType
 from typing import Any, Final
 
 import trio
@@ -207,7 +206,7 @@ class PeerLinks:
         dial: Dial = connect,
         admit: Callable[[int], None] = lambda peer: None,
         ahead: Callable[[int], None] = lambda index: None,
-        configured: Mapping[str, str] = MappingProxyType({}),
+        configured: Mapping[str, str] = frozendict(),
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.on_vitals: Callable[[int, peer_pb2.Vitals], None] = lambda sender, vitals: None

@@ -64,10 +64,7 @@ def _loaded(blocks: deque[bytes]) -> Iterator[Any]:
 
 class _NoFullCollections:
     """A context manager for code that holds very many objects for a while. Their number would trigger full
-    garbage collections, each of which stops all threads for 0.2 s per million. Blocks may overlap.
-
-    The incremental collector of Python 3.14.0 to 3.14.4 still marks all objects now and then.
-    """
+    garbage collections, each of which stops all threads for 0.2 s per million. Blocks may overlap."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()  # a collection may close a generator that is in such a block

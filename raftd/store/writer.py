@@ -13,9 +13,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from raftd.shared.budgets import OPERATIONS
@@ -52,9 +50,6 @@ class Writer:
         ]
         for thread in self._threads:
             thread.start()
-            # Name the thread for `top -H` and `bench profile`. Python does this itself from 3.14 on.
-            with suppress(FileNotFoundError):  # no /proc on this system
-                Path(f"/proc/self/task/{thread.native_id}/comm").write_text(thread.name)
 
     def submit(self, job: WriteJob) -> None:
         """Queue a log write without blocking. After an error has been reported, jobs are dropped."""

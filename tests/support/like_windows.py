@@ -29,7 +29,6 @@ NAMES = {
         *("chown", "fchmod", "fchown", "fdatasync", "fork", "fstatvfs", "geteuid", "getuid", "killpg"),
         *("memfd_create", "pread", "pwrite", "register_at_fork", "sched_getaffinity", "statvfs", "sysconf"),
         *("eventfd", "pipe2"),
-        *("get_blocking", "set_blocking"),  # Windows has these from Python 3.12 on
     ),
     mmap: ("MADV_DONTNEED", "MAP_ANONYMOUS", "MAP_PRIVATE", "PROT_READ"),
     select: ("poll",),

@@ -3,7 +3,7 @@
 import types
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
-from typing import Any, Final, cast
+from typing import Any, cast
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -34,7 +34,7 @@ lazy from clientctl.client import Client
 lazy from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 lazy from raftd.shared.transport.client.connection import status_of_trailers
 
-_FINISHED: Final = object()
+_FINISHED = sentinel("_FINISHED")
 
 
 class _Trouble(Exception):

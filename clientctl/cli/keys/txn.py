@@ -1,6 +1,5 @@
 """The `txn` command, which reads a transaction in etcdctl's syntax from standard input."""
 
-import os
 import sys
 
 import click
@@ -59,9 +58,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
             elif interactive:
                 say(title)
             sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
-        # On Windows, Python 3.11 cannot look for more text in a pipe without waiting for it.
-        may_hang = not hasattr(os, "set_blocking") and not sys.stdin.seekable()
-        if not (interactive or settings.as_etcdctl or sys.stdin.isatty() or may_hang):
+        if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
             with input_so_far():  # the calling program may keep its pipe open until it has the reply
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]

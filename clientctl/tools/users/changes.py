@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from enum import Enum
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from clientctl.arguments.key_ranges import key_range
@@ -27,7 +26,7 @@ class User(NamedTuple):
     """An administrator gets the role root, and any other user a role of its name."""
 
     name: str
-    permissions: Permissions = MappingProxyType({})
+    permissions: Permissions = frozendict()
     is_admin: bool = False
     password: str = ""
     """Only for a new user. Without one, it signs in by its certificate."""
@@ -47,8 +46,8 @@ class Accounts(NamedTuple):
     is_enabled: bool = False
     users: Set[str] = frozenset()
     roles: Set[str] = frozenset()
-    records: Mapping[str, Permissions] = MappingProxyType({})
-    roles_of: Mapping[str, Sequence[str]] = MappingProxyType({})
+    records: Mapping[str, Permissions] = frozendict()
+    roles_of: Mapping[str, Sequence[str]] = frozendict()
     """Of the declared users that have no record."""
 
     @property

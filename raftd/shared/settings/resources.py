@@ -13,7 +13,7 @@ from raftd.shared.settings.installed_version import is_compiled
 
 def own_resources() -> ServerResources:
     """Return the current figures. Blocks."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    cores = os.process_cpu_count()
     found = ServerResources(is_compiled=is_compiled(), cores=cores or 1, memory_bytes=limit_bytes())
     with suppress(OSError, ValueError):  # not Linux, or /proc is hidden
         boot_id = Path("/proc/sys/kernel/random/boot_id").read_bytes()

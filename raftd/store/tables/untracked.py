@@ -1,8 +1,7 @@
 """Hides the large containers of unflushed rows from the garbage collector.
 
-Rows are plain values, which cannot be part of a cycle. Yet a collection visits every element of a list, and
-since Python 3.14 of every dictionary, while all threads wait. Python 3.14.0 to 3.14.4 do so many times per
-second, whatever the thresholds.
+Rows are plain values, which cannot be part of a cycle. Yet a collection visits every element of a list or a
+dictionary, while all threads wait.
 """
 
 import ctypes

@@ -334,20 +334,6 @@ def test_no_exception_is_swallowed_unseen() -> None:
                     assert "#" in around, f"{module} line {node.lineno}: does nothing and says not why"
 
 
-def test_nothing_is_raised_where_a_group_is_caught() -> None:
-    """Python before 3.11.4, such as Debian's, wraps an exception raised in `except*` in a new group, which
-    callers do not recognise. Save the exception and raise it after the block."""
-    for module, path in python_modules():
-        for node in nodes(path):
-            if isinstance(node, ast.TryStar):
-                calls = [
-                    ast.unparse(part.func) for part in beneath(node.handlers) if isinstance(part, ast.Call)
-                ]
-                assert "sys.exit" not in calls, f"{module} line {node.lineno}"
-                raised = [part for part in beneath(node.handlers) if isinstance(part, ast.Raise)]
-                assert not raised, f"{module} line {node.lineno}"
-
-
 def test_only_its_own_package_reaches_into_the_raft_of_a_node() -> None:
     """All others ask `Node`."""
     assert not [

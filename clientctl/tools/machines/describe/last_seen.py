@@ -4,7 +4,6 @@ the loss of either, and of all data."""
 import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from clientctl.tools.machines.raftd_python.retention import Settings
@@ -18,7 +17,7 @@ class LastSeen(NamedTuple):
     """True from when authentication was on until the operator accepts that it is off; None if unknown."""
     lineage: Sequence[int] = ()
     """The cluster's id, and that of its oldest ancestor, which may be the same; empty if unknown."""
-    backup: Settings = MappingProxyType({})
+    backup: Settings = frozendict()
     """The URL and the retention of the last backup, whose files outlast its uploader; empty if unknown."""
 
     @classmethod

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -43,7 +42,7 @@ class Snapshot(NamedTuple):
     warnings: Sequence[str] = ()
     restore_bytes: int = 0
     """The space that a node needs to fill a data directory from it."""
-    buckets: Mapping[str, dict[str, str]] = MappingProxyType({})
+    buckets: Mapping[str, dict[str, str]] = frozendict()
     """As in `SnapshotContents`."""
     time_ms: int = 0
     """Its moment. A file does not record that, so its time of modification stands in."""
