@@ -51,7 +51,7 @@ def running(argv, address):
 def serves_reads(address):
     try:
         return bool(large_requests.post(address, "kv/range", {"key": "aw=="}))
-    except (OSError, AssertionError):
+    except OSError, AssertionError:
         return False
 
 

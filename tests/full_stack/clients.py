@@ -54,7 +54,7 @@ class Knowledge:
     """The fencing token of each claimed tick, by its due time."""
     is_loaded: bool = False
     """True while clients are to `keep_busy`."""
-    caches: list[tuple["Client", bytes, Mapping[bytes, bytes]]] = field(default_factory=list)
+    caches: list[tuple[Client, bytes, Mapping[bytes, bytes]]] = field(default_factory=list)
     """Those that stay open to the end, each with its owner and its prefix."""
     numbers: Iterator[int] = field(default_factory=partial(itertools.count, 100))
     """For values and IDs, each of which is used once."""

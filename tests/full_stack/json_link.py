@@ -121,5 +121,5 @@ class JsonLink:
             yield stream
 
 
-def connect_json(endpoint: str) -> "nullcontext[JsonLink]":
+def connect_json(endpoint: str) -> nullcontext[JsonLink]:
     return nullcontext(JsonLink(endpoint))

@@ -48,7 +48,7 @@ def stat(path, **options):
 os.stat = stat
 
 _bind = socket.socket.bind
-_bound: "weakref.WeakSet[socket.socket]" = weakref.WeakSet()
+_bound: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 
 
 def bind(new: socket.socket, address: Any) -> None:

@@ -36,7 +36,7 @@ def archive_of(commit: str, paths: tuple[str, ...]) -> bytes:
     git = ("git", "-C", TESTS.parent)
     try:
         subprocess.run([*git, "cat-file", "-e", commit], capture_output=True, check=True)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         pytest.skip(f"the release {commit} {NO_HISTORY}")
     return subprocess.check_output([*git, "archive", commit, *paths])
 

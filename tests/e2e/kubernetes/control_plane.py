@@ -90,14 +90,14 @@ class ControlPlane:
                 await process.stop(program, BOUND_S)
             self._ports.close()
 
-    async def _until_ready(self, api_server: "subprocess.Popen[bytes]") -> None:
+    async def _until_ready(self, api_server: subprocess.Popen[bytes]) -> None:
         with trio.fail_after(BOUND_S):
             while True:
                 assert api_server.poll() is None, "the API server has ended; see its log"
                 try:
                     await self.ask("GET", "/readyz")
                     return
-                except (OSError, Refused, trio.BrokenResourceError):
+                except OSError, Refused, trio.BrokenResourceError:
                     await trio.sleep(READY_RETRY_S)
 
     def _api_server_flags(self) -> list[str]:

@@ -75,7 +75,7 @@ class Mixture:
         for name in list(self._running):
             self.stop(name)
 
-    def run(self, release: Path, name: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, release: Path, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         flags = ["--endpoints", self.addresses[name], f"--timeout={BOUND_S}s", f"--dial-timeout={BOUND_S}s"]
         argv = [sys.executable, "-P", "-m", "clientctl", *flags, *arguments]
         return subprocess.run(

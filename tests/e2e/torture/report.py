@@ -34,7 +34,7 @@ class Summary:
     remarks: list[str] = field(default_factory=list)
 
     @classmethod
-    def read(cls, folder: Path) -> "Summary":
+    def read(cls, folder: Path) -> Summary:
         return msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=cls)
 
 

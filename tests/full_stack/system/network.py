@@ -75,7 +75,7 @@ class Path:
 
     trouble: Trouble | None = None
 
-    def holds_back(self, content: bytes | Flag, back: "Path") -> bool:
+    def holds_back(self, content: bytes | Flag, back: Path) -> bool:
         """TCP also stalls if its acknowledgements are lost."""
         is_large = isinstance(content, bytes) and len(content) > SMALL_PACKET_BYTES
         return Trouble.CUT in (self.trouble, back.trouble) or (
@@ -111,12 +111,12 @@ class Network:
             self._links[source, target] = Link(self.world.random(f"link {source} {target}"))
         return self._links[source, target]
 
-    async def listen(self, address: str, *_: object) -> list["Listener"]:
+    async def listen(self, address: str, *_: object) -> list[Listener]:
         assert address not in self.listeners, f"{address} is in use"
         self.listeners[address] = Listener(self, address)
         return [self.listeners[address]]
 
-    async def connect(self, host: str, port: int) -> "Socket":
+    async def connect(self, host: str, port: int) -> Socket:
         """Raises ConnectionRefusedError."""
         process = self.world.running
         if (lookup_s := self.lookup_delays_s.get(process.host)) is not None:
@@ -187,17 +187,17 @@ class Listener(_Endpoint):
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
-    def offer(self, socket: "Socket") -> None:
+    def offer(self, socket: Socket) -> None:
         self._waiting.append(socket)
         self.is_readable = True
         self.process.wake()
 
-    async def accept(self) -> "Socket":
+    async def accept(self) -> Socket:
         await trio.lowlevel.wait_readable(self)
         self.is_readable = len(self._waiting) > 1
         return self._waiting.popleft()
 
-    def accept_now(self) -> "Socket | None":
+    def accept_now(self) -> Socket | None:
         self.is_readable = len(self._waiting) > 1
         return self._waiting.popleft() if self._waiting else None
 

@@ -106,7 +106,7 @@ class SteadyClients:
             for made in self.attempts.values()
         )
 
-    async def _repeat(self, call: Callable[["_Notes"], Awaitable[object]], notes: "_Notes") -> None:
+    async def _repeat(self, call: Callable[[_Notes], Awaitable[object]], notes: _Notes) -> None:
         while True:
             try:
                 await call(notes)

@@ -225,7 +225,7 @@ async def by_json(port, caller):
         body = json_format.MessageToJson(request).encode()
         try:
             answer = await post(method, path, body)
-        except (trio.BrokenResourceError, ssl.SSLError):
+        except trio.BrokenResourceError, ssl.SSLError:
             assert caller.certificate in NOT_LET_IN
             return False
         if answer.status == 501:

@@ -68,7 +68,7 @@ class Leader:
         pass
 
     @asynccontextmanager
-    async def snapshot(self, leader: int, request: peer_pb2.SnapshotRequest) -> AsyncIterator["Leader"]:
+    async def snapshot(self, leader: int, request: peer_pb2.SnapshotRequest) -> AsyncIterator[Leader]:
         self.requests.append(request)
         answer = self._answers.pop(0) if self._answers else len(self._content)
         if isinstance(answer, Status):

@@ -82,7 +82,7 @@ class Peer:
         )
         self.service.parts = MemberParts(self.links, *[None] * 7)
 
-    async def say_until_heard(self, to: "Peer", message: Message) -> None:
+    async def say_until_heard(self, to: Peer, message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""
         with trio.fail_after(BOUND_S):
             while (self.node_id, message) not in to.node.heard:

@@ -26,7 +26,7 @@ DEPOSED = 0.3
 
 
 class Changes:
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self.are_active = True
         self._simulation = simulation
         self._next_id = simulation.mix.node_count + 1
@@ -55,7 +55,7 @@ class Changes:
             self._change(process)
         simulation.stepped(process)
 
-    def _change(self, leader: "Process") -> None:
+    def _change(self, leader: Process) -> None:
         simulation, node = self._simulation, leader.node
         present = simulation.checker.views[node.node_id].members
         after = self._choose(node, present)
@@ -80,7 +80,7 @@ class Changes:
             self._join(self._next_id)
             self._next_id += 1
 
-    def _choose(self, leader: "Node", present: Members) -> Members | None:
+    def _choose(self, leader: Node, present: Members) -> Members | None:
         """The members after one change that the rules allow."""
         random = self._simulation.random
         voters, learners = present
@@ -148,15 +148,15 @@ class Changes:
 
     # Links.
 
-    def may_run(self, node: "Node") -> bool:
+    def may_run(self, node: Node) -> bool:
         """True for a member, as far as its own disk says and nobody has told it otherwise."""
         return node.disk.membership.names(node.node_id) and node.node_id not in self._stopped
 
-    def knows_address(self, node: "Node", peer: int, message: Message) -> bool:
+    def knows_address(self, node: Node, peer: int, message: Message) -> bool:
         """Members are dialled once they are applied. Answers return on the stream of the question."""
         return isinstance(message, REPLIES) or node.membership.names(peer)
 
-    def accepts(self, node: "Node", sender: "Node") -> bool:
+    def accepts(self, node: Node, sender: Node) -> bool:
         """A node refuses those that it knows to be removed, and strangers, unless these name a later change
         than it has applied."""
         simulation, ours, peer = self._simulation, node.membership, sender.node_id

@@ -81,7 +81,7 @@ class Checker:
     """`voters` are those of the start."""
 
     voters: tuple[int, ...]
-    nodes: Mapping[int, "Node"]
+    nodes: Mapping[int, Node]
     marks: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     leaders: dict[int, int] = field(default_factory=dict)
     votes: dict[tuple[int, int], int] = field(default_factory=dict)
@@ -108,7 +108,7 @@ class Checker:
             term_before = entry.term
         return entries
 
-    def started(self, node: "Node") -> None:
+    def started(self, node: Node) -> None:
         """A node came up: it continues from what its disk kept, and may have forgotten nothing it had
         said."""
         disk, raft = node.disk, node.core
@@ -138,7 +138,7 @@ class Checker:
 
         self._check_counted(node, term)
 
-    def _check_counted(self, node: "Node", term: int) -> None:
+    def _check_counted(self, node: Node, term: int) -> None:
         """The entries that a leader counts as replicated have survived the restart."""
         log = node.disk.log
         for peer, view in self.views.items():
@@ -150,7 +150,7 @@ class Checker:
                     f"n{peer} counts {node} at {index}, after a restart its disk ends at {len(log)}",
                 )
 
-    def installed(self, node: "Node", log_before: Sequence[Entry], applied_before: int) -> None:
+    def installed(self, node: Node, log_before: Sequence[Entry], applied_before: int) -> None:
         """A node's disk took over the state of another: it is newer, of a committed prefix, and costs no
         committed entry."""
         disk = node.disk
@@ -168,7 +168,7 @@ class Checker:
             index -= 1
         return index
 
-    def stepped(self, node: "Node") -> None:
+    def stepped(self, node: Node) -> None:
         """After every call of the core: terms only grow, and one node leads a term."""
         raft = node.core
         view = self.views[node.node_id]
@@ -186,7 +186,7 @@ class Checker:
                 self._elected(node, term)
         require(raft.commit_index >= view.commit_index, "Commit Monotonic", node, "at", raft.commit_index)
 
-    def _elected(self, node: "Node", term: int) -> None:
+    def _elected(self, node: Node, term: int) -> None:
         first = self.leaders.setdefault(term, node.node_id)
         require(first == node.node_id, "Election Safety", node, "leads term", term, "beside", f"n{first}")
         voters = self.views[node.node_id].members.voters
@@ -197,7 +197,7 @@ class Checker:
         self.marks["elections"] += 1
         self._require_complete(self.views[node.node_id], node, term)
 
-    def _require_complete(self, view: View, node: "Node", term: int) -> None:
+    def _require_complete(self, view: View, node: Node, term: int) -> None:
         """Leader Completeness; Log Matching extends it from the newest entry to all below."""
         index = len(self.committed)
         while index and self.committed_in_term[index - 1] >= term:
@@ -211,7 +211,7 @@ class Checker:
             f"{node} leads term {term} without committed {index}@{entry.term}",
         )
 
-    def heard(self, node: "Node", sender: int) -> None:
+    def heard(self, node: Node, sender: int) -> None:
         """A message was stepped."""
         self.stepped(node)
         require(not node.core.has_lost_entries, "Log Ends", node, "is believed to have lost entries")
@@ -220,7 +220,7 @@ class Checker:
         view = self.views[node.node_id]
         view.heard[sender] = view.now
 
-    def ticked(self, node: "Node", ticks: int) -> None:
+    def ticked(self, node: Node, ticks: int) -> None:
         """Time has passed: no leader is left that has not heard a majority for an election timeout."""
         view = self.views[node.node_id]
         view.now += ticks
@@ -234,14 +234,14 @@ class Checker:
             )
             require(2 * heard > len(voters), "Contact", node, "leads, but has heard only", heard)
 
-    def changes(self, node: "Node") -> None:
+    def changes(self, node: Node) -> None:
         """The node is about to append a membership change; everything committed so far used the old
         members."""
         view = self.views[node.node_id]
         if node.core.commit_index != view.commit_index:
             self._commit_advanced(node, view, node.core.commit_index)
 
-    def changed(self, node: "Node", members: Members) -> None:
+    def changed(self, node: Node, members: Members) -> None:
         """The node has appended a membership change, which takes effect before it is written (thesis §4.1).
         A newcomer has an election timeout to answer."""
         view = self.views[node.node_id]
@@ -249,7 +249,7 @@ class Checker:
         for newcomer in {*members.voters, *members.learners} - {*before.voters, *before.learners}:
             view.heard[newcomer] = view.now
 
-    def turned(self, node: "Node", ready: Ready) -> None:
+    def turned(self, node: Node, ready: Ready) -> None:
         """A Ready was taken; nothing of it has been done yet."""
         view = self.views[node.node_id]
         raft = node.core
@@ -272,7 +272,7 @@ class Checker:
         for envelope in ready.messages_after_write:
             self._check_match_claim(node, view, envelope, ready.entries)
 
-    def _hard_state_changed(self, node: "Node", view: View, new: HardState) -> None:
+    def _hard_state_changed(self, node: Node, view: View, new: HardState) -> None:
         old = view.hard_state
         require(new.term >= old.term, "Term Monotonic", node, "writes term", new.term, "after", old.term)
         if new.term == old.term and old.voted_for is not None:
@@ -280,7 +280,7 @@ class Checker:
         require(new.term <= view.term, "Persistence", node, "writes term", new.term, "in term", view.term)
         view.hard_state = new
 
-    def _appended(self, node: "Node", view: View, entries: list[Entry], *, append_only: bool) -> None:
+    def _appended(self, node: Node, view: View, entries: list[Entry], *, append_only: bool) -> None:
         log = view.log
         first_index = entries[0].index
         require(0 < first_index <= len(log) + 1, "Log Contiguous", node, first_index, "after", len(log))
@@ -311,7 +311,7 @@ class Checker:
             if entry.kind is EntryKind.MEMBERSHIP:
                 self._on_members_changed(node, view, entry)
 
-    def _on_members_changed(self, node: "Node", view: View, entry: Entry) -> None:
+    def _on_members_changed(self, node: Node, view: View, entry: Entry) -> None:
         """A leader makes one change after the other (thesis §4.1), and none before it has committed an entry
         in its term: there might be another change that it does not know of."""
         if view.role is Role.LEADER and entry.term == view.term:
@@ -323,7 +323,7 @@ class Checker:
             require(term == view.term, "One Change", node, entry, "before a commit in its term, but in", term)
         view.changes += changes_in((entry,))
 
-    def _commit_advanced(self, node: "Node", view: View, commit_index: int) -> None:
+    def _commit_advanced(self, node: Node, view: View, commit_index: int) -> None:
         log = view.log
         require(commit_index <= len(log), "Commit Range", node, "commits", commit_index, "of", len(log))
         if view.role is Role.LEADER:
@@ -341,7 +341,7 @@ class Checker:
         if commit_index > known:
             self._newly_committed(node, view, log[known:commit_index])
 
-    def _check_matches(self, node: "Node", view: View) -> None:
+    def _check_matches(self, node: Node, view: View) -> None:
         """A leader's match index for a follower only grows, and that follower's disk has the entries (hazards
         21, 23, 24).
 
@@ -362,7 +362,7 @@ class Checker:
                     f"{node} counts n{follower.node_id} at {index}, its disk ends at {len(disk.log)}",
                 )
 
-    def _newly_committed(self, node: "Node", view: View, entries: list[Entry]) -> None:
+    def _newly_committed(self, node: Node, view: View, entries: list[Entry]) -> None:
         last = entries[-1]
         disks = [self.nodes[voter].disk for voter in view.members.voters]
         holders = sum(
@@ -389,7 +389,7 @@ class Checker:
             if other_view.role is Role.LEADER and other_view.term > view.term:
                 self._require_complete(other_view, other, other_view.term)
 
-    def _check_match_claim(self, node: "Node", view: View, envelope: Envelope, written: list[Entry]) -> None:
+    def _check_match_claim(self, node: Node, view: View, envelope: Envelope, written: list[Entry]) -> None:
         """A success says "equal to yours up to here" (hazard 23): compare with the log of that leader."""
         message = envelope.message
         if type(message) is not AppendEntriesReply or not message.success:
@@ -408,7 +408,7 @@ class Checker:
                 f"{node} claims {index}, differs from n{envelope.to} in term {message.term}",
             )
 
-    def departs(self, node: "Node", envelope: Envelope) -> None:
+    def departs(self, node: Node, envelope: Envelope) -> None:
         """A message leaves its node: whatever it promises is on that node's disk by now (hazard 4)."""
         message = envelope.message
         kind = type(message)
@@ -426,13 +426,13 @@ class Checker:
         elif isinstance(message, RequestVoteReply) and message.granted and not message.pre_vote:
             self._check_vote(node, message.term, envelope.to)
 
-    def _check_log_start(self, node: "Node", message: LogStart) -> None:
+    def _check_log_start(self, node: Node, message: LogStart) -> None:
         """Only committed entries are ever trimmed."""
         index = message.index
         is_committed = index <= len(self.committed) and self.committed[index - 1].term == message.index_term
         require(is_committed, "State Machine Safety", node, "has trimmed", f"{index}@{message.index_term}")
 
-    def _check_durable(self, node: "Node", term: int, match_index: int) -> None:
+    def _check_durable(self, node: Node, term: int, match_index: int) -> None:
         disk = node.disk
         require(
             disk.hard_state.term >= term, "Persistence", node, "acknowledges in term", term, "not on its disk"
@@ -441,7 +441,7 @@ class Checker:
         if disk.hard_state.term == term:
             require(len(disk.log) >= match_index, "Persistence", node, match_index, "is not on its disk")
 
-    def _check_vote(self, node: "Node", term: int, candidate: int) -> None:
+    def _check_vote(self, node: Node, term: int, candidate: int) -> None:
         given = self.votes.setdefault((node.node_id, term), candidate)
         require(given == candidate, "One Vote", node, f"votes for n{candidate} and n{given} in term", term)
         kept = node.disk.hard_state
@@ -451,7 +451,7 @@ class Checker:
             f"{node} votes for n{candidate} in term {term}, its disk says {kept}",
         )
 
-    def applied(self, node: "Node", entry: Entry, digest: int) -> None:
+    def applied(self, node: Node, entry: Entry, digest: int) -> None:
         view = self.views[node.node_id]
         index = entry.index
         require(index == view.applied_index + 1, "Apply Order", node, index, "after", view.applied_index)

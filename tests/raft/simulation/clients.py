@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Clients:
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self.are_active = True
         self._simulation = simulation
         self._requests = 0
@@ -44,7 +44,7 @@ class Clients:
             self.propose(process)
         simulation.stepped(process)
 
-    def propose(self, process: "Process") -> tuple[int, int] | None:
+    def propose(self, process: Process) -> tuple[int, int] | None:
         self._requests += 1
         payload = b"c%d" % self._requests
         writer = self._writer(process)
@@ -60,7 +60,7 @@ class Clients:
             writer.proposed(*answer, payload)
         return answer
 
-    def _writer(self, process: "Process", applied_index: int | None = None) -> Writer:
+    def _writer(self, process: Process, applied_index: int | None = None) -> Writer:
         """Return the evaluator of this node's current process, given the entries that it has applied."""
         node = process.node
         key = node.node_id, node.starts
@@ -70,10 +70,10 @@ class Clients:
             self._writers[key] = Writer(self._simulation.make_decisions, applied)
         return self._writers[key]
 
-    def took(self, process: "Process", soft_state: SoftState) -> None:
+    def took(self, process: Process, soft_state: SoftState) -> None:
         self._writer(process).took(soft_state)
 
-    def read(self, process: "Process") -> None:
+    def read(self, process: Process) -> None:
         """A linearizable read must see all that anybody knew to be committed when it began."""
         self._simulation.advance_clock(process)
         self._requests += 1
@@ -82,7 +82,7 @@ class Clients:
         process.node.read(self._requests)
         self._simulation.stepped(process)
 
-    def applied(self, process: "Process", entry: Entry) -> None:
+    def applied(self, process: Process, entry: Entry) -> None:
         """Answer the client that waits at this node for the entry's index."""
         core = process.node.core
         writer = self._writer(process, entry.index - 1)
@@ -99,7 +99,7 @@ class Clients:
         else:
             self._simulation.marks["proposals overwritten"] += 1
 
-    def read_done(self, process: "Process", token: int, index: int | None) -> None:
+    def read_done(self, process: Process, token: int, index: int | None) -> None:
         marks = self._simulation.marks
         node: Node = process.node
         floor = process.reads.pop(token, None)

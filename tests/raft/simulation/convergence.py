@@ -23,7 +23,7 @@ PEACEFUL_TIMEOUTS = 6
 EVENTS_BETWEEN_LOOKS = 10
 
 
-def converge(simulation: "Simulation") -> None:
+def converge(simulation: Simulation) -> None:
     """Runs `simulation` until it is live; raises Violation when it does not get there."""
     simulation.calm_down()
     patience = LIVENESS_TIMEOUTS * simulation.mix.election_timeout_ticks * TICK
@@ -54,7 +54,7 @@ def converge(simulation: "Simulation") -> None:
     require(len(digests) == 1, "State Machine Safety", "replicas differ at the end")
 
 
-def _demand_peace(simulation: "Simulation", leader: "Process") -> None:
+def _demand_peace(simulation: Simulation, leader: Process) -> None:
     """Removed nodes do not hear the leader any more, and seek elections; that must not concern the others
     (thesis §4.2.3)."""
     term, generation = leader.node.core.term, leader.generation
@@ -69,14 +69,14 @@ def _demand_peace(simulation: "Simulation", leader: "Process") -> None:
     require((raft.role, raft.term) == (Role.LEADER, term), "Liveness", "a removed node deposes", leader.node)
 
 
-def _members(simulation: "Simulation") -> "list[Process]":
+def _members(simulation: Simulation) -> list[Process]:
     """Those that are members now, learners too."""
     return [
         it for it in simulation.processes.values() if simulation.changes.membership.names(it.node.node_id)
     ]
 
 
-def _undisputed_leader(processes: "list[Process]") -> "Process | None":
+def _undisputed_leader(processes: list[Process]) -> Process | None:
     """The node that all nodes, including itself, consider the leader of the same term."""
     if not all(process.node.is_up for process in processes):
         return None  # A new member has no data yet.
@@ -88,26 +88,26 @@ def _undisputed_leader(processes: "list[Process]") -> "Process | None":
     return leaders[0] if leaders and leaders[0].node.core.role is Role.LEADER else None
 
 
-def _progress(simulation: "Simulation") -> int:
+def _progress(simulation: Simulation) -> int:
     """Grows while a backlog is replicated and applied; elections alone are bounded apart from it."""
     return sum(
         len(process.node.disk.log) + process.node.applied_index for process in simulation.processes.values()
     )
 
 
-def _propose(simulation: "Simulation", leader: "Process") -> tuple[int, int] | None:
+def _propose(simulation: Simulation, leader: Process) -> tuple[int, int] | None:
     simulation.advance_clock(leader)
     proposed = simulation.clients.propose(leader)
     simulation.stepped(leader)
     return proposed
 
 
-def _all_applied(processes: "list[Process]", leader: "Process", index: int) -> bool:
+def _all_applied(processes: list[Process], leader: Process, index: int) -> bool:
     last_index = leader.node.core.last_index
     return last_index >= index and all(process.node.applied_index == last_index for process in processes)
 
 
-def _all_read(simulation: "Simulation", processes: "list[Process]", served: dict[int, int]) -> bool:
+def _all_read(simulation: Simulation, processes: list[Process], served: dict[int, int]) -> bool:
     """For each node, True if it has served a read since; the others are asked again."""
     missing = [process for process in processes if process.reads_served == served[process.node.node_id]]
     for process in missing:

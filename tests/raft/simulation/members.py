@@ -42,7 +42,7 @@ class Membership(NamedTuple):
     def names(self, node_id: int) -> bool:
         return node_id in self.members.voters or node_id in self.members.learners
 
-    def after(self, entries: Iterable[Entry]) -> "Membership":
+    def after(self, entries: Iterable[Entry]) -> Membership:
         """The roster once these entries are applied too."""
         membership = self
         for index, members in changes_in(entries):

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Nemesis:
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._random = simulation.random
         self._inflict: dict[str, Callable[[], bool]] = {

@@ -34,11 +34,11 @@ class Fetch:
 
 
 class Snapshots:
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._in_flight: dict[int, Fetch] = {}
 
-    def trim(self, node: "Node") -> None:
+    def trim(self, node: Node) -> None:
         """Lets the disk forget some of the entries that it need not keep, now and then."""
         simulation, disk = self._simulation, node.disk
         spare = disk.last_to_trim() - simulation.mix.log_kept - disk.base_index
@@ -94,7 +94,7 @@ class Snapshots:
         else:
             self._finish(process)
 
-    def _finish(self, process: "Process") -> None:
+    def _finish(self, process: Process) -> None:
         """All parts are here: installs them, unless the node has come as far by itself."""
         simulation, node = self._simulation, process.node
         del self._in_flight[node.node_id]

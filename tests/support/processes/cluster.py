@@ -37,7 +37,7 @@ from tests.support.waiting import BOUND_S, until
 class LocalCluster:
     """A running `bench cluster`, and the processes that were restarted in it."""
 
-    def __init__(self, directory: Path, launcher: "subprocess.Popen[bytes]", launcher_log: Path) -> None:
+    def __init__(self, directory: Path, launcher: subprocess.Popen[bytes], launcher_log: Path) -> None:
         self.directory = directory
         self.launcher = launcher
         self.nginx_address = ""

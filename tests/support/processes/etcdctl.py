@@ -34,7 +34,7 @@ class Etcdctl:
         return ended.stdout.replace(self.prefix, "~")
 
     @asynccontextmanager
-    async def running(self, *arguments: str) -> AsyncIterator["Running"]:
+    async def running(self, *arguments: str) -> AsyncIterator[Running]:
         """It runs until it ends, or is killed at the end of the block; "~" stands for the prefix."""
         argv = [*self._argv, *(word.replace("~", self.prefix) for word in arguments)]
         async with trio.open_nursery() as nursery:

@@ -115,7 +115,7 @@ class Node:
                     await self.pause()
                     if not self.silent:
                         await stream.send(reply)
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             pass
         except trio.Cancelled:  # the client has closed its channel
             stream.close(Status(errors.UNAVAILABLE, "the channel is closed"))
@@ -207,7 +207,7 @@ class Network:
         self.nodes = nodes
 
     @asynccontextmanager
-    async def dial(self, address: str) -> AsyncIterator["_Link"]:
+    async def dial(self, address: str) -> AsyncIterator[_Link]:
         node = self.nodes.get(address)
         if node is not None:
             node.dialled += 1

@@ -53,7 +53,7 @@ class RealEtcd:
             )
         self._channel = grpc.insecure_channel(self.address)
 
-    def __enter__(self) -> "RealEtcd":
+    def __enter__(self) -> RealEtcd:
         self.call(rpc_pb2.RangeRequest(key=b"ready"), timeout_s=BOUND_S)
         return self
 

@@ -63,7 +63,7 @@ class Setting:
         (found,) = [it.methods[name][1] for it in self.proxy.services() if name in it.methods]
         return handler_of(found)
 
-    def start(self, function: Callable[..., Awaitable[Any]], *arguments: Any) -> "Running":
+    def start(self, function: Callable[..., Awaitable[Any]], *arguments: Any) -> Running:
         running = Running()
         self.nursery.start_soon(running.run, function, arguments)
         return running

@@ -55,7 +55,7 @@ class FakeNode:
     `refuses_reads` answers them UNAVAILABLE; `watch_error` refuses the table's watchers; until `accepts` is
     set, dialling takes for ever."""
 
-    def __init__(self, cluster: "FakeCluster", member_id: int) -> None:
+    def __init__(self, cluster: FakeCluster, member_id: int) -> None:
         self.cluster = cluster
         self.member_id = member_id
         self.address = f"127.0.0.1:{2370 + member_id}"
@@ -150,7 +150,7 @@ class FakeNode:
             if not self.muted and stream in self._watchers:
                 try:
                     stream.offer(self.update())
-                except (StreamEnded, Status):
+                except StreamEnded, Status:
                     self._watchers.remove(stream)
 
     async def serve_session(self, stream: MessageStream) -> None:
@@ -163,7 +163,7 @@ class FakeNode:
                 for request in requests:
                     if not self.deaf:
                         await self._answer(stream, request)
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             if stream in self._streams:
                 self._streams.remove(stream)
 
@@ -338,7 +338,7 @@ class FakeCluster:
         return results[command.sequence]
 
     @asynccontextmanager
-    async def dial(self, address: str) -> AsyncIterator["FakeChannel"]:
+    async def dial(self, address: str) -> AsyncIterator[FakeChannel]:
         await trio.lowlevel.checkpoint()
         self.dialled.append(address)
         node = next((node for node in self.nodes.values() if node.address == address), None)

@@ -40,7 +40,7 @@ class FakeHistory:
             kv = KeyValue(key=key, mod_revision=revision)
             self.events.append(Event(type=Event.DELETE, kv=kv, prev_kv=self._live.pop(key)))
 
-    def between(self, watch: "FakeWatch", last: int) -> list[Event]:
+    def between(self, watch: FakeWatch, last: int) -> list[Event]:
         found = []
         for event in self.events:
             if watch.next_revision <= event.kv.mod_revision <= last and watch.wants(event):
@@ -52,7 +52,7 @@ class Node(Protocol):
     """The part of a node that the service uses."""
 
     @property
-    def cluster(self) -> "Cluster": ...
+    def cluster(self) -> Cluster: ...
 
     def header(self) -> ResponseHeader: ...
 
@@ -103,7 +103,7 @@ class FakeWatching:
         self.streams.append(serving)
         try:
             await serving.serve()
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             pass
         finally:
             self.streams.remove(serving)
@@ -148,7 +148,7 @@ class FakeWatchStream:
                     for request in await self.stream.receive_all():
                         self._take(request)
                         self.work.set()
-            except (StreamEnded, Status):
+            except StreamEnded, Status:
                 nursery.cancel_scope.cancel()
 
     def _take(self, request: WatchRequest) -> None:
@@ -230,5 +230,5 @@ class FakeWatchStream:
                     await self.stream.send(response)
                 if not to_say:
                     await self.work.wait()
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             return

@@ -46,7 +46,7 @@ class FakeClient:
                 for reply in await self.stream.receive_all():
                     self.results += answered(reply).results
                     self.reads += answered(reply).read_results
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             pass
 
     async def register(self) -> int:

@@ -39,7 +39,7 @@ def damage(directory: Path, table: bytes, change: Damage, file: str = "") -> Non
 def flip(key: bytes, position: int = 8) -> Damage:
     """Turn one bit of the record under `key`: of the payload, in a log record."""
 
-    def change(transaction: "lmdb.Transaction[bytes]", handle: "lmdb._Database") -> None:
+    def change(transaction: lmdb.Transaction[bytes], handle: lmdb._Database) -> None:
         record = bytearray(transaction.get(key, b"", db=handle))
         record[position] ^= 4
         transaction.put(key, bytes(record), db=handle)
@@ -48,21 +48,21 @@ def flip(key: bytes, position: int = 8) -> Damage:
 
 
 def remove(key: bytes) -> Damage:
-    def change(transaction: "lmdb.Transaction[bytes]", handle: "lmdb._Database") -> None:
+    def change(transaction: lmdb.Transaction[bytes], handle: lmdb._Database) -> None:
         assert transaction.delete(key, db=handle)
 
     return change
 
 
 def replace(key: bytes, record: bytes) -> Damage:
-    def change(transaction: "lmdb.Transaction[bytes]", handle: "lmdb._Database") -> None:
+    def change(transaction: lmdb.Transaction[bytes], handle: lmdb._Database) -> None:
         transaction.put(key, record, db=handle)
 
     return change
 
 
 def swap(one: bytes, other: bytes) -> Damage:
-    def change(transaction: "lmdb.Transaction[bytes]", handle: "lmdb._Database") -> None:
+    def change(transaction: lmdb.Transaction[bytes], handle: lmdb._Database) -> None:
         first, second = transaction.get(one, b"", db=handle), transaction.get(other, b"", db=handle)
         transaction.put(one, second, db=handle)
         transaction.put(other, first, db=handle)
@@ -196,7 +196,7 @@ def test_a_vote_that_is_damaged_or_missing_is_not_guessed(directory: Path, chang
 def test_an_empty_meta_is_not_a_fresh_directory(directory: Path) -> None:
     """Hazard 43: it would come back as another member with an old log."""
 
-    def empty(transaction: "lmdb.Transaction[bytes]", handle: "lmdb._Database") -> None:
+    def empty(transaction: lmdb.Transaction[bytes], handle: lmdb._Database) -> None:
         transaction.drop(handle, delete=False)
 
     damage(directory, b"meta", empty)

@@ -19,7 +19,7 @@ LOOPBACK = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127
 class Issued:
     certificate: x509.Certificate
     key: object
-    issuer: "Issued | None"
+    issuer: Issued | None
 
     @property
     def pem(self) -> bytes:

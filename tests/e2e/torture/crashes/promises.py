@@ -15,11 +15,11 @@ class LogState:
     terms: tuple[int, ...]
 
     @classmethod
-    def of(cls, recovered: Recovered) -> "LogState":
+    def of(cls, recovered: Recovered) -> LogState:
         terms = (recovered.base_term, *(entry.term for entry in recovered.entries))
         return cls(recovered.hard_state, recovered.base_index + len(recovered.entries), terms)
 
-    def agrees_with(self, other: "LogState") -> bool:
+    def agrees_with(self, other: LogState) -> bool:
         shared = min(len(self.terms), len(other.terms))
         same_end = (self.hard_state, self.last_index) == (other.hard_state, other.last_index)
         return same_end and self.terms[-shared:] == other.terms[-shared:]

@@ -32,7 +32,7 @@ PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
 async def answers(address):
     try:
         return await get(address, "/livez")
-    except (OSError, trio.BrokenResourceError, h11.RemoteProtocolError):
+    except OSError, trio.BrokenResourceError, h11.RemoteProtocolError:
         return None
 
 

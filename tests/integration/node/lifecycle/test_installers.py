@@ -211,7 +211,7 @@ async def starts(command, arguments, environ, address):
                         await stream.receive_some()
                     await trio.sleep(0.1)
                     return server.poll() is None
-                except (OSError, trio.BrokenResourceError):
+                except OSError, trio.BrokenResourceError:
                     await trio.sleep(0.05)
         return False
     finally:

@@ -42,13 +42,13 @@ class Source:
         self.position = WatchPosition(WatchCreateRequest())
         self.is_over = trio.Event()
 
-    def get_pages(self, key: bytes, *, prefix: bool) -> "Source":
+    def get_pages(self, key: bytes, *, prefix: bool) -> Source:
         return self
 
     async def __anext__(self) -> RangeResponse:
         return self._next(self.pages, StopAsyncIteration())
 
-    def watch(self, key: bytes, *, start_revision: int, **_: object) -> "Source":
+    def watch(self, key: bytes, *, start_revision: int, **_: object) -> Source:
         self.watched_from.append(start_revision)
         return self
 

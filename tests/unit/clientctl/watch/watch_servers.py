@@ -104,7 +104,7 @@ class WatchServer:
                 await self._renew(stream)
             else:
                 await self._watch(stream)
-        except (StreamEnded, Status):
+        except StreamEnded, Status:
             pass
 
     async def _renew(self, stream: InMemoryStream) -> None:
@@ -131,7 +131,7 @@ class WatchServer:
                 scopes[request.watch_id] = scope
                 try:
                     await self._feed(request, say)
-                except (StreamEnded, Status):
+                except StreamEnded, Status:
                     return
 
         async with trio.open_nursery() as nursery:
@@ -139,7 +139,7 @@ class WatchServer:
                 while True:
                     for request in await stream.receive_all():
                         await self._answer(request, say, scopes, nursery, feed)
-            except (StreamEnded, Status):
+            except StreamEnded, Status:
                 nursery.cancel_scope.cancel()
 
     async def _answer(
@@ -204,7 +204,7 @@ class WatchNetwork:
         self.servers = {f"n{number}:1": server for number, server in enumerate(servers, 1)}
 
     @asynccontextmanager
-    async def dial(self, address: str) -> AsyncIterator["_Link"]:
+    async def dial(self, address: str) -> AsyncIterator[_Link]:
         async with trio.open_nursery() as nursery:
             yield _Link(address, self.servers[address], nursery)
             nursery.cancel_scope.cancel()

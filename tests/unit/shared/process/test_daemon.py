@@ -291,7 +291,7 @@ class Systemd:
         self.address = address
         self._socket: trio.socket.SocketType
 
-    async def __aenter__(self) -> "Systemd":
+    async def __aenter__(self) -> Systemd:
         self._socket = trio.socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         await self._socket.bind(self.address.replace("@", "\0", 1))
         return self

@@ -401,7 +401,7 @@ class LaterClock(datetime):
     jump = timedelta(days=10)
 
     @classmethod
-    def now(cls, zone: tzinfo | None = None) -> "LaterClock":
+    def now(cls, zone: tzinfo | None = None) -> LaterClock:
         later = datetime.now(zone) + cls.jump
         return cls.fromtimestamp(later.timestamp(), zone)
 
