@@ -56,7 +56,7 @@ test-all: $(READY)
 lint: $(READY)
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
-	@$(BIN)/mypy --python-version $(lastword $(PYTHONS))
+	@$(BIN)/mypy
 
 BIOME ?= build/biome/bin/biome
 lint-pages: $(RUNNABLE) | $(BIOME)

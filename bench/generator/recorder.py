@@ -74,7 +74,7 @@ class Recording:
     def response(self) -> array[int]:
         if not self.queued:
             return self.service
-        return array("q", map(int.__add__, self.service, self.queued))
+        return array("q", map(int.__add__, self.service, self.queued, strict=True))
 
     def latencies(self, kind: int | None = None) -> Distribution:
         """Return the response times of all operations, or of one kind, whether they were answered or not."""

@@ -225,7 +225,9 @@ class _Restoration:
                 kv = parse(key_value)
                 keys.append(kv.key)
                 metadata.append(pack(revision, kv.create_revision, kv.version, kv.lease))
-            self._by_key.add(list(map(add, key_encoding.physical_keys(links, keys, self._state), metadata)))
+            self._by_key.add(
+                list(map(add, key_encoding.physical_keys(links, keys, self._state), metadata, strict=True))
+            )
 
     def _key_rows(self, leases: Mapping[int, object]) -> Iterator[Rows]:
         """Yield the rows of `keys` and `history`, and collect the headers and the attached keys."""

@@ -224,7 +224,7 @@ def _status(settings: Settings, file: Path) -> int:
     numbers = (found.hash, found.revision, found.keys, found.size_bytes)
 
     def fields() -> bytes:
-        return as_lines(map(field, ("Hash", "Revision", "Keys", "Size"), numbers))
+        return as_lines(map(field, ("Hash", "Revision", "Keys", "Size"), numbers, strict=True))
 
     write_rows(
         settings,

@@ -44,7 +44,7 @@ def delete_live(
     """Delete live keys, given with their rows in table `keys`, each at a revision and sub-revision. Return
     the tombstone rows for the caller to insert into `revisions`."""
     revision_keys = list(starmap(revision_key_of, changes))
-    transaction.insert_all(HISTORY, dict.fromkeys(map(add, physicals, revision_keys), ()))
+    transaction.insert_all(HISTORY, dict.fromkeys(map(add, physicals, revision_keys, strict=True), ()))
     transaction.delete_all(KEYS, physicals, key_rows)
     detach_all(transaction, [live[-1] for live in key_rows], physicals)
     rows = delete_rows(live_revision_keys(key_rows), keys, [revision for revision, _ in changes])

@@ -82,7 +82,7 @@ class Tombstone(ABC):
         if table == KEYS:
             return self._stored_keys(reader, keys)
         rows = self._stored_keys(reader, list(map(physical_of, keys)))
-        return list(map(add, map(lease_of, keys), rows))
+        return list(map(add, map(lease_of, keys), rows, strict=True))
 
     @abstractmethod
     def _stored_keys(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:

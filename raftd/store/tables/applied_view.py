@@ -48,7 +48,7 @@ class AppliedView(FlushedTables):
         rows = self._overlay(table).rows
         others = list(filterfalse(rows.__contains__, keys))
         flushed = dict(zip(others, super().get_all(table, others), strict=True))
-        return list(map(rows.get, keys, map(flushed.get, keys)))
+        return list(map(rows.get, keys, map(flushed.get, keys), strict=True))
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
         return super().count_between(table, start, end) + self._overlay(table).growth_between(start, end)
@@ -84,7 +84,7 @@ def _overlaid(
         if up_to == merged:
             yield keys, values
         elif overlay.has_same_keys_as_flushed(unflushed[merged], keys[-1]):
-            yield keys, list(map(changes.get, keys, values))
+            yield keys, list(map(changes.get, keys, values, strict=True))
         else:
             rows, changed = dict(zip(keys, values, strict=True)), unflushed[merged:up_to]
             rows.update(zip(changed, map(changes.get, changed), strict=True))

@@ -113,7 +113,8 @@ class ImmutableMemtable:
         self, cursor: lmdb.Cursor, checksum: TableChecksum, keys: Sequence[bytes]
     ) -> list[int | None]:
         """Return the CRCs of the stored records of these keys, with None for a missing one."""
-        crcs = list(map(self.crcs.get, keys, map(checksum.crcs.get, keys, repeat(_NOT_READ))))
+        flushed = map(checksum.crcs.get, keys, repeat(_NOT_READ), strict=False)
+        crcs = list(map(self.crcs.get, keys, flushed, strict=True))
         if _NOT_READ not in crcs:
             return crcs
         not_read = sorted(key for key, crc in zip(keys, crcs, strict=True) if crc == _NOT_READ)

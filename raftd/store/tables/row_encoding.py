@@ -24,8 +24,8 @@ _crc_bytes = itemgetter(slice(-_CRC.size, None))
 def encode_rows(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], list[int]]:
     """Return the records of many rows, and their CRCs. Works column by column, so that the loops run in C."""
     packed = list(map(packer(), values))
-    crcs = list(map(google_crc32c.extend, map(google_crc32c.value, packed), keys))
-    return list(map(add, packed, map(_CRC.pack, crcs))), crcs
+    crcs = list(map(google_crc32c.extend, map(google_crc32c.value, packed), keys, strict=True))
+    return list(map(add, packed, map(_CRC.pack, crcs), strict=True)), crcs
 
 
 def decode_row(table: str, key: bytes, record: bytes) -> Any:
@@ -61,7 +61,7 @@ def checked_crcs(table: str, keys: Sequence[bytes], records: Sequence[bytes]) ->
 def _checked_crcs(
     table: str, keys: Sequence[bytes], packed: Sequence[bytes], records: Sequence[bytes]
 ) -> Sequence[int]:
-    crcs = list(map(google_crc32c.value, map(add, packed, keys)))
+    crcs = list(map(google_crc32c.value, map(add, packed, keys, strict=True)))
     if struct.pack(f">{len(keys)}I", *crcs) != b"".join(map(_crc_bytes, records)):
         for key, record in zip(keys, records, strict=True):
             decode_row(table, key, record)

@@ -179,7 +179,7 @@ class WriteTransaction(FlushedTables):
         if max(map(len, records)) <= MAX_CACHED_RECORD_BYTES:
             memtable.known.update(rows)
             memtable.crcs.update(zip(found, crcs, strict=True))
-        return [None if value is NOT_KNOWN else value for value in map(rows.get, keys, values)]
+        return [None if value is NOT_KNOWN else value for value in map(rows.get, keys, values, strict=True)]
 
     def _flushed_records(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
         """Return the keys that exist in LMDB, and their records."""
@@ -198,7 +198,7 @@ class WriteTransaction(FlushedTables):
             if self._unchecked_rows >= ROWS_PER_CACHE_CHECK:
                 self._check_cache()
         if changed:
-            records = list(map(changed.get, keys, records))
+            records = list(map(changed.get, keys, records, strict=True))
         return list(compress(keys, records)), list(filter(None, records))
 
     # Ranges.

@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -40,8 +39,6 @@ HEARTBEATS_PER_TIMEOUT = 6
 PROBE_TIMEOUT_S = 10.0
 PROBE = DeleteRangeRequest(key=b"never there")
 """A write that needs a majority and changes nothing."""
-
-T = TypeVar("T")
 
 
 class Cluster:
@@ -209,7 +206,7 @@ def patience(what: str) -> Iterator[None]:
         raise ClusterFailed(f"waited {PATIENCE_S:g} s for {what}")
 
 
-async def eventually(what: str, attempt: Callable[[], Awaitable[T]]) -> T:
+async def eventually[T](what: str, attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeat an attempt until it returns something true. Raises ClusterFailed."""
     last_error = None
     try:

@@ -100,7 +100,9 @@ def printed(waits: Sequence[Wait]) -> str:
     ]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     legend = f"the longest waits in s: {'/'.join(ROUTES)}; r: refused as allowed, -: no promise, !: too long"
-    return "\n".join([legend, *("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)])
+    return "\n".join(
+        [legend, *("  ".join(map(str.ljust, line, widths, strict=True)).rstrip() for line in lines)]
+    )
 
 
 def worse(waits: Iterable[Wait], control: Iterable[Wait]) -> list[str]:

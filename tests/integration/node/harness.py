@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import trio
@@ -26,8 +26,6 @@ from raftd.node.proposals import Refusal, Submission
 from raftd.node.writer_link import Report, WriterThread
 from raftd.store import Flushed, FlushJob, Logged, Member, Store, WriteJob, form_cluster
 from tests.support.waiting import until
-
-T = TypeVar("T")
 
 
 class InlineWriter:
@@ -113,7 +111,7 @@ class Nodes:
         return []
 
 
-async def _run_at_once(function: Callable[..., T], *arguments: Any, **_: Any) -> T:
+async def _run_at_once[T](function: Callable[..., T], *arguments: Any, **_: Any) -> T:
     await trio.lowlevel.checkpoint()
     return function(*arguments)
 

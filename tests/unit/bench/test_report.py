@@ -37,7 +37,7 @@ def report(rates=(200, 5000, 4800), **changes):
     trial = Trial(1, "<n1>", elected=60, unavailable=80, acknowledged_at=[-500, -5, 0, 80, 85, 400])
     return {
         **heading("measure", flags, None),
-        "runs": [step(1, 100, rate=100), *map(step, (1, 8, 64), rates)],
+        "runs": [step(1, 100, rate=100), *map(step, (1, 8, 64), rates, strict=False)],
         "faults": {"kill": failover_figures([trial])},
         "cluster": described(Survey()),
         "interrupted": False,

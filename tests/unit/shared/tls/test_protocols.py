@@ -13,7 +13,9 @@ ONLY_1_3 = Protocols(TLS_1_3, TLS_1_3)
 
 
 def configured(*values, kind=NodeConfiguration):
-    flags = map("--{}={}".format, ("tls-min-version", "tls-max-version", "cipher-suites"), values)
+    flags = map(
+        "--{}={}".format, ("tls-min-version", "tls-max-version", "cipher-suites"), values, strict=False
+    )
     return load(
         kind, "raftd", "", "", [*flags, *["--endpoints=127.0.0.1:1"] * (kind is ProxyConfiguration)], {}
     )
