@@ -29,6 +29,7 @@ from raftd.shared.reasons import Reason
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
 from raftd.shared.transport.stream import StreamEnded
+lazy from bench.generator.grpcio_channel import dial_grpcio  # grpcio's threads would disturb other runs
 
 
 class OperationFailed(Exception):
@@ -191,8 +192,6 @@ def rotated_endpoints(workload: Workload) -> Iterator[tuple[str, ...]]:
 def _dial_of(workload: Workload) -> Callable[[str], AbstractAsyncContextManager[Channel]]:
     if workload.protocol != "grpcio":
         return workload.credentials.dialling()
-    from bench.generator.grpcio_channel import dial_grpcio  # grpcio's threads would disturb other runs
-
     return workload.credentials.dialling(cast(Dial, partial(dial_grpcio, workload.tls)))  # it has no streams
 
 

@@ -12,6 +12,9 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 
 import click
+lazy import matplotlib
+lazy from matplotlib import pyplot
+lazy from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter
 
 from bench.model.failover import FailoverDocument, TrialFigures
 from bench.model.load import LoadDocument
@@ -32,31 +35,23 @@ def check_plotting(context: click.Context, parameter: click.Parameter, path: Pat
         return None
     if path.suffix not in FORMATS:
         raise click.BadParameter(f"{path} does not end in one of {', '.join(FORMATS)}", context, parameter)
-    try:
-        import matplotlib  # noqa: F401
-    except ImportError:
+    if find_spec("matplotlib") is None:
         # A delivered installation belongs to root, and the package's has no pip.
         can_install = os.access(sys.prefix, os.W_OK) and find_spec("pip")
         how = f" ({shlex.quote(sys.executable)} -m pip install matplotlib)" if can_install else ""
         text = f"needs matplotlib{how}; `raftd-bench measure` draws without it"
-        raise click.BadParameter(text, context, parameter) from None
+        raise click.BadParameter(text, context, parameter)
     return check_writable(context, parameter, path)
 
 
 def new_figure(columns: int, *, rows: int = 1) -> tuple[Any, Any]:
-    import matplotlib as mpl
-
-    mpl.use("Agg")
-    from matplotlib import pyplot
-
+    matplotlib.use("Agg")
     size: Any = (_WIDTH_IN, _HEIGHT_IN * rows)
     figure_and_axes: tuple[Any, Any] = pyplot.subplots(rows, columns, figsize=size, dpi=_DPI, squeeze=False)
     return figure_and_axes
 
 
 def save_figure(figure: Any, path: Path) -> None:
-    from matplotlib import pyplot
-
     figure.tight_layout()
     drawn = io.BytesIO()
     figure.savefig(drawn, format=path.suffix.removeprefix("."))
@@ -84,8 +79,6 @@ def draw_percentiles(
 
 
 def logarithmic_ms(axes: Any) -> None:
-    from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter
-
     axes.set_yscale("log")
     axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
     axes.yaxis.set_major_formatter(StrMethodFormatter("{x:g}"))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import trio
 
@@ -25,9 +25,7 @@ from raftd.shared.log import embedded_context
 from raftd.shared.ports import PortGuard
 from raftd.shared.settings.hosts import split_address
 from raftd.testing.steady_clock import SteadyClock
-
-if TYPE_CHECKING:
-    from clientctl.sync import Client
+lazy from clientctl.sync import Client  # not needed by tests that use another client
 
 HEARTBEAT_MS = 2 * config.TICK_MS
 ELECTION_TIMEOUT_MS = 20 * config.TICK_MS
@@ -247,8 +245,6 @@ class Cluster:
 
     def client(self, **options: Any) -> Client:
         """Return a new `clientctl.sync.Client`, which is closed with the cluster."""
-        from clientctl.sync import Client  # not needed by tests that use another client
-
         self._clients.append(Client(self.endpoints, **options))
         return self._clients[-1]
 

@@ -3,14 +3,11 @@ installed."""
 
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 
 from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
-
-if TYPE_CHECKING:
-    from raftd.testing.cluster import Cluster
+lazy from raftd.testing.cluster import Cluster  # most pytest runs never need it
 
 
 @pytest.fixture
@@ -29,7 +26,5 @@ def _running(size: int) -> Iterator[Cluster]:
     failure = partial(pytest.fail.Exception, pytrace=False)
     refuse_on_windows("raftd.testing", failure)
     refuse_without_lmdb("raftd.testing", failure)
-    from raftd.testing.cluster import Cluster  # most pytest runs never need it
-
     with Cluster(size) as cluster:
         yield cluster

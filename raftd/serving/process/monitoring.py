@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import parse_qs
 
 import trio
@@ -30,9 +30,7 @@ from raftd.shared.limits import CHECK_S
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.tasks.containment import supervise
-
-if TYPE_CHECKING:  # it imports the certificate library, which a plaintext program does not need
-    from raftd.serving.tls.access_control import Guard
+lazy from raftd.serving.tls.access_control import Guard  # plaintext needs no certificate library
 
 MAX_MONITORING_REQUESTS: Final = 32
 """Concurrent requests; further ones are refused."""

@@ -8,6 +8,8 @@ from typing import Final
 
 import trio
 from cryptography import x509
+lazy from dns.exception import DNSException
+lazy from dns.resolver import Resolver
 
 from raftd.shared.tls.host_names import canonical_host, is_valid_for
 from raftd.shared.tls.loader import common_name_of, parse_certificate
@@ -79,9 +81,6 @@ def _reverse_names(address: str) -> Iterator[str]:
         return
     yield from (name, *aliases)
     # The C library returns only the first PTR record, and a pod has one for each Service that selects it.
-    import dns.exception
-    import dns.resolver  # slow to import, and rarely needed
-
-    with suppress(dns.exception.DNSException):
-        for record in dns.resolver.Resolver().resolve_address(address, lifetime=REVERSE_LOOKUP_S):
+    with suppress(DNSException):
+        for record in Resolver().resolve_address(address, lifetime=REVERSE_LOOKUP_S):
             yield record.to_text()

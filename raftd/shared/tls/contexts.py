@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
+lazy import tempfile
 
 from raftd.shared.tls.credentials import TlsCredentials
 
@@ -63,8 +64,6 @@ def _as_file(content: bytes) -> Iterator[str]:
             file.write(content)
             yield f"/proc/self/fd/{file.fileno()}"
     else:
-        import tempfile  # slow to import, for a command that runs in a loop
-
         # Not a NamedTemporaryFile, which Windows would not let the library open.
         with tempfile.TemporaryDirectory() as directory:
             path = Path(directory, "certificate.pem")

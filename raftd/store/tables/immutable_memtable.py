@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, pairwise, repeat
 from math import isqrt
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy import lmdb
 
 from raftd.shared.bulk import in_batches
 from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL, SORT_CHUNK_KEYS
@@ -18,10 +20,6 @@ from raftd.store.tables.checksum import TableChecksum
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.row_encoding import columns, crcs_of, encode_rows
 from raftd.store.tables.untracked import untracked
-
-if TYPE_CHECKING:
-    import lmdb
-
 
 _key_of: Final[Callable[[tuple[bytes, Any]], bytes]] = itemgetter(0)
 _NOT_READ: Final = -1

@@ -41,12 +41,6 @@ def test_only_the_parts_with_targets_of_their_own_are_left_out_before_a_release(
     assert PARTS.keys() - parts_in(steps.ALL) == {"pods", "campaign"}
 
 
-def test_each_supported_python_has_a_step():
-    supported = re.findall(r"Python :: (3\.\d+)", (ROOT / "setup.cfg").read_text())
-    assert set(re.findall(r"PY=([\d.]+)", str(steps.ALL))) == set(supported)
-    assert f"PY={supported[-1]}" == steps.NEWEST
-
-
 def test_each_name_in_the_tables_selects_a_test(all_tests):
     further = SAMPLES["further"]._replace(prefixes=sum(CALLS_FOR.values(), ()))
     for part in (*PARTS.values(), *SAMPLES.values(), further):

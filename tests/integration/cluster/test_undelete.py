@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
-from clientctl import Client, undelete
+from clientctl import Client
 from clientctl.config import REVERT_KEYS_MAX, TXN_OPERATIONS
 from clientctl.errors import NotDone
 from clientctl.main import run
@@ -107,7 +107,9 @@ async def test_a_large_deletion_comes_back_over_an_interruption(session, monkeyp
     await session.delete("a/", prefix=True)
     parts = [take_back_part, interrupted]
     with monkeypatch.context() as patch:
-        patch.setattr(undelete, "take_back_part", lambda *arguments: parts.pop(0)(*arguments))
+        patch.setattr(
+            "clientctl.cli.keys.undelete.take_back_part", lambda *arguments: parts.pop(0)(*arguments)
+        )
         status, said = await session.undelete()
     done = len(await session.keys())
     assert (status, f"{done} of {count} keys" in said) == (3, True)
