@@ -379,19 +379,23 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
 
     async def delete(
         self,
-        key: Data,
-        range_end: Data | None = None,
+        key: Data = b"",
         *,
+        range_end: Data | None = None,
         prefix: bool = False,
         from_key: bool = False,
+        all_keys: bool = False,
         prev_kv: bool = False,
         timeout: Duration | None = None,
     ) -> DeleteRangeResponse:
-        """Delete one key or a range, specified as in `get`.
+        """Delete one key or a range, specified as in `get`. To delete every key, pass only `all_keys=True`:
+        an empty prefix raises ValueError.
 
         The reply has the number of deleted keys and, with `prev_kv`, the deleted keys and values.
         """
-        request = delete_request(key, range_end, prefix=prefix, from_key=from_key, prev_kv=prev_kv)
+        request = delete_request(
+            key, range_end=range_end, prefix=prefix, from_key=from_key, all_keys=all_keys, prev_kv=prev_kv
+        )
         return await self.execute_delete(request, timeout=timeout)
 
     async def txn(

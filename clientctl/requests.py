@@ -151,15 +151,20 @@ def range_request(
 
 
 def delete_request(
-    key: Data,
-    range_end: Data | None = None,
+    key: Data = b"",
     *,
+    range_end: Data | None = None,
     prefix: bool = False,
     from_key: bool = False,
+    all_keys: bool = False,
     prev_kv: bool = False,
 ) -> DeleteRangeRequest:
     """Return the request for a delete. The arguments are as in `Client.delete`."""
-    start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
+    if all_keys and (to_bytes(key) or range_end is not None):
+        raise ValueError("all_keys excludes a key and range_end")
+    if (prefix or from_key) and not (all_keys or to_bytes(key)):
+        raise ValueError("the key is empty; if you mean all keys, pass all_keys=True instead")
+    start, end = key_range(key, range_end, prefix=prefix, from_key=from_key or (all_keys and not prefix))
     return DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv)
 
 

@@ -15,10 +15,11 @@ lazy import signal
 import click
 lazy import trio
 
-from clientctl.cli.global_flags import directory_option, global_options, settings_of, take_directory
+from clientctl.cli.global_flags import directory_of, directory_option, global_options
 from clientctl.cli.output.streams import DONE, Interrupted, drain, is_interrupt, spooled
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
+from clientctl.cli.target import decide_target
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
 lazy from clientctl.cli.connecting import CommandClient
 lazy from clientctl.cli.fast_start.client import FastStartClient, resume
@@ -29,7 +30,7 @@ lazy from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
 _Handler = Callable[..., int]
 
 _OUTPUT_CHECK_S: Final = 0.1
-_EPILOG: Final = "The flags of `clientctl --help` are accepted here as well."
+_EPILOG: Final = "The flags of `clientctl --help` are accepted here as well, where they apply."
 _UNSET: Final = (0, "0", "")
 _NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "restore", "setup", "snapshot restore", "teardown")
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
@@ -48,11 +49,9 @@ def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Ha
             context = click.get_current_context()
             if context.command_path.partition(" ")[2].startswith(_NOT_ON_WINDOWS):
                 refuse_on_windows("this command", click.UsageError)
-            if own_directory and (directory := take_directory(context)):
-                name = str(own_directory.name)
-                if context.get_parameter_source(name) is not click.core.ParameterSource.COMMANDLINE:
-                    parameters[name] = own_directory.type_cast_value(context, directory)
-            return function(settings_of(context), **parameters)
+            if own_directory and (directory := directory_of(context)):
+                parameters[str(own_directory.name)] = own_directory.type_cast_value(context, directory)
+            return function(decide_target(context), **parameters)
 
         command: click.Command = group.command(name, epilog=_EPILOG, **{"cls": Command, **arguments})(run)
         for option in command.params:

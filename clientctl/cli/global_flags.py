@@ -70,10 +70,23 @@ def _store_directory(context: click.Context, parameter: click.Parameter, value: 
         context.meta[_DIRECTORY] = value
 
 
-def take_directory(context: click.Context) -> str | None:
-    """Return a --dir from before the command, for a command that has its own."""
-    directory: str | None = context.meta.pop(_DIRECTORY, None)
-    return directory
+def directory_of(context: click.Context) -> str:
+    """Return the last --dir, which may be the command's own; empty if there is none."""
+    for option in context.command.params:
+        is_typed = context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
+        if "--dir" in option.opts and option.expose_value and is_typed:
+            return str(context.params[str(option.name)])
+    return str(context.meta.get(_DIRECTORY, ""))
+
+
+def forget_directory(context: click.Context) -> None:
+    """Keep --dir out of the settings, for a command that has its own."""
+    context.meta.pop(_DIRECTORY, None)
+
+
+def typed_flags(context: click.Context) -> dict[str, object]:
+    """Return the values of the global flags on the command line, by their names in `FLAGS`."""
+    return dict(context.meta.get(_GIVEN, {}))
 
 
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
@@ -92,14 +105,16 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
         meta.setdefault(_VARIABLES, {})[name] = other  # another variable may hold that user's password
 
 
-def settings_of(context: click.Context, default_file: str = "") -> Settings:
-    """Return the effective settings for a command. `default_file` is read if it names no cluster."""
+def settings_of(context: click.Context, default_file: str = "", *, only_nodes: bool = False) -> Settings:
+    """Return the effective settings for a command. `default_file` is read if it names no cluster. With
+    `only_nodes`, --dir selects no proxy."""
     root = context.find_root()
     variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
     if directory := root.meta.get(_DIRECTORY):
         # The variables and the machine's file are about another cluster.
         shown = {name: variables[name] for name in ("write_out", "hex", "debug") if name in variables}
-        values = merged(operator_values(directory) | shown, merged(given.get("config_file", {}), given))
+        defaults = operator_values(directory, only_nodes=only_nodes)
+        values = merged(defaults | shown, merged(given.get("config_file", {}), given))
         return settings_from(values, as_etcdctl=root.info_name == ETCDCTL)
     try:
         if default_file and not names_cluster(context):

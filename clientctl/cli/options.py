@@ -5,10 +5,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
+lazy from pathlib import Path
 
 import click
 
 from clientctl.arguments.flags_and_toml import described, is_text
+from clientctl.arguments.key_ranges import key_range
+from clientctl.cli.parsing import follows_etcdctl
 from raftd.shared.settings.units import parse_duration, parse_size
 
 
@@ -91,6 +94,25 @@ def parse_bytes(context: click.Context, parameter: click.Parameter, value: str |
     return None if value is None else value.encode("utf-8", "surrogateescape")
 
 
+def parse_prefix(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes:
+    """Like `parse_bytes`, for a flag that confines what is written. An unset variable must not lift that."""
+    if value == "" and not follows_etcdctl(context):
+        raise click.BadParameter("it is empty; for no prefix, leave the flag out", context, parameter)
+    return parse_bytes(context, parameter, value) or b""
+
+
+class Directory(click.Path):
+    """The value of a command's own --dir. An empty one does not stand for the current directory."""
+
+    def __init__(self, *, exists: bool = False) -> None:
+        super().__init__(exists=exists, file_okay=False, path_type=Path)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "":
+            self.fail("names no directory", param, ctx)
+        return super().convert(value, param, ctx)
+
+
 def parse_text(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
     """Validate an argument that servers store as text. Raises click's BadParameter if it is not UTF-8."""
     if value is not None and not is_text(value):
@@ -110,9 +132,47 @@ def parse_lease_id(context: click.Context, parameter: click.Parameter, value: st
     return lease
 
 
-def check_range(range_end: bytes | None, prefix: bool, from_key: bool) -> None:
+def check_range(range_end: bytes | str | None, prefix: bool, from_key: bool) -> None:
     """Raise click's UsageError if a range is given in two ways."""
     if prefix and from_key:
         raise click.UsageError("--prefix and --from-key exclude each other")
     if range_end is not None and (prefix or from_key):
         raise click.UsageError("RANGE_END cannot be given with --prefix or --from-key")
+
+
+KEYS_TO_CHANGE = combined(
+    click.argument("key", required=False, callback=parse_bytes),
+    click.argument("range_end", required=False, callback=parse_bytes),
+    PREFIX,
+    FROM_KEY,
+    click.option(
+        "--range", "is_range", is_flag=True, help="All keys from KEY up to but excluding RANGE_END."
+    ),
+    click.option("--all", "all_keys", is_flag=True, allow_from_autoenv=False, help="All keys; give no KEY."),
+)
+"""The arguments of `keys_to_change`."""
+
+
+def keys_to_change(
+    key: bytes | None, range_end: bytes | None, prefix: bool, from_key: bool, is_range: bool, all_keys: bool
+) -> tuple[bytes, bytes]:
+    """Return the `key` and `range_end` for a command that deletes, reverts or opens keys. An empty or a
+    surplus argument never selects more of them. Raises click's UsageError."""
+    context = click.get_current_context()
+    check_range(range_end, prefix, from_key)
+    if all_keys:
+        if key or range_end is not None:
+            raise click.UsageError("--all excludes KEY and RANGE_END; for the keys below KEY, give --prefix")
+        return key_range(b"", None, prefix=True, from_key=False)
+    if key is None:
+        raise click.MissingParameter(
+            ctx=context, param=next(it for it in context.command.params if it.name == "key"), param_hint="KEY"
+        )
+    if not follows_etcdctl(context):
+        if not key:
+            raise click.UsageError("KEY is empty; if you mean all keys, give --all instead")
+        if range_end is not None and not is_range:
+            raise click.UsageError(
+                f"{context.info_name} takes one key; for all from the first up to the second, add --range"
+            )
+    return key_range(key, range_end, prefix=prefix, from_key=from_key)

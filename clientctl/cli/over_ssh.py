@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,7 +11,6 @@ import click
 from clientctl.cli.admin import plans
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import refuse_on_windows
-lazy from clientctl.connection.administration import Administration
 lazy from clientctl.connection.link import Dial
 lazy from clientctl.tools.certificates.authority import CertificatesRefused
 lazy from clientctl.tools.certificates.issuing import OPERATOR, CertificateDirectory
@@ -18,7 +18,6 @@ lazy from clientctl.tools.machines.describe.configuration import operator_settin
 lazy from clientctl.tools.machines.describe.preparation import MachineFolders
 lazy from clientctl.tools.machines.observe.operator_client import (
     CALL_TIMEOUT_S,
-    operator_client,
     refresh_operator,
 )
 lazy from clientctl.tools.machines.ssh.logins import Logins, logins
@@ -27,10 +26,13 @@ lazy from raftd.shared.tls.identity import Role
 _LOGINS: Final = "clientctl.logins"
 
 
-def operator_values(directory: str) -> dict[str, Any]:
+def operator_values(directory: str, *, only_nodes: bool) -> dict[str, Any]:
     """Return the flags' defaults for this directory. No machine is contacted yet. Raises UsageError."""
     with _folders(directory) as folders:
-        values = operator_settings(folders.in_service(), str(Path(directory, OPERATOR)))
+        description = folders.in_service()
+        if only_nodes:
+            description = replace(description, machines=description.of(Role.NODE))
+        values = operator_settings(description, str(Path(directory, OPERATOR)))
     endpoints = tuple(values["endpoints"].split(","))
     timeouts = dict.fromkeys(("timeout", "dial_timeout"), CALL_TIMEOUT_S)
     return {**values, **timeouts, "endpoints": endpoints, "directory": directory}
@@ -42,10 +44,10 @@ def dialling(settings: Settings) -> Dial:
         return _logins(folders).dialling(settings.tls)
 
 
-def client_of_nodes(directory: str) -> Administration:
-    """Like `dialling`, but return a client that ignores the flags, and calls no proxy."""
+def backup_of(directory: str) -> tuple[str, str]:
+    """Return the URL of the cluster's backup, and the machine that writes it. Raises UsageError."""
     with _folders(directory) as folders:
-        return operator_client(folders, _logins(folders), only_nodes=True)
+        return folders.description.backup, folders.description.backup_on
 
 
 def _logins(folders: MachineFolders) -> Logins:

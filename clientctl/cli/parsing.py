@@ -16,6 +16,12 @@ from clientctl.arguments.flags_and_toml import parse_boolean
 from clientctl.cli.examples import EXAMPLES
 from clientctl.cli.settings import ETCDCTL
 
+_NOT_IN_ETCDCTL = frozenset(
+    {
+        *("history", "undelete", "export", "import", "doctor", "top", "du"),
+        *("backup", "setup", "deliver", "restore", "teardown", "certs"),
+    }
+)
 _LIST_KEYS = "get --prefix --keys-only PREFIX"
 _SYNONYMS = {
     **dict.fromkeys(("delete", "rm"), ("del",)),
@@ -71,6 +77,8 @@ class Command(click.Command):
         self._dash_advice = dash_advice
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not (ctx.resilient_parsing or follows_etcdctl(ctx)):
+            self._refuse_swallowed_flags(ctx, args)
         rest, switches = self._extract_boolean_values(ctx, args)
         try:
             left = super().parse_args(ctx, rest)
@@ -84,6 +92,39 @@ class Command(click.Command):
             if option.expose_value:
                 ctx.params[str(option.name)] = value
         return left
+
+    def _refuse_swallowed_flags(self, context: click.Context, arguments: Sequence[str]) -> None:
+        """Raise click's UsageError if a flag would become the value of another, or if this command would take
+        a flag away from the program that it runs."""
+        spellings = {
+            spelling
+            for parameter in self.get_params(context)
+            if isinstance(parameter, click.Option)
+            for spelling in (*parameter.opts, *parameter.secondary_opts)
+        }
+        positional = [it.name for it in self.params if isinstance(it, click.Argument)]
+        words = 0
+        remaining = iter(arguments)
+        for argument in remaining:
+            if argument == "-" or not argument.startswith("-"):
+                if isinstance(self, click.Group):
+                    return
+                words += 1
+            elif "command" in positional[:words]:
+                raise click.UsageError(f"{_flag_in(argument)} follows COMMAND; {self._dash_advice}", context)
+            elif argument == "--":
+                return
+            elif self._needs_value(argument) and (flag := _flag_in(next(remaining, ""))) in spellings:
+                raise click.UsageError(
+                    f"{argument} needs a value, but {flag} follows; if that is the value, join them with =",
+                    context,
+                )
+
+    def _needs_value(self, argument: str) -> bool:
+        """Like `_takes_value`, but false if the flag may also stand alone."""
+        return self._takes_value(argument) and not any(
+            argument in it.opts and getattr(it, "_flag_needs_value", False) for it in self.params
+        )
 
     def _advice_on(self, flag: str, context: click.Context, arguments: Sequence[str]) -> str:
         """Return what the person may have meant by an unknown flag, as the end of a message."""
@@ -224,6 +265,12 @@ def is_etcdctl(context: click.Context) -> bool:
     return context.find_root().info_name == ETCDCTL
 
 
+def follows_etcdctl(context: click.Context) -> bool:
+    """True if the program was invoked as etcdctl, for a command that etcdctl has. It then accepts the
+    mistakes that etcdctl accepts."""
+    return is_etcdctl(context) and context.find_root().invoked_subcommand not in _NOT_IN_ETCDCTL
+
+
 def summary(command: click.Command) -> str:
     """Return the first sentence of a command's help."""
     return re.split(r"(?<=\.) ", " ".join((command.help or "").split()), maxsplit=1)[0]
@@ -232,6 +279,11 @@ def summary(command: click.Command) -> str:
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Return the closest match for `word` among `known`, or None if none is close."""
     return next(iter(difflib.get_close_matches(word, list(known), n=1)), None)
+
+
+def _flag_in(argument: str) -> str:
+    """Return the flag without a value that is attached, as in `--limit=1` or `-wjson`."""
+    return argument.partition("=")[0] if argument.startswith("--") else argument[:2]
 
 
 def _is_hidden(parameter: click.Parameter) -> bool:

@@ -227,7 +227,7 @@ class Etcd3Client:
 
     def delete_prefix(self, prefix: Data) -> DeleteRangeResponse:
         with translated():
-            return self._client.execute_delete(delete_request(prefix, _end_of(prefix)))
+            return self._client.execute_delete(delete_request(prefix, range_end=_end_of(prefix)))
 
     def transaction(
         self,

@@ -121,7 +121,7 @@ def request_of(part: Part) -> Operation:
         case Get():
             return range_request(part.key, part.range_end)
         case Delete():
-            return delete_request(part.key, part.range_end, prev_kv=part.prev_kv)
+            return delete_request(part.key, range_end=part.range_end, prev_kv=part.prev_kv)
         case Txn():
             return txn_request(
                 [compare.build_message() for compare in part.compare],

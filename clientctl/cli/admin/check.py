@@ -229,7 +229,7 @@ class _Keys:
             if not found.kvs:
                 return found.header.revision
             first, last = found.kvs[0].key, found.kvs[-1].key
-            await self.client.delete(first, last + b"\0", timeout=CHECK_CLEANUP_S)
+            await self.client.delete(first, range_end=last + b"\0", timeout=CHECK_CLEANUP_S)
 
 
 async def _show_progress(measured: Measured) -> None:

@@ -13,6 +13,7 @@ from clientctl.cli.admin.plans import DIRECTORIES
 from clientctl.cli.admin.remedies import place_beside, place_of
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
+from clientctl.cli.options import Directory
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, say, write
 from clientctl.cli.root import root
@@ -47,7 +48,7 @@ _OPERATORS_SETTINGS = "root/clientctl.toml"
 @click.option(
     "--dir",
     "directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=Directory(exists=True),
     metavar="DIR",
     help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
 )

@@ -234,7 +234,7 @@ def find_member(listed: MemberListResponse, member: str, *, is_id: bool = False,
     returned for the server to reject.
     """
     for each in listed.members:
-        if member.lower() == f"{each.ID:x}" or member == each.name:
+        if member.lower() == f"{each.ID:x}" or (member and member == each.name):
             return each
     if is_id and re.fullmatch("[0-9a-fA-F]{1,16}", member):
         return Member(ID=int(member, 16))

@@ -8,6 +8,7 @@ from typing import Final
 import click
 
 from clientctl.arguments.flags_and_toml import parse_interval
+from clientctl.cli.options import Directory
 from clientctl.cli.output.streams import say, write_line
 lazy from clientctl.tools.certificates.issuing import CertificateDirectory
 lazy from clientctl.tools.machines.describe.description import DescriptionFile
@@ -23,7 +24,7 @@ DIRECTORIES: Final = ("certs", "/etc/raftd/certs")
 directory_option: Final = click.option(
     "--dir",
     "given",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=Directory(),
     metavar="DIR",
     help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
 )

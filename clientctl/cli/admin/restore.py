@@ -9,7 +9,6 @@ import click
 from clientctl.cli.admin import backup, plans
 from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
-from clientctl.cli.global_flags import names_cluster
 from clientctl.cli.output.streams import NOT_DONE, Interrupted, is_interrupt, say_error
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -62,17 +61,13 @@ def _restore(
     Authentication stays on, even with the snapshot of another cluster or of an etcd.
     Exits with 3 if a machine failed. If it is interrupted, run it again to resume.
     """
-    if given is None and names_cluster(click.get_current_context()):
-        raise click.UsageError(
-            "this restores the cluster of a directory, whatever the endpoints are; give --dir"
-        )
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
     source = _source(file, to, rev, timeline, undo=undo)
     options = Options(
         Choice(software, is_pure=pure),
         enables_auth=enable_auth,
         accepts_open=without_auth,
-        place=Place(directory=given),
+        place=Place(directory=plans.find_directory(given)),
     )
     failed: list[str] = []
 

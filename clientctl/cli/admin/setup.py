@@ -8,7 +8,7 @@ import click
 from clientctl.cli.admin import plans
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
-from clientctl.cli.options import DAYS
+from clientctl.cli.options import DAYS, Directory
 from clientctl.cli.output.streams import say, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -70,7 +70,7 @@ lazy from raftd.shared.tls.identity import Role
 @click.option(
     "--dir",
     "directory",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=Directory(),
     metavar="DIR",
     default="certs",
     show_default=True,

@@ -1,22 +1,14 @@
 """The backup commands: `snapshot save`, `status` and `restore`."""
 
-import os
 import sys
-from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
-lazy import socket
 lazy import subprocess
 
 import click
 lazy import google_crc32c
-lazy import trio
 
-from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.cli.admin import plans
 from clientctl.cli.command import subcommand, subgroup, with_client
-from clientctl.cli.global_flags import names_cluster
 from clientctl.cli.options import combined, consistency_option
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.paths import OutputPath
@@ -24,11 +16,9 @@ from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_err
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
-from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.units import format_size
-from raftd.shared.systems import IS_WINDOWS, refuse_without_lmdb
+from raftd.shared.systems import refuse_without_lmdb
 lazy from clientctl.cli.output.fields_format import as_lines, field
-lazy from clientctl.cli.over_ssh import client_of_nodes
 lazy from clientctl.connection.administration import STALE_SNAPSHOT
 lazy from clientctl.errors import NotDone
 lazy from clientctl.files.output_file import names_standard_output
@@ -68,16 +58,8 @@ def _members(value: str) -> str:
 
 @subcommand(GROUP, "save")
 @_FILE
-@click.option(
-    "--dir",
-    "given",
-    type=click.Path(file_okay=False, path_type=Path),
-    metavar="DIR",
-    help="Reach the cluster of this directory of `setup` over SSH.  Default: certs, if no endpoints are "
-    "set and no server runs here.",
-)
 @consistency_option("With s, accept the state of a node that has no quorum.")
-def _save(settings: Settings, file: Path, given: Path | None, consistency: Consistency) -> int:
+def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
     Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
@@ -85,15 +67,9 @@ def _save(settings: Settings, file: Path, given: Path | None, consistency: Consi
     is_piped = names_standard_output(file)
     if is_piped and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal: redirect it, or name a file")
-    directory = given or _default_directory(settings)
     consistency = "serializable" if settings.as_etcdctl else consistency
     try:
-        if directory:
-            unapplied = _save_over_ssh(directory, file, consistency)
-        else:
-            unapplied = with_client(
-                settings, lambda client: client.save_snapshot(file, consistency=consistency)
-            )
+        unapplied = with_client(settings, lambda client: client.save_snapshot(file, consistency=consistency))
     except NotDone as error:
         if STALE_SNAPSHOT.matches(error):
             error.add_note("Ask another member or, to save this one's state anyway, add --consistency s.")
@@ -108,27 +84,6 @@ def _save(settings: Settings, file: Path, given: Path | None, consistency: Consi
         )
     (say if is_piped else write_line)(f"Snapshot saved at {file}")
     return DONE
-
-
-def _default_directory(settings: Settings) -> Path | None:
-    """Return the directory of a delivered cluster, on a computer that knows no other."""
-    directory, context = plans.find_directory(None), click.get_current_context()
-    has_cluster = names_cluster(context) or settings.endpoints != Settings().endpoints
-    if has_cluster or settings.as_etcdctl or IS_WINDOWS or not os.path.exists(directory / "founded"):
-        return None
-    for endpoint in settings.endpoints:
-        address = split_address(parse_endpoint(endpoint))
-        with suppress(OSError), socket.create_connection(address, settings.dial_timeout):
-            say(f"saving from {endpoint}; for the delivered cluster, give --dir {directory}")
-            return None
-    say(f"saving from the cluster of {directory}, because no server runs here")
-    return directory
-
-
-def _save_over_ssh(directory: Path, file: Path, consistency: Consistency) -> int | None:
-    """Like `Client.save_snapshot`."""
-    save = partial(client_of_nodes(str(directory)).save_snapshot, file, consistency=consistency)
-    return trio.run(save, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
 @subcommand(GROUP, "restore")

@@ -13,7 +13,7 @@ lazy import secrets
 import click
 
 from clientctl.cli.command import subcommand, subgroup
-from clientctl.cli.options import DAYS
+from clientctl.cli.options import DAYS, Directory
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -37,7 +37,7 @@ def _directory[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     return click.option(
         "--dir",
         "directory",
-        type=click.Path(file_okay=False, path_type=Path),
+        type=Directory(),
         metavar="DIR",
         default="certs",
         show_default=True,

@@ -1,17 +1,19 @@
 """The `role` commands, which manage roles and their permissions."""
 
+from typing import Any
+
 import click
 
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.auth.enable import change, one_per_line, show
 from clientctl.cli.command import subcommand, subgroup
-from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
+from clientctl.cli.options import KEYS_TO_CHANGE, keys_to_change, parse_text
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
 
-KEYS = combined(click.argument("key"), click.argument("range_end", required=False), PREFIX, FROM_KEY)
-"""The arguments that `key_and_end` takes."""
+FIRST_KEY = b"\0"
+"""Stands for an empty key, which servers refuse in a permission."""
 _OPEN_END = b"\0"
 
 
@@ -76,35 +78,24 @@ def _list(settings: Settings) -> int:
 @subcommand(GROUP, "grant-permission")
 @_NAME
 @click.argument("kind", type=_KINDS, metavar="read|write|readwrite")
-@KEYS
-def _grant(
-    settings: Settings, role: str, kind: str, key: str, range_end: str | None, prefix: bool, from_key: bool
-) -> int:
+@KEYS_TO_CHANGE
+def _grant(settings: Settings, role: str, kind: str, **keys: Any) -> int:
     """Grant a role permission to read or write KEY, or a range of keys."""
-    start, end = key_and_end(key, range_end, prefix, from_key)
-    permission = Permission(permType=Permission.Type.Value(kind.upper()), key=start, range_end=end)
+    start, end = keys_to_change(**keys)
+    access = Permission.Type.Value(kind.upper())
+    permission = Permission(permType=access, key=start or FIRST_KEY, range_end=end)
     return change(settings, "RoleGrantPermission", f"Role {role} updated", name=role, perm=permission)
 
 
 @subcommand(GROUP, "revoke-permission")
 @_NAME
-@KEYS
-def _revoke(
-    settings: Settings, role: str, key: str, range_end: str | None, prefix: bool, from_key: bool
-) -> int:
+@KEYS_TO_CHANGE
+def _revoke(settings: Settings, role: str, **keys: Any) -> int:
     """Revoke a permission from a role. Name the same keys as when it was granted."""
-    start, end = key_and_end(key, range_end, prefix, from_key)
-    shown = end.decode("utf-8", "replace")
+    start, end = keys_to_change(**keys)
+    key, shown = (keys["key"] or b"").decode("utf-8", "surrogateescape"), end.decode("utf-8", "replace")
     what = f"key {key}"
     if end:
         what = f"range [{key}, <open ended>" if end == _OPEN_END else f"range [{key}, {shown})"
     done = f"Permission of {what} is revoked from role {role}"
-    return change(settings, "RoleRevokePermission", done, role=role, key=start, range_end=end)
-
-
-def key_and_end(key: str, range_end: str | None, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Return the `key` and `range_end` of a permission. Raises UsageError."""
-    end = None if range_end is None else range_end.encode("utf-8", "surrogateescape")
-    check_range(end, prefix, from_key)
-    start, end = key_range(key, end, prefix=prefix, from_key=from_key)
-    return start or b"\0", end
+    return change(settings, "RoleRevokePermission", done, role=role, key=start or FIRST_KEY, range_end=end)

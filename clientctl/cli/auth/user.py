@@ -14,6 +14,7 @@ from clientctl.cli.settings import Settings
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
 
+_OR_NONE = ", or --no-password for a user with a certificate"
 _USER = click.argument("user", callback=parse_text)
 _ROLE = click.argument("role", callback=parse_text)
 _INTERACTIVE = click.option(
@@ -48,10 +49,13 @@ def _add(
         name, password = user, "" if no_password else str(new_user_password)
     if not name:
         raise click.UsageError("empty user name is not allowed")
+    if not settings.as_etcdctl:
+        if no_password and new_user_password is not None:
+            raise click.UsageError("--no-password and --new-user-password exclude each other")
+        if not (password or no_password) and (separator or new_user_password is not None):
+            raise click.UsageError(f"the password is empty; give one{_OR_NONE}")
     if not (separator or no_password or new_user_password):
-        password = _read_password(
-            name, interactive=interactive, or_else=", or --no-password for a user with a certificate"
-        )
+        password = _read_password(settings, name, interactive=interactive, or_else=_OR_NONE)
     options = {"no_password": no_password}
     return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
 
@@ -98,7 +102,7 @@ def _list(settings: Settings) -> int:
 def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     """Change the password of a user."""
     refuse_formats(settings, "table")
-    password = _read_password(user, interactive=interactive)
+    password = _read_password(settings, user, interactive=interactive)
     return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
 
 
@@ -120,15 +124,15 @@ def _revoke_role(settings: Settings, user: str, role: str) -> int:
     )
 
 
-def _read_password(user: str, *, interactive: bool, or_else: str = "") -> str:
-    """Return the password that the user gives twice, or the first word on standard input. Raises UsageError,
-    which also offers `or_else` if there is no input."""
+def _read_password(settings: Settings, user: str, *, interactive: bool, or_else: str = "") -> str:
+    """Return the password that the user gives twice, or a line of standard input. Raises UsageError, which
+    also offers `or_else` if there is no input."""
     if not interactive:
+        line = passwords.read_line()
         # Split as bytes, so that only ASCII whitespace separates words.
-        words = passwords.read_line().encode("utf-8", "surrogateescape").split()
-        if not words:
+        if not (words := line.encode("utf-8", "surrogateescape").split()):
             raise click.UsageError("empty password")
-        return passwords.checked(words[0].decode("utf-8", "surrogateescape"))
+        return passwords.checked(words[0].decode("utf-8", "surrogateescape") if settings.as_etcdctl else line)
     password = passwords.ask(f"Password of {user}")
     again = password and passwords.ask(f"Type password of {user} again for confirmation")
     if not again:

@@ -2,10 +2,11 @@
 
 import click
 
-from clientctl.cli.auth.role import KEYS, key_and_end, shown_keys
+from clientctl.arguments.key_ranges import key_range
+from clientctl.cli.auth.role import FIRST_KEY, shown_keys
 from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand, with_fast_start
-from clientctl.cli.options import parse_text
+from clientctl.cli.options import FROM_KEY, PREFIX, check_range, parse_text
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.permissions import access_name
 from clientctl.cli.output.streams import DONE, write
@@ -19,12 +20,17 @@ _ROOT = "root"
 
 @subcommand(GROUP, "may")
 @click.argument("user", callback=parse_text)
-@KEYS
+@click.argument("key")
+@click.argument("range_end", required=False)
+@PREFIX
+@FROM_KEY
 def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
     """Show whether a user may read and write KEY, or a whole range, and list the permissions of the user's
     roles."""
     refuse_formats(settings, "fields", "json", "protobuf", "table")
-    start, end = key_and_end(key, range_end, prefix, from_key)
+    check_range(range_end, prefix, from_key)
+    start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
+    start = start or FIRST_KEY
 
     async def roles_of_user(client: FastStartClient) -> dict[str, list[Permission]]:
         found = await client.call_auth("UserGet", name=user)

@@ -10,7 +10,7 @@ from typing import IO, Final
 import click
 
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import parse_bytes
+from clientctl.cli.options import parse_prefix
 from clientctl.cli.output.quoting import quoted
 from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, Interrupted, say, say_error, write_line
 from clientctl.cli.output.tables import printable
@@ -37,7 +37,7 @@ _TTL_AND_NUMBER: Final = Struct("qq")
     default="jsonl",
     help="The output of `export`, that of `get -w json`, or one JSON object of keys and values.",
 )
-@click.option("--prefix", default="", callback=parse_bytes, help="Put this before each key.")
+@click.option("--prefix", callback=parse_prefix, help="Put this before each key.")
 @click.option("--overwrite", is_flag=True, help="Replace the values that differ.")
 @click.option("--dry-run", is_flag=True, help="List the new and the different keys, and change nothing.")
 def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite: bool, dry_run: bool) -> int:

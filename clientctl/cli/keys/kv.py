@@ -15,11 +15,13 @@ from clientctl.cli.limits import VALUE_BYTES_MAX
 from clientctl.cli.options import (
     FROM_KEY,
     INT64,
+    KEYS_TO_CHANGE,
     PREFIX,
     TTL,
     check_range,
     combined,
     consistency_option,
+    keys_to_change,
     parse_bytes,
     parse_lease_id,
 )
@@ -103,8 +105,7 @@ _GET = combined(
     click.option("--min-create-rev", type=INT64, default=0, help="Keys created at this revision or later."),
     click.option("--max-create-rev", type=INT64, default=0, help="Keys created at this revision or earlier."),
 )
-_RANGE_FLAG = click.option("--range", "is_range", is_flag=True, help="All keys from KEY up to RANGE_END.")
-_DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _RANGE_FLAG)
+_DEL = combined(KEYS_TO_CHANGE, _PREV_KV)
 
 
 # Requests
@@ -164,21 +165,9 @@ def _get_request(
     )
 
 
-def _del_request(
-    settings: Settings,
-    key: bytes,
-    range_end: bytes | None,
-    prefix: bool,
-    from_key: bool,
-    prev_kv: bool,
-    is_range: bool,
-) -> DeleteRangeRequest:
-    check_range(range_end, prefix, from_key)
-    if range_end is not None and not (is_range or settings.as_etcdctl):
-        raise click.UsageError(
-            "del takes one key; to delete all keys from the first up to the second, add --range"
-        )
-    return delete_request(key, range_end, prefix=prefix, from_key=from_key, prev_kv=prev_kv)
+def _del_request(prev_kv: bool, **keys: Any) -> DeleteRangeRequest:
+    key, range_end = keys_to_change(**keys)
+    return delete_request(key, range_end=range_end, prev_kv=prev_kv)
 
 
 TXN_LINES = {
@@ -186,11 +175,11 @@ TXN_LINES = {
     for name, parameters, build in (
         ("put", _PUT, _put_request),
         ("get", _GET, _get_request),
-        ("del", _DEL, click.pass_obj(_del_request)),
+        ("del", _DEL, _del_request),
     )
 }
 """Variants of the commands that return the request instead of sending it. `clientctl.cli.keys.txn` parses its
-lines with them, in a context whose object is the `Settings`."""
+lines with them."""
 
 
 # Commands
@@ -314,11 +303,8 @@ async def _show_range(client: FastStartClient, request: RangeRequest, output: Ra
 @subcommand(root, "del")
 @_DEL
 def _del(settings: Settings, **parameters: Any) -> int:
-    """Delete KEY, or a range of keys, and show how many were deleted.
-
-    With --range, the range is from KEY up to but excluding RANGE_END.
-    """
-    request = _del_request(settings, **parameters)
+    """Delete KEY, or a range of keys, and show how many were deleted."""
+    request = _del_request(**parameters)
     reply = with_fast_start(settings, lambda client: client.execute_delete(request), writes=True)
     _show_delete(settings, reply)
     return DONE

@@ -9,7 +9,7 @@ lazy import trio
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.arguments.flags_and_toml import parse_endpoints
 from clientctl.cli.command import race, subcommand, until_signal, with_client
-from clientctl.cli.options import INT64, WholeNumber, parse_bytes
+from clientctl.cli.options import INT64, WholeNumber, parse_prefix
 from clientctl.cli.output.streams import Interrupted, say, say_error, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -36,8 +36,8 @@ def _parse_destination(context: click.Context, parameter: click.Parameter, value
 
 @subcommand(root, "make-mirror")
 @click.argument("destination", callback=_parse_destination)
-@click.option("--prefix", default="", callback=parse_bytes, help="Mirror the keys with this prefix.")
-@click.option("--dest-prefix", default="", callback=parse_bytes, help="Replace --prefix with this.")
+@click.option("--prefix", callback=parse_prefix, help="Mirror the keys with this prefix.")
+@click.option("--dest-prefix", callback=parse_prefix, help="Replace --prefix with this.")
 @click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix from the keys.")
 @click.option(
     "--rev",

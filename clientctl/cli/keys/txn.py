@@ -62,7 +62,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
             with input_so_far():  # the calling program may keep its pipe open until it has the reply
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
-        success, failure = ([_operation(settings, line) for line in section] for section in sections[1:])
+        success, failure = ([_operation(line) for line in section] for section in sections[1:])
     except ScriptError as error:
         raise InvalidInput(str(error)) from None
     request = txn_request(conditions, success, failure)
@@ -71,13 +71,13 @@ def _txn(settings: Settings, interactive: bool) -> int:
     return DONE if reply.succeeded else settings.negative
 
 
-def _operation(settings: Settings, line: str) -> Operation:
+def _operation(line: str) -> Operation:
     name, *arguments = split_words(line)
     command = TXN_LINES.get(name)
     if command is None:
         raise ScriptError(f"not put, get or del: {excerpt(line)}")
     try:
-        with command.make_context(name, arguments, obj=settings) as context:
+        with command.make_context(name, arguments, parent=click.get_current_context()) as context:
             operation: Operation = command.invoke(context)
     except click.UsageError as error:
         raise ScriptError(f"{excerpt(line)}: {excerpt(error.format_message())}") from None

@@ -10,10 +10,9 @@ from typing import Any, Final
 
 import click
 
-from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.admin import backup
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import FROM_KEY, INT64, PREFIX, WholeNumber, check_range, parse_bytes
+from clientctl.cli.options import INT64, KEYS_TO_CHANGE, WholeNumber, keys_to_change
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, say_error, write
@@ -71,10 +70,7 @@ class _Plan:
 
 
 @subcommand(root, "undelete")
-@click.argument("key", callback=parse_bytes)
-@click.argument("range_end", required=False, callback=parse_bytes)
-@PREFIX
-@FROM_KEY
+@KEYS_TO_CHANGE
 @click.option(
     "--deletion",
     type=WholeNumber(2),
@@ -95,27 +91,29 @@ class _Plan:
 @backup.S3_ENDPOINT
 def _undelete(
     settings: Settings,
-    key: bytes,
+    key: bytes | None,
     range_end: bytes | None,
     prefix: bool,
     from_key: bool,
+    is_range: bool,
+    all_keys: bool,
     yes: bool,
     url: str | None,
     **flags: Any,
 ) -> int:
     """Restore a deleted KEY, or the deleted keys of a range.
 
-    The range is from KEY up to but excluding RANGE_END. If several deletions could be meant, they are listed,
-    and you choose one with --deletion. The planned changes are shown first. Existing keys are left alone
-    unless --exactly is given, and so are keys that had a lease, such as locks. More than 4,096 keys or 1 MiB
-    are restored in several transactions; after an interruption, run the command again.
+    If several deletions could be meant, they are listed, and you choose one with --deletion. The planned
+    changes are shown first. Existing keys are left alone unless --exactly is given, and so are keys that had
+    a lease, such as locks. More than 4,096 keys or 1 MiB are restored in several transactions; after an
+    interruption, run the command again.
 
     Exits with 1 if there is nothing to restore, or if you must choose.
     """
     refuse_formats(settings, "json", "fields", "protobuf", "table")
-    check_range(range_end, prefix, from_key)
+    keys = keys_to_change(key, range_end, prefix, from_key, is_range, all_keys)
     in_backup = {name: flags.pop(name) for name in ("to", "timeline", "s3_endpoint")}
-    request = _Request(settings, key_range(key, range_end, prefix=prefix, from_key=from_key), **flags)
+    request = _Request(settings, keys, **flags)
     if url is None and any(value is not None for value in in_backup.values()):
         raise click.UsageError("--to, --timeline and --s3-endpoint need --from URL")
     if request.rev and in_backup["to"] is not None:

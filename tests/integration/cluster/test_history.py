@@ -124,7 +124,7 @@ async def test_rollback(tmp_path, via):
             await client.put(f"a/{number}", str(number))
         before = await values(client)
         await client.put("a/5", "changed")
-        await client.delete("a/1", "a/5")
+        await client.delete("a/1", range_end="a/5")
         await client.put("a/new", "n")
         now = await values(client)
         lost = (await differences(client, "a/", prefix=True, revision=301)).deleted()

@@ -75,4 +75,4 @@ def either(endpoint_of_either):
     """That server, like a `Cluster`, with a blocking client as `other`. Its keys are deleted afterwards."""
     with Client(endpoint_of_either, timeout=BOUND_S) as other:
         yield SimpleNamespace(endpoints=[endpoint_of_either], other=other)
-        other.delete("", from_key=True)
+        other.delete(all_keys=True)

@@ -43,7 +43,7 @@ def cluster():
 def rival(cluster):
     with cluster.client() as client:
         yield client
-        client.delete("", from_key=True)
+        client.delete(all_keys=True)
 
 
 def is_free(client, name="name"):

@@ -29,7 +29,7 @@ def cluster() -> Iterator[Cluster]:
 def client(cluster: Cluster) -> Iterator[Client]:
     with Client([cluster.endpoint]) as client:
         yield client
-        client.delete("", from_key=True)
+        client.delete(all_keys=True)
 
 
 def test_keys(client: Client) -> None:

@@ -53,7 +53,7 @@ def cluster():
 def other(cluster):
     with cluster.client() as client:
         yield client
-        client.delete("", from_key=True)
+        client.delete(all_keys=True)
 
 
 def methods(kind):

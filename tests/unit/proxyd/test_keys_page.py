@@ -233,7 +233,7 @@ async def test_one_deletion_comes_back_without_the_next(tmp_path):
     async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
         for number in range(1, 5):
             await client.put(f"t/{number}", str(number))
-        await client.delete("t/1", "t/4")
+        await client.delete("t/1", range_end="t/4")
         await client.delete("t/4")
         await client.put("t/2", "written again")
         await browser.click("Show")
@@ -625,7 +625,7 @@ async def test_deletions_across_folders_are_listed_and_fit_a_phone(tmp_path):
     async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
         for keys in (["/zz", "aa"], ["/a/1", "/b"], ["settings/of/the/shop/1", "settings/of/the/shop/2"]):
             await put_all(client, keys)
-            await client.delete("", prefix=True)
+            await client.delete(all_keys=True)
         await as_a_phone(browser)
         await browser.click("What was deleted here")
         await browser.until_true(f"{texts('.deletions a')}.length === 3")
@@ -704,7 +704,7 @@ async def test_a_long_list_has_each_key_once_and_marks_all_that_are_deleted(tmp_
         await put_all(client, keys)
         await go_to(browser, "in", "a/")
         await browser.until_true(says("There are more keys."))
-        await client.delete(keys[10], keys[15])
+        await client.delete(keys[10], range_end=keys[15])
         await looking_until(browser, f"{texts('tr.deleted')}.length === 5")
         await browser.click("Show more")
         await browser.until_true(says("0149"))

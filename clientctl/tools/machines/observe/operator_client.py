@@ -26,12 +26,10 @@ def refresh_operator(certificates: CertificateDirectory) -> None:
 
 
 def operator_client(
-    folders: MachineFolders, logins: Logins, *, only_nodes: bool = False, without: Collection[str] = ()
+    folders: MachineFolders, logins: Logins, *, without: Collection[str] = ()
 ) -> Administration:
     """The machines named in `without` are no endpoints. Raises ValueError for invalid files."""
     description = folders.in_service()
-    if only_nodes:
-        description = replace(description, machines=description.of(Role.NODE))
     if others := [machine for machine in description.machines if machine.name not in without]:
         description = replace(description, machines=others)
     settings = operator_settings(description, str(folders.certificates.directory / OPERATOR))

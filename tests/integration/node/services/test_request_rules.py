@@ -52,12 +52,12 @@ REQUESTS = {
     ],
     "check_delete_range": [
         delete_request(KEY),
-        delete_request(KEY, "z"),
+        delete_request(KEY, range_end="z"),
         *in_transactions(delete_request(KEY)),
     ],
     "check_compare": [
         txn_request([IS_NEW], [operation])
-        for operation in (put_request("k"), range_request("k"), delete_request("a", "b"))
+        for operation in (put_request("k"), range_request("k"), delete_request("a", range_end="b"))
     ],
 }
 

@@ -52,7 +52,7 @@ STEPS: Sequence[tuple[Sequence[str], bytes]] = [
     (["txn"], SCRIPT),
     (["txn"], b"\n\n\n"),
     (["del", "absent"], b""),
-    (["del", "", "--prefix", "--prev-kv"], b""),
+    (["del", "\x01", "--from-key", "--prev-kv"], b""),
 ]
 
 

@@ -107,13 +107,18 @@ def differences(both, lines, word, user=""):
 @pytest.mark.parametrize("word", WORDS)
 def test_names_and_values(both, word):
     for program in both:
-        program("del", "", "--prefix")
+        program("del", "--from-key", "\x01")
     assert not (found := differences(both, LINES, word)), "\n".join(found)
 
 
 @pytest.mark.parametrize("word", ["a:b", "a=b,c", "--debug=true", "--", "", "a b"])
 def test_passwords(both, word):
     for program in both:
-        for line in ("del --prefix ''", "user add root:root", "role add root", "user grant-role root root"):
+        for line in (
+            "del --from-key \x01",
+            "user add root:root",
+            "role add root",
+            "user grant-role root root",
+        ):
             program(*shlex.split(line))
     assert not (found := differences(both, SIGN_INS, word, "root")), "\n".join(found)

@@ -28,7 +28,7 @@ def cluster():
 def other(cluster):
     with cluster.client(timeout=BOUND_S) as client:
         yield client
-        client.delete("", from_key=True)
+        client.delete(all_keys=True)
 
 
 @pytest.fixture

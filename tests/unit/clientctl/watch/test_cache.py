@@ -22,7 +22,7 @@ from tests.support.waiting import BOUND_S
 def writer(endpoint_of_either):
     with sync.Client([endpoint_of_either]) as client:
         yield client
-        client.delete("", from_key=True)
+        client.delete(all_keys=True)
 
 
 def test_it_follows_its_prefix_and_no_other(writer):

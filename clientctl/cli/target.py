@@ -1,0 +1,137 @@
+"""Decides which cluster a command acts on, and refuses the global flags that the command would ignore."""
+
+import os
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import Final
+
+import click
+
+from clientctl.arguments.flags_and_toml import FLAGS
+from clientctl.cli.global_flags import directory_of, forget_directory, names_cluster, settings_of, typed_flags
+from clientctl.cli.parsing import follows_etcdctl
+from clientctl.cli.settings import Settings
+from raftd.shared.systems import IS_WINDOWS
+lazy from clientctl.cli.admin.plans import find_directory
+lazy from clientctl.cli.over_ssh import backup_of
+
+
+class Target(Enum):
+    """What a command acts on."""
+
+    SERVERS = auto()
+    """Those of the endpoints, or of --dir."""
+    MACHINES = auto()
+    """Those of a directory of `setup`, over SSH."""
+    DIRECTORY = auto()
+    """The files in a directory of `setup` or `certs init`."""
+    ARGUMENTS = auto()
+    """Only what its arguments name, from this computer."""
+
+
+_TARGETS: Final = frozendict(
+    **dict.fromkeys(("deliver", "restore", "teardown"), Target.MACHINES),
+    **dict.fromkeys(("setup", "certs"), Target.DIRECTORY),
+    **dict.fromkeys(("backup list", "backup restore", "backup verify"), Target.ARGUMENTS),
+    **dict.fromkeys(("snapshot restore", "snapshot status"), Target.ARGUMENTS),
+    **dict.fromkeys(("completion", "version"), Target.ARGUMENTS),
+)
+"""By command or group. All others act on servers."""
+_HAVE_ONE_FORMAT: Final = frozenset(
+    {
+        *("export", "import", "make-mirror", "check", "compaction", "defrag", "endpoint caught-up"),
+        *("auth enable", "auth disable", "user declare", "backup run", "snapshot save", "snapshot restore"),
+        *("certs init", "certs issue", "certs renew", "certs extend", "certs revoke", "certs export"),
+        *("setup", "deliver", "restore", "teardown", "completion", "version"),
+    }
+)
+_HAVE_HEX: Final = frozenset(
+    {"get", "put", "del", "txn", "watch", "history", "undelete", "lock", "elect", "member"}
+)
+_ONLY_ADVISE: Final = ("help", "etcdctl", "migrate")
+_TIMEOUTS: Final = ("timeout", "dial_timeout")
+_BACKUP_SETTINGS: Final = "/etc/raftd/backup.env"
+
+
+def target_of(command: str) -> Target:
+    """`command` is a name such as `member list`."""
+    return _TARGETS.get(command) or _TARGETS.get(command.partition(" ")[0], Target.SERVERS)
+
+
+def decide_target(context: click.Context) -> Settings:
+    """Return the settings of a command that is about to run. Raises click's UsageError if it would act on
+    another cluster than the one that is named, or ignore a flag."""
+    command, directory = context.command_path.partition(" ")[2], directory_of(context)
+    if command in _ONLY_ADVISE:
+        return settings_of(context)
+    target = target_of(command)
+    if directory and (url := context.params.get("url")) and command != "backup run":
+        _refuse_remote_backup(directory, url)
+    if directory and target is Target.ARGUMENTS:
+        raise click.UsageError("--dir has no effect, because this command calls no cluster; leave it out")
+    if command == "doctor" and directory and os.path.exists(f"{directory}/cluster.toml") and not IS_WINDOWS:
+        target = Target.MACHINES
+    if not follows_etcdctl(context):
+        _refuse_ignored_flags(command, target, typed_flags(context))
+    if target is Target.MACHINES and not directory and names_cluster(context):
+        raise click.UsageError(
+            "this acts on the cluster of a directory, whatever the endpoints in the environment are; "
+            "give --dir"
+        )
+    if target is not Target.SERVERS or command == "doctor":  # these open the directory themselves
+        forget_directory(context)
+    settings = settings_of(context, only_nodes=command == "snapshot save")
+    if not follows_etcdctl(context):
+        if typed_flags(context).get("password") and not settings.user:
+            raise click.UsageError("--password has no effect without a user; give --user")
+        if command == "snapshot save" and not names_cluster(context):
+            _refuse_to_guess(settings)
+    return settings
+
+
+def _refuse_ignored_flags(command: str, target: Target, typed: dict[str, object]) -> None:
+    for name, value in typed.items():
+        flag = next(spelling for spelling in FLAGS[name].spellings if spelling.startswith("--"))
+        if name == "write_out":
+            reason = "has only one format" if value != "simple" and _is_in(command, _HAVE_ONE_FORMAT) else ""
+        elif name == "hex":
+            reason = "shows nothing in hexadecimal" if value and not _is_in(command, _HAVE_HEX) else ""
+        elif target is Target.SERVERS:
+            reason = ""
+        elif name in _TIMEOUTS:  # a command that makes no call exceeds none
+            reason = "has its own timeouts" if target is Target.MACHINES and command != "doctor" else ""
+        elif target is Target.ARGUMENTS:
+            reason = "calls no cluster"
+        else:
+            reason = "acts on the cluster of a directory, which you give with --dir"
+        if reason:
+            raise click.UsageError(f"{flag} has no effect, because this command {reason}")
+
+
+def _is_in(command: str, names: Collection[str]) -> bool:
+    return command in names or command.partition(" ")[0] in names
+
+
+def _refuse_remote_backup(directory: str, url: str) -> None:
+    """A cluster's backup in a directory can be read only on the machine that has it."""
+    own, machine = backup_of(directory)
+    is_there = os.path.exists(_BACKUP_SETTINGS) and os.path.isdir(url)
+    if own.startswith("/") and os.path.normpath(url) == os.path.normpath(own) and not is_there:
+        raise click.UsageError(
+            f"{own} is on {machine}, and --dir does not read it over SSH; run this on {machine}, with sudo "
+            "and without --dir"
+        )
+
+
+def _refuse_to_guess(settings: Settings) -> None:
+    """Beside a delivered cluster's directory, a trial node's state must not replace its snapshot."""
+    directory = find_directory(None)
+    if (
+        settings.endpoints == Settings().endpoints
+        and not IS_WINDOWS
+        and os.path.exists(directory / "founded")
+    ):
+        raise click.UsageError(
+            f"name the cluster: give --dir {directory}, or --endpoints {settings.endpoints[0]} for a server "
+            "on this computer"
+        )
