@@ -73,6 +73,7 @@ def _proxies(
     if successor is not None:  # or a stale node of the former cluster might be seen first
         address, update, previous = successor
         table.start_from_successor(previous, address, update, trio.current_time())
+    security.clients.has_users = lambda: table.has_users
     clients = Clients(configuration.slow_request_s, configuration.audit_log)
     proxy = Proxy(
         configuration.addresses,

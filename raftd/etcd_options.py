@@ -64,6 +64,7 @@ ETCD: Final = Foreign(
             *("plaintext-networks", "root-password"),
         }
     ),
+    waivers=("ALLOW_NONE_AUTHENTICATION", "ALLOW_NONE_AUTHENTICATION_FILE"),
     subcommands={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},
     renamed={
         "experimental-warning-apply-duration": "warning-apply-duration",

@@ -43,6 +43,7 @@ class Security(DaemonCertificates):
             self.refusals,
             cluster=token,
             names_users=configuration.client_cert_auth,
+            networks=networks,
         )
         self.plaintext_clients = Guard("clients", None, (), self.refusals, networks=networks)
         rules = PeerRules(

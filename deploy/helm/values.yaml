@@ -60,7 +60,7 @@ auth:
   users: []
   # - name: billing
   #   permissions:
-  #     - {access: readwrite, prefix: /billing/}
+  #     - {access: readwrite, prefix: /billing/}  # or `all: true` for all keys
   #   passwordSecret: {name: billing, key: password}  # optional
 
 # Continuous backup: to `url` if that is set, and otherwise to a volume.

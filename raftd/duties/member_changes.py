@@ -320,11 +320,13 @@ def _log_change(
     change: peer_pb2.MemberChange, member_id: int, before: ClusterIdentity, after: ClusterIdentity
 ) -> None:
     if change.action == change.DECLARE:
-        log.info("the members are declared", generation=change.generation + 1, names=sorted(change.declared))
+        log.always(
+            "the members are declared", generation=change.generation + 1, names=sorted(change.declared)
+        )
         return
     member = after.member(member_id) or before.member(member_id)
     action = peer_pb2.MemberChange.Action.Name(change.action).lower()
-    log.info(
+    log.always(
         "the members have changed", action=action, member=f"{member_id:x}", name=member.name if member else ""
     )
     if change.action == change.JOIN and (

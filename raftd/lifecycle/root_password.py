@@ -35,7 +35,7 @@ async def enable_authentication(node: Node, change: Change, password: str) -> No
     while not node.policy.enabled:
         try:
             await _enable(node, change, hashed)
-            log.info("authentication is enabled, with the given password for root")
+            log.always("authentication is enabled, with the given password for root")
         except Status as failed:
             if trio.current_time() >= warn_at:
                 log.warning(WAITING, reason=failed.text)

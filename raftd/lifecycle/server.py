@@ -15,6 +15,7 @@ from raftd.lifecycle.assembly.duties import build_duties
 from raftd.lifecycle.assembly.services import build_services
 from raftd.lifecycle.client_ports import ClientPorts
 from raftd.lifecycle.first_start import warn_if_members_unlisted
+from raftd.lifecycle.open_port import require_users, urls_that_need_users
 from raftd.lifecycle.root_password import enable_authentication
 from raftd.monitoring.liveness import why_not_alive
 from raftd.options import NodeConfiguration
@@ -55,6 +56,7 @@ class Server:
         self.services = build_services(self.core, self.duties, security)
         self._ports = ClientPorts(self.core, self.services, security)
         self.node, self.membership, self.admission = self.core.node, self.core.membership, self.core.admission
+        security.clients.has_users = lambda: self.node.policy.enabled
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
@@ -68,8 +70,9 @@ class Server:
             report_status = partial(self._report_status, daemon)
             start_supervised(nursery, self._track_membership, self._publish_urls, report_status)
             async with trio.open_nursery() as serving:
-                if self._config.root_password:  # that may take long, and must not delay a shutdown
-                    serving.start_soon(self._serve_with_password, serving, daemon, monitoring)
+                if self._config.root_password or urls_that_need_users(self._config):
+                    # That may take long, and must not delay a shutdown.
+                    serving.start_soon(self._serve_with_users, serving, daemon, monitoring)
                 else:
                     await self._serve_clients(serving, daemon, monitoring)
                 await any_of(
@@ -87,13 +90,15 @@ class Server:
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
 
-    async def _serve_with_password(
-        self, serving: trio.Nursery, daemon: Daemon, monitoring: Monitoring
-    ) -> None:
-        if not self.node.policy.enabled:
-            daemon.status("joining the cluster, to enable authentication")
+    async def _serve_with_users(self, serving: trio.Nursery, daemon: Daemon, monitoring: Monitoring) -> None:
+        password = self._config.root_password
+        if not self.node.policy.enabled and (password or len(self.membership.members) > 1):
+            daemon.status(f"joining the cluster, to {'enable' if password else 'check'} authentication")
             daemon.ready()  # or starting the members one by one would block forever
-        await enable_authentication(self.node, self.services.auth.change, self._config.root_password)
+        if password:
+            await enable_authentication(self.node, self.services.auth.change, password)
+        else:
+            await require_users(self._config, self.node, self.services.auth.latest_policy)
         daemon.status(self._status())
         await self._serve_clients(serving, daemon, monitoring)
 

@@ -291,6 +291,9 @@ BAD_LEADER_TRANSFEREE: Final = Error(FAILED_PRECONDITION, "etcdserver: bad leade
 # Authentication.
 USER_EMPTY: Final = Error(INVALID_ARGUMENT, "etcdserver: user name is empty")
 ROLE_EMPTY: Final = Error(INVALID_ARGUMENT, "etcdserver: role name is empty")
+USER_WITHOUT_PASSWORD: Final = Error(
+    INVALID_ARGUMENT, "raftd: the user was added without a password, and cannot be given one"
+)
 AUTH_FAILED: Final = Error(
     INVALID_ARGUMENT,
     "etcdserver: authentication failed, invalid user ID or password",

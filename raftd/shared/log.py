@@ -28,6 +28,10 @@ class _Logger:
     def __init__(self) -> None:
         self._daemon_logger = structlog.get_logger()
 
+    def always(self, event: str, **fields: object) -> None:
+        """Log at the level info, whatever a daemon's --log-level is."""
+        (_EMBEDDED.info if _is_embedded.get() else self._daemon_logger.msg)(event, **fields)
+
     def __getattr__(self, method: str) -> Any:
         return getattr(_EMBEDDED if _is_embedded.get() else self._daemon_logger, method)
 

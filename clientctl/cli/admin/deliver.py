@@ -74,7 +74,8 @@ def _deliver(
     """Install, change or upgrade the cluster of DIR/cluster.toml, over SSH.
 
     This checks the machines, and shows its plan. It asks before it removes, revokes, stops or deletes
-    anything for good; without a terminal, such a plan needs --yes. It installs raftd where it is missing,
+    anything for good, and before a user of an existing cluster gets more than its own prefix; without a
+    terminal, such a plan needs --yes. It installs raftd where it is missing,
     adds and removes members one at a time, restarts nodes in turn, and gives each client and admin its user.
     It prints what it did on each machine, and exits with 3 if one failed, if a client machine does not reach
     the cluster, or if the backup does not work. Run it again to resume. The variable RAFTD_SSH replaces the

@@ -5,13 +5,14 @@ import click
 from clientctl.cli import passwords
 from clientctl.cli.auth.enable import change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
-from clientctl.cli.command import subcommand, subgroup, with_fast_start
+from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
-from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.output.streams import DONE, NOT_DONE, say_error, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.tools.users.passwords import change_password
 lazy from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
 
 _OR_NONE = ", or --no-password for a user with a certificate"
@@ -103,7 +104,15 @@ def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     """Change the password of a user."""
     refuse_formats(settings, "table")
     password = _read_password(settings, user, interactive=interactive)
-    return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
+    if settings.as_etcdctl:
+        return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
+    reply = with_client(settings, lambda client: change_password(client, user, password), writes=True)
+    if reply is None:
+        remedy = "add another user with the role root" if user == "root" else "delete it, and add it again"
+        say_error(f"{user} was added without a password, and cannot be given one; {remedy}")
+        return NOT_DONE
+    write_reply(settings, reply, lambda: b"Password updated\n")
+    return DONE
 
 
 @subcommand(GROUP, "grant-role")

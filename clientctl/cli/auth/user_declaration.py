@@ -3,18 +3,20 @@ users that `deliver` has declared."""
 
 import json
 import os
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 import click
 
 from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write_line
+from clientctl.cli.passwords import checked
 from clientctl.cli.settings import Settings
 lazy from clientctl.client import Client
 lazy from clientctl.tools.members.steps import Blocked
-lazy from clientctl.tools.users.changes import User, below, deleted_by_hand
-lazy from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
+lazy from clientctl.tools.users.changes import User, below
+lazy from clientctl.tools.users.chart import declare_users
 
 WAIT_S: Final = 20.0
 """The Job then starts again, and learns whether it is still that of the release."""
@@ -25,28 +27,35 @@ WAIT_S: Final = 20.0
 def _declare(settings: Settings, users: str) -> int:
     """Give the cluster the chart's users, which are listed in JSON, and enable authentication."""
     try:
-        declared = [
-            User(
-                user["name"],
-                {below(it["prefix"]): it["access"] for it in user["permissions"]},
-                password=os.environ.get(user["passwordVariable"], "").replace("\r", "").replace("\n", ""),
-            )
-            for user in json.loads(users)
-        ]
+        declared = [_user(entry) for entry in json.loads(users)]
     except ValueError, KeyError, TypeError:
         raise click.UsageError("USERS is not the chart's list; use `user add` instead") from None
 
     async def change(client: Client) -> int:
         try:
-            # Earlier charts kept no records, and granted all their values at each upgrade.
-            await reconcile_users(
-                client, declared, WAIT_S, allows=lambda _: True, report=write_line, adopts_as_is=False
+            await declare_users(
+                client, declared, WAIT_S, report=write_line, warn=lambda it: say(f"Warning: {it}.")
             )
         except Blocked as blocked:
             say_error(str(blocked))
             return NOT_DONE
-        for text in deleted_by_hand(declared, await read_accounts(client, declared)):
-            say(f"Warning: {text}.")
         return DONE
 
     return with_client(settings, change, writes=True, waits=True)
+
+
+def _user(entry: Mapping[str, Any]) -> User:
+    """Raises click's UsageError, KeyError or TypeError."""
+    name, variable = entry["name"], entry["passwordVariable"]
+    password = os.environ.get(variable, "").replace("\r", "").replace("\n", "")
+    if variable and not password:
+        raise click.UsageError(
+            f"the passwordSecret of {name} is empty; fill it, or remove it from the values"
+        )
+    permissions: dict[tuple[bytes, bytes], str] = {}
+    for permission in entry["permissions"]:
+        if not (permission.get("all") or permission["prefix"]):
+            raise click.UsageError(f"a prefix of {name} is empty; if you mean all keys, write `all: true`")
+        keys, access = below(permission.get("prefix", "")), permission["access"]
+        permissions[keys] = access if permissions.get(keys, access) == access else "readwrite"
+    return User(name, permissions, password=password and checked(password))

@@ -19,7 +19,7 @@ def read_url(path: Path) -> str:
     if (content := path.read_bytes()).startswith(codecs.BOM_UTF8):
         raise BackupError(f"{path} begins with a byte-order mark, which systemd cannot read: save it without")
     try:
-        url = environment_of(decode_text(content).replace("\r\n", "\n")).get("BACKUP_URL", "")
+        url = environment_of(decode_text(content)).get("BACKUP_URL", "")
     except UnicodeError:
         raise BackupError(f"{path} {NOT_UTF_8}") from None
     except ValueError as error:

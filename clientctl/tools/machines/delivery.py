@@ -28,6 +28,8 @@ from clientctl.tools.machines.observe.operator_client import operator_client
 from clientctl.tools.machines.observe.software import PURE_FILE
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import (
+    ENABLE_AUTH,
+    UNSEEN_USERS,
     Options,
     Phase,
     missing_founders,
@@ -395,11 +397,20 @@ class Delivery:
             )
 
     def _change_users(self) -> None:
-        """Only a missing user needs no step of its own in the plan, which may not have seen the cluster."""
+        """The plan may not have seen the cluster. Only a missing user that gets no more than its own prefix
+        needs no step in it."""
         planned = {step.text for step in self.plan.steps if step.phase is Phase.CHANGE_USERS}
+        has_admins = ENABLE_AUTH in self.plan.steps or any(text.startswith(UNSEEN_USERS) for text in planned)
 
         def allows(change: users.Change) -> bool:
-            return change.action is users.Action.CREATE or change.text in planned
+            is_missing = change.action is users.Action.CREATE
+            if change.text in planned or (
+                is_missing and (not change.widens or (has_admins and change.user.is_admin))
+            ):
+                return True
+            if change.widens:
+                self.outcomes.fail(CLUSTER, f"the plan did not say to {change.text}; run `deliver` again")
+            return False
 
         change = partial(reconcile_users, allows=allows, report=partial(self.outcomes.note, CLUSTER))
         trio.run(change, self._client(), self._description.users, self._wait_s)

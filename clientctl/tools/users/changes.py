@@ -9,12 +9,9 @@ from clientctl.arguments.key_ranges import key_range
 ROOT: Final = "root"
 RECORD: Final = "declared/"
 """With a user's name, the role that has the permissions of the user's last declaration."""
-UNFINISHED: Final = "creating/"
-"""With a user's name, a role that exists until the user is complete."""
-GRANTING: Final = "granting/"
-"""With a user's name, a role with the permissions that may have been granted, but are not recorded yet."""
-ADOPTING: Final = "adopting/"
-"""With a user's name, a role that exists until the first record of an existing user is complete."""
+PENDING: Final = "pending/"
+"""With a user's name, the role that says what an unfinished change intends. It is written first, and deleted
+last."""
 AS_ADMIN: Final = (b"root", b"")
 """In a record, it stands for the role root. Declared permissions are for ranges, so none looks like it."""
 
@@ -29,7 +26,7 @@ class User(NamedTuple):
     permissions: Permissions = frozendict()
     is_admin: bool = False
     password: str = ""
-    """Only for a new user. Without one, it signs in by its certificate."""
+    """For a new user. Without one, it signs in by its certificate."""
 
     @property
     def role(self) -> str:
@@ -40,6 +37,23 @@ class User(NamedTuple):
         return {AS_ADMIN: "readwrite"} if self.is_admin else self.permissions
 
 
+class Action(Enum):
+    CREATE = "create", "created"
+    ADOPT = "adopt", "adopted"
+    UPDATE = "change", "changed"
+    DELETE = "delete", "deleted"
+
+
+class Intent(NamedTuple):
+    """What an interrupted change has set out to do."""
+
+    action: Action = Action.UPDATE
+    keys: Set[tuple[bytes, bytes]] = frozenset()
+    """Those of the permissions that it may have granted."""
+    roles: Sequence[str] = ()
+    """The roles that say so."""
+
+
 class Accounts(NamedTuple):
     """What a cluster has."""
 
@@ -48,18 +62,22 @@ class Accounts(NamedTuple):
     roles: Set[str] = frozenset()
     records: Mapping[str, Permissions] = frozendict()
     roles_of: Mapping[str, Sequence[str]] = frozendict()
-    """Of the declared users that have no record."""
+    """Of root, and of the declared users that have no record."""
+    pending: Mapping[str, Intent] = frozendict()
 
     @property
     def was_never_enabled(self) -> bool:
-        return not self.is_enabled and (ROOT not in self.users or UNFINISHED + ROOT in self.roles)
+        return not self.is_enabled and (ROOT not in self.users or ROOT in self.pending)
 
+    @property
+    def has_namesake_of_root(self) -> bool:
+        """True if somebody has added a user root, which enabling authentication would give the role root."""
+        return (
+            ROOT in self.users and ROOT not in self.pending and ROOT not in self.roles_of.get(ROOT, (ROOT,))
+        )
 
-class Action(Enum):
-    CREATE = "create", "created"
-    ADOPT = "adopt", "adopted"
-    UPDATE = "change", "changed"
-    DELETE = "delete", "deleted"
+    def intent(self, name: str) -> Intent:
+        return self.pending.get(name, Intent())
 
 
 class Change(NamedTuple):
@@ -67,6 +85,8 @@ class Change(NamedTuple):
     user: User
     details: str = ""
     withdraws: bool = False
+    widens: bool = False
+    """True if the user gets the role root, or another role's permissions besides those that are declared."""
 
     @property
     def text(self) -> str:
@@ -81,33 +101,39 @@ def below(prefix: str) -> tuple[bytes, bytes]:
     return key_range(prefix, None, prefix=True, from_key=False)
 
 
-def changes_for(declared: Sequence[User], found: Accounts, *, adopts_as_is: bool = True) -> list[Change]:
-    """A user that exists without a record was made by hand, or by an earlier release. Unless `adopts_as_is`,
-    it also gets what is declared."""
-    changes = []
-    for user in declared:
-        name = user.name
-        if UNFINISHED + name in found.roles or not (name in found.users or name in found.records):
-            is_shared = not user.is_admin and name in found.roles and UNFINISHED + name not in found.roles
-            details = f", with all that the existing role {name} permits" if is_shared else ""
-            changes.append(Change(Action.CREATE, user, _access(user) + details))
-        elif name not in found.records and adopts_as_is:
-            roles = ", ".join(found.roles_of.get(name, ())) or "none"
-            changes.append(Change(Action.ADOPT, user, f", which exists already, as it is (roles: {roles})"))
-        elif name not in found.records:
-            changes.append(Change(Action.CREATE, user, f"{_access(user)}, keeping what it had"))
-        elif user.record != (before := found.records[name]):
-            withdraws = any(user.record.get(keys) not in (it, "readwrite") for keys, it in before.items())
-            changes.append(Change(Action.UPDATE, user, f", now{_access(user)}", withdraws))
-    unfinished = (role.removeprefix(UNFINISHED) for role in found.roles if role.startswith(UNFINISHED))
-    lost = {*found.records, *unfinished} - {ROOT, *(user.name for user in declared)}
+def changes_for(declared: Sequence[User], found: Accounts) -> list[Change]:
+    changes = [change for user in declared if (change := _change_for(user, found))]
+    begun = (name for name, intent in found.pending.items() if intent.action is Action.CREATE)
+    lost = {*found.records, *begun} - {ROOT, *(user.name for user in declared)}
     return changes + [Change(Action.DELETE, User(name), withdraws=True) for name in sorted(lost)]
+
+
+def _change_for(user: User, found: Accounts) -> Change | None:
+    name, intent = user.name, found.intent(user.name)
+    if intent.action is Action.CREATE or not (name in found.users or name in found.records):
+        is_shared = not user.is_admin and name in found.roles and intent.action is not Action.CREATE
+        details = f", with all that the existing role {name} permits" if is_shared else ""
+        return Change(Action.CREATE, user, _access(user) + details, widens=user.is_admin or is_shared)
+    if name not in found.records:  # it was made by hand, or by a release before 0.3.0
+        roles = ", ".join(found.roles_of.get(name, ())) or "none"
+        return Change(Action.ADOPT, user, f", which exists already, as it is (roles: {roles})")
+    before = found.records[name]
+    if user.record == before and name not in found.pending:
+        return None
+    withdraws = not intent.keys <= user.record.keys() or any(
+        user.record.get(keys) not in (access, "readwrite") for keys, access in before.items()
+    )
+    return Change(Action.UPDATE, user, f", now{_access(user)}", withdraws, widens=user.is_admin)
 
 
 def deleted_by_hand(declared: Sequence[User], found: Accounts) -> Iterator[str]:
     """Say which declared users stay absent, and how to get them back."""
     for name in (user.name for user in declared):
-        if name in found.records and name not in found.users and UNFINISHED + name not in found.roles:
+        if (
+            name in found.records
+            and name not in found.users
+            and found.intent(name).action is not Action.CREATE
+        ):
             yield (
                 f"the user {name} was deleted by hand, and stays so; to have it created again, first run "
                 f"`clientctl role delete {RECORD}{name}`"

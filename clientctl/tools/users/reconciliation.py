@@ -1,9 +1,9 @@
 """Makes the changes that declared users need, and turns authentication on.
 
-Each change writes its record last, so the next run repeats one that was interrupted.
+Each change writes its intent first and deletes it last, so the next run finishes one that was interrupted.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence, Set
 from typing import Final
 
 import trio
@@ -13,15 +13,14 @@ from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.steps import Blocked
 from clientctl.tools.users.changes import (
-    ADOPTING,
     AS_ADMIN,
-    GRANTING,
+    PENDING,
     RECORD,
     ROOT,
-    UNFINISHED,
     Accounts,
     Action,
     Change,
+    Intent,
     Permissions,
     User,
     changes_for,
@@ -29,6 +28,17 @@ from clientctl.tools.users.changes import (
 from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
 
+_ACTIONS: Final = frozendict({(b"create", b""): Action.CREATE, (b"adopt", b""): Action.ADOPT})
+"""The single keys that name an intent's action. One without either is an update."""
+_MARKERS: Final = frozendict(
+    {
+        "granting/": Action.UPDATE,
+        "adopting/": Action.ADOPT,
+        "creating/": Action.CREATE,
+        PENDING: Action.UPDATE,
+    }
+)
+"""The roles that hold intents, in the order of their deletion. 0.3.0 wrote the first three."""
 _ALREADY_SO: Final = {
     "RoleAdd": (errors.ROLE_EXISTS,),
     "UserAdd": (errors.USER_EXISTS,),
@@ -41,30 +51,41 @@ _ALREADY_SO: Final = {
 
 async def read_accounts(client: Administration, declared: Sequence[User]) -> Accounts:
     """Raises KeyValueError."""
-    users, roles = (
-        set((await client.call_auth("UserList")).users),
-        set((await client.call_auth("RoleList")).roles),
-    )
+    users = set((await client.call_auth("UserList")).users)
+    roles = set((await client.call_auth("RoleList")).roles)
+    pending = await _read_intents(client, roles)
     records = {
-        role.removeprefix(RECORD): {
-            (it.key, it.range_end): Permission.Type.Name(it.permType).lower()
-            for it in (await client.call_auth("RoleGet", role=role)).perm
-        }
-        for role in sorted(roles)
-        if role.startswith(RECORD) and ADOPTING + role.removeprefix(RECORD) not in roles
+        name: await permissions_of(client, RECORD + name)
+        for name in _names_after(RECORD, roles)
+        if pending.get(name, Intent()).action is not Action.ADOPT  # that record may be incomplete
     }
-    for role in sorted(role for role in roles if role.startswith(GRANTING)):
-        # No declaration matches this, so each is either granted again or revoked.
-        attempted = {
-            (it.key, it.range_end): "unknown" for it in (await client.call_auth("RoleGet", role=role)).perm
-        }
-        records.setdefault(role.removeprefix(GRANTING), {}).update(attempted)
     roles_of = {
-        user.name: list((await client.call_auth("UserGet", name=user.name)).roles)
-        for user in declared
-        if user.name in users and user.name not in records
+        name: list((await client.call_auth("UserGet", name=name)).roles)
+        for name in (ROOT, *(user.name for user in declared))
+        if name in users and name not in records
     }
-    return Accounts((await client.call_auth("AuthStatus")).enabled, users, roles, records, roles_of)
+    return Accounts((await client.call_auth("AuthStatus")).enabled, users, roles, records, roles_of, pending)
+
+
+async def _read_intents(client: Administration, roles: Set[str]) -> dict[str, Intent]:
+    pending: dict[str, Intent] = {}
+    for marker, implied in _MARKERS.items():
+        for name in _names_after(marker, roles):
+            known, keys = pending.get(name, Intent()), (await permissions_of(client, marker + name)).keys()
+            actions = {known.action, implied, *(_ACTIONS[it] for it in keys if it in _ACTIONS)}
+            action = next(it for it in Action if it in actions)
+            pending[name] = Intent(action, known.keys | keys - _ACTIONS.keys(), [*known.roles, marker + name])
+    return pending
+
+
+def _names_after(prefix: str, roles: Set[str]) -> list[str]:
+    return sorted(role.removeprefix(prefix) for role in roles if role.startswith(prefix))
+
+
+async def permissions_of(client: Administration, role: str) -> Permissions:
+    """Raises KeyValueError."""
+    found = (await client.call_auth("RoleGet", role=role)).perm
+    return {(it.key, it.range_end): Permission.Type.Name(it.permType).lower() for it in found}
 
 
 async def reconcile_users(
@@ -74,24 +95,31 @@ async def reconcile_users(
     *,
     allows: Callable[[Change], bool],
     report: Callable[[str], None],
-    adopts_as_is: bool = True,
 ) -> None:
     """Make the changes that `allows` accepts, and `report` each. Raises Blocked."""
+
+    async def attempt() -> None:
+        found = await read_accounts(client, declared)
+        if not found.is_enabled:
+            await _prepare_root(client, found, report)
+        for change in filter(allows, changes_for(declared, found)):
+            await _make(client, change, found)
+            report(change.text_when_done)
+        if not found.is_enabled:
+            await _change(client, "AuthEnable")
+            report("enabled authentication")
+        if not found.is_enabled or ROOT in found.pending:
+            await _finish(client, ROOT, found)
+
+    await through_outages(attempt, timeout_s)
+
+
+async def through_outages(attempt: Callable[[], Awaitable[None]], timeout_s: float) -> None:
+    """Repeat `attempt` until the cluster has answered all its calls. Raises Blocked."""
     deadline = trio.current_time() + timeout_s
     while True:
         try:
-            found = await read_accounts(client, declared)
-            if not found.is_enabled:
-                await _prepare_root(client, found, report)
-            for change in filter(allows, changes_for(declared, found, adopts_as_is=adopts_as_is)):
-                await _make(client, change, found)
-                report(change.text_when_done)
-            if not found.is_enabled:
-                await _change(client, "AuthEnable")
-                report("enabled authentication")
-            if not found.is_enabled or UNFINISHED + ROOT in found.roles:
-                await _change(client, "RoleDelete", role=UNFINISHED + ROOT)
-            return
+            return await attempt()
         except KeyValueError as error:
             if isinstance(error, InvalidRequest) or trio.current_time() >= deadline:
                 raise Blocked(f"cannot change the users: {error}") from None
@@ -106,7 +134,7 @@ def as_messages(permissions: Permissions) -> list[Permission]:
 
 
 async def _prepare_root(client: Administration, found: Accounts, report: Callable[[str], None]) -> None:
-    await _change(client, "RoleAdd", name=UNFINISHED + ROOT)
+    await _change(client, "RoleAdd", name=PENDING + ROOT)
     await _add(client, User(ROOT, is_admin=True))
     if ROOT not in found.users:
         report(f"created the user {ROOT}")
@@ -114,22 +142,26 @@ async def _prepare_root(client: Administration, found: Accounts, report: Callabl
 
 async def _make(client: Administration, change: Change, found: Accounts) -> None:
     user, name = change.user, change.user.name
-    before = found.records.get(name, {})
-    if ADOPTING + name in found.roles:
+    before, doubtful = found.records.get(name, {}), found.intent(name).keys
+    if found.intent(name).action is Action.ADOPT:
         await _change(client, "RoleDelete", role=RECORD + name)
-        await _change(client, "RoleDelete", role=ADOPTING + name)
     if change.action is Action.DELETE:
         await _delete(client, name, found)
-    elif change.action is Action.ADOPT:
-        # The next run would otherwise grant whatever an incomplete record lacks.
-        await _change(client, "RoleAdd", name=ADOPTING + name)
-        await _record(client, user, before)
-        await _change(client, "RoleDelete", role=ADOPTING + name)
     else:
-        await _grant(client, change, before, found)
-    for marker in (GRANTING + name, UNFINISHED + name):
-        if marker in found.roles:  # of an interrupted run
-            await _change(client, "RoleDelete", role=marker)
+        intent = {keys: "read" for keys, action in _ACTIONS.items() if action is change.action}
+        intent |= {} if change.action is Action.ADOPT else _gained(before, user.record)
+        await _change(client, "RoleAdd", name=PENDING + name)
+        await _update(client, PENDING + name, {}, intent)
+        if change.action is not Action.ADOPT:
+            await _grant(client, change, found)
+        await _change(client, "RoleAdd", name=RECORD + name)
+        await _update(client, RECORD + name, before, user.record, doubtful)
+    await _finish(client, name, found)
+
+
+async def _finish(client: Administration, name: str, found: Accounts) -> None:
+    for role in dict.fromkeys((*found.intent(name).roles, PENDING + name)):
+        await _change(client, "RoleDelete", role=role)
 
 
 async def _delete(client: Administration, name: str, found: Accounts) -> None:
@@ -139,32 +171,17 @@ async def _delete(client: Administration, name: str, found: Accounts) -> None:
     await _change(client, "RoleDelete", role=RECORD + name)
 
 
-async def _grant(client: Administration, change: Change, before: Permissions, found: Accounts) -> None:
-    """Create or update a user. Meanwhile, roles mark what an interruption could leave half done."""
-    user, name, is_new = change.user, change.user.name, change.action is Action.CREATE
-    if is_new:
-        await _change(client, "RoleAdd", name=UNFINISHED + name)
-    if gained := _gained(before, user.permissions):
-        await _change(client, "RoleAdd", name=GRANTING + name)
-        await _update(client, GRANTING + name, {}, gained)
-    if is_new:
+async def _grant(client: Administration, change: Change, found: Accounts) -> None:
+    """Create or update a user."""
+    user, name = change.user, change.user.name
+    before, doubtful = found.records.get(name, {}), found.intent(name).keys
+    was_admin = AS_ADMIN in before or AS_ADMIN in doubtful
+    if change.action is Action.CREATE or (name in found.users and (user.is_admin or was_admin)):
         await _add(client, user)
-    elif name in found.users and (user.is_admin or AS_ADMIN in before):
-        await _add(client, user)  # it was of the other kind
-        if not user.is_admin:
+        if was_admin and not user.is_admin:
             await _change(client, "UserRevokeRole", name=name, role=ROOT)
     if name in found.roles:  # one that somebody has deleted stays deleted
-        await _update(client, name, before, user.permissions)
-    await _record(client, user, before)
-    if gained:
-        await _change(client, "RoleDelete", role=GRANTING + name)
-    if is_new:
-        await _change(client, "RoleDelete", role=UNFINISHED + name)
-
-
-async def _record(client: Administration, user: User, before: Permissions) -> None:
-    await _change(client, "RoleAdd", name=RECORD + user.name)
-    await _update(client, RECORD + user.name, before, user.record)
+        await _update(client, name, before, user.permissions, doubtful)
 
 
 async def _add(client: Administration, user: User) -> None:
@@ -175,11 +192,19 @@ async def _add(client: Administration, user: User) -> None:
     await _change(client, "UserGrantRole", user=user.name, role=user.role)
 
 
-async def _update(client: Administration, role: str, before: Permissions, after: Permissions) -> None:
-    """Grant first, so that a narrowed prefix stays accessible throughout."""
-    for permission in as_messages(_gained(before, after)):
+async def _update(
+    client: Administration,
+    role: str,
+    before: Permissions,
+    after: Permissions,
+    doubtful: Set[tuple[bytes, bytes]] = frozenset(),
+) -> None:
+    """The role may have any access to the `doubtful` keys. Grant first, so that a narrowed prefix stays
+    accessible throughout."""
+    certain = {keys: access for keys, access in before.items() if keys not in doubtful}
+    for permission in as_messages(_gained(certain, after)):
         await _change(client, "RoleGrantPermission", name=role, perm=permission)
-    for key, end in sorted(before.keys() - after.keys()):
+    for key, end in sorted((before.keys() | doubtful) - after.keys()):
         await _change(client, "RoleRevokePermission", role=role, key=key, range_end=end)
 
 

@@ -15,3 +15,10 @@
 {{- else if ne (empty .Values.tls.issuerRef.name) (ne .Values.tls.source "cert-manager") }}
 {{- fail "tls.source cert-manager and tls.issuerRef.name go together; set both or neither" }}
 {{- end }}
+{{- range $user := .Values.auth.users }}
+{{- range .permissions }}
+{{- if not (or .all .prefix) }}
+{{- fail (printf "a prefix of the user %s is empty; if you mean all keys, write `all: true` instead" $user.name) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -52,6 +52,7 @@ class Auth:
         self._renewals = renewals
         self._headers = headers
         self._passwords = Passwords()
+        self.latest_policy = authenticator.latest_policy
 
     def service(self) -> Service:
         return Service(
@@ -77,6 +78,11 @@ class Auth:
 
     async def change(self, method: str, request: Message, deadline: float, user: str = "") -> bytes:
         """Execute one of `CHANGING_METHODS`, and return its serialized reply. Raises Status."""
+        if isinstance(request, auth_pb2.AuthUserChangePasswordRequest) and request.must_take_effect:
+            request.must_take_effect = False  # the log has etcd's request
+            known = (await self.latest_policy(deadline)).users.get(request.name)
+            if known is not None and not known.password:
+                raise errors.USER_WITHOUT_PASSWORD.not_done()
         if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
             await self._hash_password(request)
         command = encode_change(method, request.SerializeToString())

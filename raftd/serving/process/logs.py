@@ -19,6 +19,7 @@ _Logger: Final[Any] = type("_Logger", (structlog.make_filtering_bound_logger(log
 """The class of all loggers; `set_level` changes its methods."""
 
 _METHODS: Final = ("debug", "info", "warning", "warn", "error", "critical", "fatal", "exception", "log")
+"""Not `msg`, which serves the lines that are always logged."""
 
 
 def set_up_logging(level: str, *, stream: TextIO | None = None) -> LogOutput:

@@ -9,7 +9,7 @@ says so. Revocation is checked here and not in the handshake, so that the client
 overdue list locks nobody out. Clients do not notice a revoked server.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import lru_cache, partial
@@ -84,7 +84,8 @@ class _Certificate:
 class Guard:
     """The access control of one listener. `roles` are the roles that it admits, and `listener` is its name in
     the log. `certificates` is None for plaintext, where callers are anonymous and may call everything. If
-    there are plaintext `networks`, such a listener admits connections only from them and from loopback.
+    there are plaintext `networks`, such a listener admits connections only from them and from loopback. So
+    does one with TLS that asks for no certificates, for as long as `has_users` returns False.
 
     The other arguments apply if the listener's own certificate has no identity: `cluster` is the cluster that
     callers' identities must name, if known, and with `names_users` the common name is a user name. With
@@ -120,7 +121,8 @@ class Guard:
         )
         self._read = lru_cache(CACHE_ENTRIES)(read)
         self._cluster = cluster
-        self._networks = networks if certificates is None else ()
+        self._networks = networks
+        self.has_users: Callable[[], bool] = lambda: False
         self._listener = listener
         self._roles = frozenset(roles)
         self._refusals = refusals
@@ -134,11 +136,16 @@ class Guard:
 
     def admits_address(self, host: str, *, is_balanced: bool = False) -> bool:
         """True if a TCP connection from this IP address may be served. Logs a refusal."""
-        # Without networks, a plaintext port is on loopback, which other machines reach only by a balancer.
-        is_restricted = self._networks or (is_balanced and self.certificates is None)
+        reason = "it is not in --plaintext-networks"
+        if self.certificates is None:
+            # Without networks, a plaintext port is on loopback, which others reach only by a balancer.
+            is_restricted = bool(self._networks) or is_balanced
+        else:
+            is_restricted = not (self._needs_certificates or self.has_users())
+            reason += ", authentication is off, and there is no --trusted-ca-file"
         if not is_restricted or allows(self._networks, host):
             return True
-        self.refused_connection("it is not in --plaintext-networks", host)
+        self.refused_connection(reason, host)
         return False
 
     def admit(self, path: str, certificate: bytes, metadata: Metadata) -> Identity | None:

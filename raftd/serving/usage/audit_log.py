@@ -23,17 +23,20 @@ from raftd.shared.pb import auth_pb2, rpc_pb2
 
 log = get_logger()
 
-CHANGES: Final = frozenset(
+ACCESS_CHANGES: Final = frozenset(
     {
-        *("Put", "DeleteRange", "Txn", "Compact", "TakeBack", "LeaseGrant", "LeaseRevoke"),
-        *("Lock", "Unlock", "Campaign", "Proclaim", "Resign"),
-        *("Authenticate", "AuthEnable", "AuthDisable"),
+        *("AuthEnable", "AuthDisable"),
         *("UserAdd", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"),
         *("RoleAdd", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
         *("MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"),
-        *("Alarm", "Defragment", "MoveLeader", "Downgrade"),
     }
 )
+"""The operations that also go to the server's own log, with or without an audit log."""
+CHANGES: Final = ACCESS_CHANGES | {
+    *("Put", "DeleteRange", "Txn", "Compact", "TakeBack", "LeaseGrant", "LeaseRevoke"),
+    *("Lock", "Unlock", "Campaign", "Proclaim", "Resign"),
+    *("Authenticate", "Alarm", "Defragment", "MoveLeader", "Downgrade"),
+}
 """The operations that are recorded even if they succeed, unless they turn out only to read."""
 _RECORD_OVERHEAD_BYTES: Final = 512
 _UNCERTAIN: Final = (
@@ -155,6 +158,14 @@ def _timestamp(time: datetime) -> str:
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+def log_access_change(caller: Caller, operation: str, request: bytes, answer: bytes | Status) -> None:
+    """Log one of `ACCESS_CHANGES` with the fields of its audit record, unless it has certainly failed."""
+    if isinstance(answer, bytes) or _result_of(answer) == "unknown":
+        line = _line(_Record(datetime.now(UTC), caller, operation, request, answer)) or {}
+        fields = {name: value for name, value in line.items() if value and name != "time"}
+        log.always("a change of users, roles or members", **fields)
+
+
 def _line(record: _Record) -> dict[str, Any] | None:
     """Return a record's fields; None if it was only a read."""
     time, caller, operation, _, answer = record
@@ -202,6 +213,10 @@ def _subjects(operation: str, request: Any, reply: Any) -> dict[str, Any]:
         found["lease" if operation.startswith("Lease") else "member"] = _hex(number)
     if urls := getattr(request, "peerURLs", ()):
         found["peer_urls"] = list(urls)
+    if isinstance(request, rpc_pb2.MemberUpdateRequest) and request.HasField("declaration"):
+        found["declared"] = sorted(request.declaration.members)
+    if isinstance(reply, rpc_pb2.MemberAddResponse):
+        found["member"] = _hex(reply.member.ID)
     if isinstance(request, rpc_pb2.CompactionRequest):
         found["compact_revision"] = request.revision
     if isinstance(request, auth_pb2.AuthRoleGrantPermissionRequest):

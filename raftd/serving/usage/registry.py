@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from raftd.serving.usage.audit_log import CHANGES, AuditLog, Caller
+from raftd.serving.usage.audit_log import ACCESS_CHANGES, CHANGES, AuditLog, Caller, log_access_change
 from raftd.serving.usage.client import CERTIFICATE, CONNECTION, PROXY, USER, Client, address_of, host_of
 from raftd.serving.usage.operations import LOGGED_BYTES, first_keys, is_read, logged_range
 from raftd.serving.usage.samples import PrefixSamples
@@ -92,6 +92,8 @@ class Clients:
             and not (reply_bytes > budgets.SMALL_BYTES and is_read(operation, request))
         ):
             self.audit.add(caller_of(client, call), operation, request, status or bytes(call.reply or b""))
+        if operation in ACCESS_CHANGES:
+            log_access_change(caller_of(client, call), operation, request, status or bytes(call.reply or b""))
         self.samples.countdown -= 1
         if self.samples.countdown <= 0:
             self.samples.add(client.name, operation, request, reply_bytes, is_refused)

@@ -292,19 +292,23 @@ class AuthUserChangePasswordRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
     HASHEDPASSWORD_FIELD_NUMBER: _builtins.int
+    MUST_TAKE_EFFECT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     password: _builtins.str
     hashedPassword: _builtins.str
+    must_take_effect: _builtins.bool
+    """raftd's own. Refuse the request for a user who cannot have a password, instead of ignoring it."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         password: _builtins.str = ...,
         hashedPassword: _builtins.str = ...,
+        must_take_effect: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hashedPassword", b"hashedPassword", "name", b"name", "password", b"password"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hashedPassword", b"hashedPassword", "must_take_effect", b"must_take_effect", "name", b"name", "password", b"password"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -349,7 +349,7 @@ def _fields_of(configuration: Configuration | type[Configuration]) -> _Fields:
 
 def _as_option(declared: dataclasses.Field[Any]) -> Option:
     parse = declared.metadata["parse"]
-    return Option(parse, is_boolean=parse is boolean)
+    return Option(parse, is_boolean=parse is boolean, is_secret=declared.metadata["is_secret"])
 
 
 def _is_required(declared: dataclasses.Field[Any]) -> bool:

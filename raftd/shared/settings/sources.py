@@ -53,6 +53,8 @@ class Foreign:
     """The flags whose variables apply even with a configuration file."""
     from_files: frozenset[str] = frozenset()
     """The flags whose variables have a second form, with `_FILE`, that names a file with the value."""
+    waivers: tuple[str, ...] = ()
+    """Variables that say whether to do without a secret. Beside one, its variable for that may be empty."""
     fulfilled: Mapping[str, str] = field(default_factory=dict)
     """For options in `without_effect`: a pattern of the values that only ask for what we always do. These are
     accepted without a warning."""
@@ -82,6 +84,7 @@ class Option:
 
     parse: Callable[[str], object]
     is_boolean: bool
+    is_secret: bool = False
 
     def accepts(self, text: str) -> bool:
         try:
@@ -165,6 +168,7 @@ class Sources:
         else:
             self._read_environment(environ, foreign.prefix, self._flags)
         self._drop_foreign_options()
+        self._refuse_empty_secrets(environ)
         for name, value in environ.items() if foreign.prefix else ():
             is_unread = name.startswith(f"{foreign.prefix}_") and name not in self._looked_up
             if is_unread and value and not is_service_link(name, value):
@@ -221,6 +225,19 @@ class Sources:
                     name, value = f"{name}_FILE", in_file
             if known not in self.given and value:  # as in etcd, an empty variable counts as unset
                 self.given[known] = Given(value, name, lambda other: variable(prefix, other))
+
+    def _refuse_empty_secrets(self, environ: Mapping[str, str]) -> None:
+        """Other empty variables count as unset. For a secret, that would let anybody in."""
+        is_waived = any(environ.get(name) for name in self._foreign.waivers)
+        prefixes = [self._program] if is_waived else [self._program, self._foreign.prefix]
+        self.problems += [
+            f"{name} is empty; set it, or unset it to do without"
+            for flag, option in self._options.items()
+            if option.is_secret and flag not in self.given
+            for prefix in prefixes
+            for name in (variable(prefix, flag), f"{variable(prefix, flag)}_FILE")
+            if environ.get(name) == ""
+        ]
 
     def _note_unread_variable(self, name: str, value: str) -> None:
         """Warn of one of the other program's variables, or refuse it if it asks for a restriction that is not

@@ -49,7 +49,8 @@ class TlsConfiguration(Configuration):
         "plaintext-networks",
         parse_networks,
         "Allow plaintext to and from these networks, besides loopback; private means all private ranges. "
-        "Anybody there can read the traffic, and pose as a member.",
+        "Anybody there can read the traffic, and pose as a member. They may also use TLS without a client "
+        "certificate while authentication is off.",
         "CIDR,…",
         default=(),
     )
@@ -199,10 +200,11 @@ def outside_url_problems(flag: str, urls: Sequence[str], networks: Networks) -> 
 
 
 def _exposed(urls: Iterable[str]) -> list[str]:
-    return [url for url in urls if not is_secure(url) and not _is_local(url)]
+    return [url for url in urls if not is_secure(url) and not is_local(url)]
 
 
-def _is_local(url: str) -> bool:
+def is_local(url: str) -> bool:
+    """True if only this machine can reach the URL."""
     return bool(socket_path(url)) or is_loopback(urlsplit(url).hostname or "")
 
 

@@ -115,7 +115,7 @@ def test_bitnamis_files_are_reachable_within_the_named_networks(launch, variable
     [{"ALLOW_NONE_AUTHENTICATION": "no"}, {"ETCD_ROOT_PASSWORD": ""}, {"ETCD_ROOT_PASSWORD_FILE": ""}],
 )
 def test_a_missing_password_stops_the_start(launch, variables):
-    with pytest.raises(ConfigurationError, match="ETCD_ROOT_PASSWORD is empty"):
+    with pytest.raises(ConfigurationError, match=r"ETCD_ROOT_PASSWORD(_FILE)? is empty"):
         launch(**variables)
 
 

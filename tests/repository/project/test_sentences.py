@@ -26,6 +26,8 @@ READERS = {
     "bench/generator/grpcio_channel.py": "grpcio",
     "clientctl/connection/watch_stream.py": "etcd",
     "clientctl/cli/command.py": "the names of commands",
+    "clientctl/cli/target.py": "the names of commands",
+    "clientctl/tools/users/passwords.py": "etcd",
     "clientctl/tools/remedies.py": "the names of commands",
     "clientctl/cli/output/etcdctl_messages.py": "click",
     "clientctl/tools/machines/ssh/command.py": "ssh",

@@ -1,7 +1,10 @@
 """Declared users at a real node: what is granted, what is withdrawn, and what stays."""
 
+import io
 import itertools
 import json
+import shlex
+import sys
 from contextlib import suppress
 from unittest.mock import AsyncMock
 
@@ -14,6 +17,7 @@ from clientctl.main import run
 from clientctl.tools.members.steps import Blocked
 from clientctl.tools.users import reconciliation
 from clientctl.tools.users.changes import Accounts, User, below, changes_for, deleted_by_hand
+from clientctl.tools.users.passwords import signs_in
 from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
 from raftd.shared import errors
 from raftd.testing import Cluster
@@ -54,9 +58,9 @@ async def empty(client):
         await change(client, "RoleDelete", role=role)
 
 
-async def declare(client, *users, **options):
+async def declare(client, *users):
     said = []
-    await reconcile_users(client, users, BOUND_S, allows=lambda _: True, report=said.append, **options)
+    await reconcile_users(client, users, BOUND_S, allows=lambda _: True, report=said.append)
     return said
 
 
@@ -204,7 +208,7 @@ async def test_the_next_run_finishes_one_that_ended_at_any_call(root, monkeypatc
             await declare(root, *declared)
             assert await access(root) == result, last
             assert not [
-                role for role in (await root.call_auth("RoleList")).roles if role.startswith("creating/")
+                role for role in (await root.call_auth("RoleList")).roles if role.startswith("pending/")
             ]
         if is_complete:
             break
@@ -262,19 +266,132 @@ def test_less_access_is_a_withdrawal(before, after, withdraws):
     assert [it.withdraws for it in changes_for([user("app", a=after, b="read")], found)] == [withdraws]
 
 
-async def test_the_charts_command(root, endpoint, monkeypatch):
+@pytest.mark.parametrize(
+    ("markers", "result"),
+    [
+        ({"creating/app": {}, "granting/app": {below("x/"): "read"}}, {"readwrite app/"}),
+        ({"declared/app": APP.permissions, "granting/app": {below("x/"): "read"}}, set()),
+        ({"declared/app": {below("old/"): "read"}, "adopting/app": {}}, {"read x/"}),
+    ],
+    ids=["creating", "granting", "adopting"],
+)
+async def test_a_change_that_0_3_0_has_begun_is_finished(root, markers, result):
+    await by_hand(root, "app", "app", "x/")
+    for role, permissions in {**markers, "creating/root": {}}.items():
+        await change(root, "RoleAdd", name=role)
+        await reconciliation._update(root, role, {}, permissions)
+    assert (await read_accounts(root, [APP])).was_never_enabled
+    await declare(root, APP)
+    assert await access(root) == {"app": result}
+    assert set((await root.call_auth("RoleList")).roles) == {"root", "app", "declared/app"}
+    assert (await read_accounts(root, [APP])).records == {"app": APP.permissions}
+
+
+async def test_a_rollback_withdraws_the_role_root_of_an_interrupted_run(root, monkeypatch):
+    async def interrupted(client, method, **fields):
+        await change(client, method, **fields)
+        if method == "UserGrantRole":
+            raise Interrupted
+
+    await declare(root, APP)
+    with monkeypatch.context() as patch, pytest.raises(Interrupted):  # noqa: PT012 (it patches)
+        patch.setattr(reconciliation, "_change", interrupted)
+        await declare(root, User("app", is_admin=True))
+    await declare(root, APP)
+    assert await access(root) == {"app": {"readwrite app/"}}
+
+
+@pytest.fixture
+def as_root(root, endpoint):
+    async def command(*arguments):
+        flags = [f"--endpoints={endpoint}", f"--timeout={BOUND_S}", "--user=root:secret"]
+        return await trio.to_thread.run_sync(run, [*flags, *arguments])
+
+    return command
+
+
+@pytest.fixture
+def job(as_root, monkeypatch):
+    """Run the chart's command for the user app, whose permissions are pairs of access and prefix."""
+
+    async def declare_app(*permissions, secret=None):
+        monkeypatch.setenv("PASSWORD_0", secret or "")
+        entry = {
+            "name": "app",
+            "permissions": [{"access": access, "prefix": prefix} for access, prefix in permissions],
+            "passwordVariable": "" if secret is None else "PASSWORD_0",
+        }
+        return await as_root("user", "declare", json.dumps([entry]))
+
+    return declare_app
+
+
+async def test_the_chart_joins_the_permissions_of_a_prefix(root, job):
+    assert await job(("read", "it's/"), ("write", "it's/"), ("read", "b/"), ("read", "b/")) == 0
+    assert await access(root) == {"app": {"readwrite it's/", "read b/"}}
+
+
+async def test_the_chart_refuses_an_empty_prefix_or_secret(root, job):
+    assert await job(("read", "")) == await job(secret="") == await job(secret="\n") == 2
+    assert await access(root) == {}
+
+
+async def test_the_chart_leaves_an_undeclared_permission_of_an_earlier_chart_to_the_operator(
+    root, job, as_root, capfd
+):
+    await by_hand(root, "app", "app", "/")
+    assert await job(("read", "/app/")) == 3
+    assert await access(root) == {"app": {"read /"}}
+    assert await as_root(*shlex.split(capfd.readouterr().err.split("`")[1])[1:]) == 0
+    assert await job(("read", "/app/")) == 0
+    assert await access(root) == {"app": {"read /app/"}}
     await by_hand(root, "app", "app", "own/")
-    monkeypatch.setenv("PASSWORD_1", "pass word\r\n")
-    permissions = [{"access": "read", "prefix": "it's/"}]
-    users = [
-        {"name": name, "permissions": permissions, "passwordVariable": variable}
-        for name, variable in (("app", ""), ("ann", "PASSWORD_1"))
-    ]
-    arguments = [f"--endpoints={endpoint}", f"--timeout={BOUND_S}", "user", "declare", json.dumps(users)]
-    assert await trio.to_thread.run_sync(run, [*arguments, "--user=root:secret"]) == 0
-    assert await access(root) == {"app": {"read own/", "read it's/"}, "ann": {"read it's/"}}
-    async with Client(endpoint, timeout=BOUND_S, user="ann", password="pass word") as ann:
-        assert not (await ann.get("it's/x")).kvs
+    assert await job() == 0
+    assert await access(root) == {"app": {"read own/"}}
+    assert "Warning: the role app has a permission (read) that the values lack" in capfd.readouterr().err
+
+
+async def test_the_chart_applies_a_new_secret_once(root, job):
+    for secret in ("first", "pass word\r\n"):
+        assert await job(secret=secret) == 0
+        assert await signs_in(root, "app", secret.strip())
+    before = await root.call_auth("AuthStatus")
+    assert await job(secret="pass word") == 0
+    assert (await root.call_auth("AuthStatus")).authRevision == before.authRevision
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+async def test_no_password_is_reported_as_set_for_a_user_who_can_have_none(
+    root, job, as_root, is_enabled, monkeypatch, capfd
+):
+    assert await job() == 0
+    assert await job(secret="new") == 3
+    if not is_enabled:
+        await change(root, "AuthDisable")
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"new\n")))
+    assert await as_root("user", "passwd", "app", "--interactive=false") == 3
+    assert capfd.readouterr().err.count("cannot be given one") == 2
+
+
+async def test_a_password_on_standard_input_is_the_whole_line(root, as_root, monkeypatch):
+    await declare(root)
+    for command, phrase in (("add", "my long phrase"), ("passwd", "my other phrase ")):
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{phrase}\n".encode())))
+        assert await as_root("user", command, "ann", "--interactive=false") == 0
+        assert await signs_in(root, "ann", phrase)
+
+
+async def test_changes_of_users_are_logged_with_their_author_and_without_secrets(root, caplog):
+    await declare(root)
+    with caplog.at_level("INFO", "raftd"):
+        await change(root, "UserAdd", name="ann", password="hunter2")
+        await change(root, "UserAdd", name="ann", password="hunter2")
+        await change(root, "UserGrantRole", user="ann", role="root")
+        await root.call_auth("AuthStatus")
+    added, granted = (it for it in caplog.messages if "a change of users" in it)
+    assert {"operation=UserAdd", "user=root", "name=ann", "result=ok"} <= set(added.split())
+    assert {"operation=UserGrantRole", "user=root", "name=ann", "role=root"} <= set(granted.split())
+    assert "hunter2" not in caplog.text
 
 
 async def test_the_charts_command_names_a_user_that_stays_deleted(root, endpoint, capfd):

@@ -200,6 +200,9 @@ class DescriptionFile:
                 raise InvalidSetup(
                     f"{self.path}: {misplaced[0]} is in [{key}]; move it above the first table"
                 )
+            for name in entries:
+                if dotted := _dotted_name(name, value[name]):
+                    raise InvalidSetup(f'{self.path}: a name with a dot needs quotes; write "{dotted}" = …')
             if key not in ("lifetime", "nginx") and not isinstance(value, dict if key in tables else str):
                 form = f"a table, [{key}]" if key in tables else "a string in quotes"
                 raise InvalidSetup(f"{self.path}: {key} must be {form}")
@@ -214,6 +217,16 @@ class DescriptionFile:
             raise InvalidSetup(f"{path[-1]!r} or its value is not UTF-8 text") from None
         except ValueError:
             raise InvalidSetup(f"{self.path}: cannot change {path[-1]} there; edit the file") from None
+
+
+def _dotted_name(name: str, entry: object) -> str:
+    """Return the name that TOML has split at its dots into nested tables; empty if it has not."""
+    whole = name
+    while isinstance(entry, dict) and entry and entry.keys().isdisjoint(("hosts", "ssh")):
+        part, entry = next(iter(entry.items()))
+        whole += f".{part}"
+    # `host` is a misspelt field.
+    return "" if whole in (name, f"{name}.host") else whole
 
 
 def host_keys_in(folder: Path) -> str:

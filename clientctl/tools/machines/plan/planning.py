@@ -87,6 +87,7 @@ class Options(NamedTuple):
     """Where the commands that messages suggest will be typed."""
 
 
+UNSEEN_USERS: Final = "turn authentication on, with users for"
 ENABLE_AUTH: Final = Step(Phase.CHANGE_USERS, CLUSTER, "create the missing users, and turn authentication on")
 
 
@@ -337,15 +338,24 @@ class _Planner:
         # An interrupted first delivery has left a record that authentication is required.
         is_owed = self._requires_auth() and found is not None and found.was_never_enabled
         enables = options.enables_auth or is_owed or (is_new and not options.accepts_open)
+        is_in_use = not (is_new or is_owed)
         if found is None:
             if enables:
-                names = ", ".join((ROOT, *(user.name for user in declared)))
-                yield Step(Phase.CHANGE_USERS, CLUSTER, f"turn authentication on, with users for {names}")
+                names = ", ".join(
+                    (ROOT, *(f"{it.name} (as root)" if it.is_admin else it.name for it in declared))
+                )
+                text = f"{UNSEEN_USERS} {names}"
+                yield Step(Phase.CHANGE_USERS, CLUSTER, text, is_final=any(it.is_admin for it in declared))
         elif enables or found.is_enabled:
             for change in changes_for(declared, found):
-                yield Step(Phase.CHANGE_USERS, CLUSTER, change.text, is_final=change.withdraws)
+                is_final = change.withdraws or (change.widens and is_in_use)
+                yield Step(Phase.CHANGE_USERS, CLUSTER, change.text, is_final=is_final)
             if not found.is_enabled:
-                yield Step(Phase.CHANGE_USERS, CLUSTER, "turn authentication on")
+                is_final = found.has_namesake_of_root
+                namesake = f", and give the existing user {ROOT} the role {ROOT}" if is_final else ""
+                yield Step(
+                    Phase.CHANGE_USERS, CLUSTER, f"turn authentication on{namesake}", is_final=is_final
+                )
 
     def _retirements(self) -> Iterator[Step]:
         in_use, members = {machine.hosts[0] for machine in self._description.machines}, self._members()

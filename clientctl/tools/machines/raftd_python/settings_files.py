@@ -1,7 +1,6 @@
 """Merges a folder's settings into the files on a machine, which may have been edited there."""
 
 import re
-import shlex
 import tomllib
 from contextlib import suppress
 from typing import Final
@@ -12,9 +11,10 @@ BACKUP_FILE: Final = "backup.env"
 _STATE: Final = "initial-cluster-state"
 _LISTS: Final = ("initial-cluster", "endpoints", _STATE)
 """The settings that say where a server's cluster is. The folder's replace a machine's own."""
+_QUOTED: Final = r"""'[^']*'|"(?:[^"\\]|\\.)*\""""
 _VARIABLE: Final = re.compile(
-    r"""^[ \t]*(\w+)[ \t]*=((?:[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*'))*)((?:\\.|[^\n])*)\n?""",
-    re.MULTILINE | re.DOTALL,
+    rf"^[ \t]*([A-Za-z_]\w*)[ \t]*=((?:[ \t]*(?:{_QUOTED}))*)((?:\\.|[^\n])*)\n?",
+    re.MULTILINE | re.DOTALL | re.ASCII,
 )
 
 
@@ -22,6 +22,9 @@ def environment_of(text: str) -> dict[str, str]:
     """Return the variables of a backup.env, as systemd reads them. Raises ValueError for a line that it would
     skip or misread; the message reveals no value."""
     variables, position = {}, 0
+    if stray := re.search("\r(?!\n)|\0", text):
+        number = text.count("\n", 0, stray.start()) + 1
+        raise ValueError(f"line {number}, has a control character, which systemd misreads: retype it")
     while position < len(text):
         number = text.count("\n", 0, position) + 1
         if found := _VARIABLE.match(text, position):
@@ -34,20 +37,36 @@ def environment_of(text: str) -> dict[str, str]:
         line, _, _ = text[position:].partition("\n")
         if re.match(r"\s*export\s", line):
             raise ValueError(f"line {number}, begins with `export`, so systemd skips it: remove that word")
-        if line.strip()[:1] not in ("", "#", ";"):
+        if line.lstrip(" \t\r")[:1] not in ("", "#", ";"):
             raise ValueError(f"line {number}, is not NAME=VALUE, so systemd skips it: correct or remove it")
+        if line.endswith("\\"):
+            raise ValueError(
+                f"line {number}, ends with a backslash, so systemd before 254 skips the next line: remove it"
+            )
         position += len(line) + 1
     return variables
 
 
 def _value_of(assignment: re.Match[str]) -> str:
-    name, quoted, rest = assignment[1], assignment[2], assignment[3].replace("\\\n", "").strip()
-    if rest.startswith(("'", '"')) or (rest.endswith("\\") and not rest.endswith("\\\\")):
+    name, quoted, rest = assignment[1], assignment[2], assignment[3].lstrip(" \t")
+    if "\r\n" in quoted + rest or rest.endswith("\\\r"):
+        raise ValueError("has a value that goes on after a Windows line ending: join its lines")
+    pieces = re.findall(r"\\.|.", rest, re.DOTALL)
+    while pieces and pieces[-1] in " \t\r":
+        pieces.pop()
+    if rest.startswith(("'", '"')) or "\\" in pieces:
         raise ValueError("ends within a value: close its quote, or remove the last backslash")
     if re.search(r"(^|\s)#", rest):
         raise ValueError(f"ends with a comment, which systemd adds to {name}: move it to a line of its own")
     # A quote within a value is an ordinary character.
-    return "".join(shlex.split(quoted.replace("\\\n", ""))) + re.sub(r"\\(.)", r"\1", rest)
+    bare = "".join(piece[-1] for piece in pieces if piece != "\\\n")
+    if not (bare[:1] + bare[-1:]).isprintable():
+        raise ValueError(f"has an invisible character, which systemd adds to {name}: retype it")
+    return "".join(map(_unquoted, re.findall(_QUOTED, quoted, re.DOTALL))) + bare
+
+
+def _unquoted(text: str) -> str:
+    return text[1:-1] if text[0] == "'" else re.sub(r'\\\n|\\(["\\`$])', r"\1", text[1:-1])
 
 
 def backup_url(text: str) -> str:

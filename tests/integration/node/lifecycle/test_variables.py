@@ -71,3 +71,12 @@ def test_an_unusable_password_file_stops_the_start(configured, tmp_path, content
     with pytest.raises(ConfigurationError, match="ETCD_ROOT_PASSWORD_FILE") as refused:
         configured(ETCD_ROOT_PASSWORD_FILE=f"{tmp_path}/password")
     assert "sesame" not in str(refused.value)
+
+
+@pytest.mark.parametrize("suffix", ["", "_FILE"])
+@pytest.mark.parametrize("prefix", ["RAFTD", "ETCD"])
+def test_an_empty_root_password_is_refused(configured, prefix, suffix):
+    name = f"{prefix}_ROOT_PASSWORD{suffix}"
+    with pytest.raises(ConfigurationError, match=f"{name} is empty"):
+        configured(**{name: ""})
+    assert not configured(ETCD_ROOT_PASSWORD="", ALLOW_NONE_AUTHENTICATION="yes").root_password

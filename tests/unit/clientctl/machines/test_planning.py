@@ -234,10 +234,21 @@ def test_the_plan_names_each_user_and_marks_a_withdrawal():
     found = Accounts(True, {"root", "app", "old", "ann"}, records={"old": {}}, roles_of={"app": ["app"]})
     assert of_users(observed(description=replace(DESCRIPTION, people=people), accounts=found)) == [
         "adopt the user app, which exists already, as it is (roles: app)",
-        "create the user alice with the role root",
+        "! create the user alice with the role root",
         "create the user bob for the keys below bob/",
         "! delete the user old",
     ]
+
+
+def test_only_an_existing_cluster_is_asked_before_it_gets_wide_access():
+    with_admin = replace(DESCRIPTION, people=[Holder("alice", Role.ADMIN)])
+    assert "!" not in "".join(of_users(observed(EMPTY, is_founded=False, description=with_admin)))
+    (unseen,) = of_users(observed(description=with_admin, accounts=None), enables_auth=True)
+    assert unseen == "! turn authentication on, with users for root, app, alice (as root)"
+    (shared,) = of_users(observed(accounts=Accounts(True, {"root"}, {"app"})))
+    assert shared.startswith("! create the user app")
+    namesake = Accounts(users={"root"}, roles_of={"root": []})
+    assert of_users(observed(accounts=namesake), enables_auth=True)[-1].startswith("! turn authentication on")
 
 
 def test_the_plan_of_an_upgrade_names_both_versions(tmp_path):

@@ -170,7 +170,7 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
         ("[nodes]", "[nodes", "is not valid TOML"),
         ("[nodes]", "[nodes]\u00a0", ", column 8)"),
         ('n1 = "10.0.0.1"', "n1 = 1", 'write "n1" = "HOST"'),
-        ('n1 = "10.0.0.1"', 'n1.a = "10.0.0.1"', 'write "n1" = "HOST"'),
+        ('n1 = "10.0.0.1"', 'n1.a = "10.0.0.1"', 'write "n1.a" ='),
         ('n1 = "10.0.0.1"', 'n1 = { hosts = "10.0.0.1", ssh = "a b" }', "is no SSH destination"),
         ('n1 = "10.0.0.1"', 'n9 = "10.0.0.1"', "n1 may still be a member at 10.0.0.1"),
         ('n3 = "fd00::3"', 'n9 = "fd00:0::3"', "n3 may still be a member at fd00::3"),

@@ -154,6 +154,15 @@ def test_without_certificates_nobody_has_a_name(made: EtcdAuthority) -> None:
 
 
 @pytest.mark.parametrize("asks", [True, False])
+@pytest.mark.parametrize("has_users", [True, False])
+def test_a_stranger_needs_a_certificate_or_a_user(made: EtcdAuthority, asks: bool, has_users: bool) -> None:
+    port = guard(certificates(made, asks=asks))
+    port.has_users = lambda: has_users
+    assert port.admits_address("127.0.0.1")
+    assert port.admits_address("192.0.2.1") == (asks or has_users)
+
+
+@pytest.mark.parametrize("asks", [True, False])
 def test_the_risk_is_in_the_log(made: EtcdAuthority, asks: bool) -> None:
     with structlog.testing.capture_logs() as logs:
         guard(certificates(made, asks=asks)).warn_if_unrestricted()

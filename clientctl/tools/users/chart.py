@@ -1,0 +1,93 @@
+"""Gives a cluster the users of the Helm chart: the rule of `reconcile_users`, a step for users from before
+0.3.0, and the passwords of the Secrets."""
+
+import shlex
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from clientctl.connection.administration import Administration
+from clientctl.tools.members.steps import Blocked
+from clientctl.tools.users.changes import RECORD, User, deleted_by_hand
+from clientctl.tools.users.passwords import change_password, signs_in
+from clientctl.tools.users.reconciliation import (
+    permissions_of,
+    read_accounts,
+    reconcile_users,
+    through_outages,
+)
+from raftd.shared.etcd.key_ranges import prefix_end
+
+type Report = Callable[[str], None]
+
+
+async def declare_users(
+    client: Administration, declared: Sequence[User], timeout_s: float, *, report: Report, warn: Report
+) -> None:
+    """`report` each change, and `warn` of what differs from the values because somebody has changed it.
+    Raises Blocked."""
+    await through_outages(partial(_take_over_earlier_users, client, declared), timeout_s)
+    await reconcile_users(client, declared, timeout_s, allows=lambda _: True, report=report)
+    await through_outages(partial(_warn_of_differences, client, declared, warn), timeout_s)
+    await through_outages(partial(_set_passwords, client, declared, report), timeout_s)
+
+
+async def _take_over_earlier_users(client: Administration, declared: Sequence[User]) -> None:
+    """Give an empty record to each user that a chart before 0.3.0 has made, so that it gets its values.
+
+    Those charts withdrew nothing, and nothing tells their grants from an operator's. So the operator decides
+    about each permission that the values lack.
+    """
+    found = await read_accounts(client, declared)
+    earlier = [
+        user
+        for user in declared
+        if user.name in found.roles_of.get(user.name, ()) and user.name not in found.pending
+    ]
+    if surplus := [text for user in earlier for text in await _surplus(client, user)]:
+        raise Blocked(f"no user was changed: {'; '.join(surplus)}")
+    for user in earlier:
+        await client.call_auth("RoleAdd", name=RECORD + user.name)
+
+
+async def _warn_of_differences(client: Administration, declared: Sequence[User], warn: Report) -> None:
+    found = await read_accounts(client, declared)
+    surplus = [text for user in declared if user.name in found.roles for text in await _surplus(client, user)]
+    for text in (*deleted_by_hand(declared, found), *surplus):
+        warn(text)
+
+
+async def _surplus(client: Administration, user: User) -> list[str]:
+    """Describe the permissions of the user's role that are not declared."""
+    return [
+        f"the role {user.name} has a permission ({access}) that the values lack; add it to them, or run "
+        f"`{shlex.join(['clientctl', 'role', 'revoke-permission', user.name, *_arguments(*keys)])}`"
+        for keys, access in (await permissions_of(client, user.name)).items()
+        if keys not in user.permissions
+    ]
+
+
+def _arguments(key: bytes, end: bytes) -> list[str]:
+    """Return how a command names these keys."""
+    first, last = (it.decode(errors="backslashreplace") for it in (key, end))
+    if end == b"\0":
+        return ["--all"] if key == end else ["--from-key", "--", first]
+    if end == prefix_end(key):
+        return ["--prefix", "--", first]
+    return ["--range", "--", first, last] if end else ["--", first]
+
+
+async def _set_passwords(client: Administration, declared: Sequence[User], report: Report) -> None:
+    existing, problems = (await client.call_auth("UserList")).users, []
+    for name, password in ((user.name, user.password) for user in declared):
+        # Setting the same password again would end the user's sessions.
+        if not password or name not in existing or await signs_in(client, name, password):
+            continue
+        if await change_password(client, name, password) is not None:
+            report(f"changed the password of the user {name}")
+        else:
+            problems.append(
+                f"the user {name} was added without a password, and cannot be given one; to have it created "
+                f"again, run `clientctl user delete {name} && clientctl role delete {RECORD}{name}`"
+            )
+    if problems:
+        raise Blocked("; ".join(problems))

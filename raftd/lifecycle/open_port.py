@@ -1,0 +1,45 @@
+"""Refuses to serve a network over TLS if neither a certificate nor a user is asked for.
+
+Plaintext is refused with the flags. Whether there are users is in the cluster's data, so this takes a quorum.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from raftd.kv.auth.policy import Policy
+from raftd.node.node import Node
+from raftd.options import NodeConfiguration
+from raftd.shared.errors import Status
+from raftd.shared.limits import REQUEST_TIMEOUT_S, RETRY_S
+from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.tls.options import is_local, is_secure
+
+
+def urls_that_need_users(configuration: NodeConfiguration) -> list[str]:
+    """Return the client URLs that nothing but authentication would protect."""
+    if configuration.trusted_ca_file or configuration.plaintext_networks:
+        return []
+    return [url for url in configuration.served_client_urls if is_secure(url) and not is_local(url)]
+
+
+async def require_users(
+    configuration: NodeConfiguration, node: Node, latest_policy: Callable[[float], Awaitable[Policy]]
+) -> None:
+    """Return once authentication is known to be enabled. Raises ConfigurationError if it is not."""
+    while not node.policy.enabled:
+        with suppress(Status):
+            had_quorum = not node.quorum.is_lost
+            policy = await latest_policy(trio.current_time() + REQUEST_TIMEOUT_S)
+            # Without a quorum, that is this node's own policy, which may be out of date.
+            if not policy.enabled and had_quorum and not node.quorum.is_lost:
+                raise ConfigurationError(
+                    configuration.respelled(
+                        f"anybody could use {','.join(urls_that_need_users(configuration))}, because "
+                        "authentication is off; give --trusted-ca-file, or a root password in "
+                        "RAFTD_ROOT_PASSWORD_FILE, or name the networks that you trust with "
+                        "--plaintext-networks"
+                    )
+                )
+        await trio.sleep(RETRY_S)
