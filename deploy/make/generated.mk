@@ -18,8 +18,8 @@ reference: $(READY)
 	@$(BIN)/python -m docs.generators.reference
 
 # Generated code needs libraries at least as new as its protoc, so this version sets the lower bounds in setup.cfg.
-GRPCIO_TOOLS := 1.62.3
-PROTOC := $(OTHER_PYTHONS)/$(lastword $(PYTHONS))/protoc-$(GRPCIO_TOOLS)
+GRPCIO_TOOLS := 1.86.1
+PROTOC := build/protoc-$(GRPCIO_TOOLS)
 
 # Runs protoc, and patches its Python output to use our package and descriptor pool (raftd/shared/pb/message_classes.py).
 # Only users need grpcio's stubs, so those go into proto.
@@ -40,20 +40,17 @@ proto: $(PROTOC)/.ready
 	  --grpc_python_out="$$made" --mypy_grpc_out=quiet:"$$made" $(WITH_STUBS:%=proto/%.proto); \
 	mv "$$made"/proto/* $(STUBS)
 
-# That protoc has no wheels for the newer versions of Python. It is installed without its dependencies, because it runs
-# without them, and the plugin for the type stubs needs a newer protobuf.
-$(PROTOC)/.ready: | $(dir $(PROTOC))python
-	@$$(realpath $|) -m venv --clear $(@D)
-	@$(@D)/bin/python -m pip install -qq --disable-pip-version-check mypy-protobuf==5.1.0
-	@$(@D)/bin/python -m pip install -qq --disable-pip-version-check --no-deps grpcio-tools==$(GRPCIO_TOOLS)
+$(PROTOC)/.ready:
+	$(create_venv)
+	@$(@D)/bin/python -m pip install -qq --disable-pip-version-check mypy-protobuf grpcio-tools==$(GRPCIO_TOOLS)
 	@touch $@
 
-# Pins the hashes of all files of each release, so one list serves every Python version and architecture. `make
-# requirements` keeps existing pins as long as setup.cfg allows them; UPGRADE=--upgrade takes the newest versions.
-PIN = $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
-  --custom-compile-command 'make requirements' $(UPGRADE)
+# Pins the hashes of all files of each release, so one list serves every system and processor. `make requirements` keeps the
+# libraries' pins as long as setup.cfg allows them; UPGRADE=--upgrade takes the newest versions. Python's pins are always renewed.
+PIN = $(UV) pip compile --quiet --universal --generate-hashes --no-annotate --custom-compile-command 'make requirements' $(UPGRADE)
 requirements: $(UV)
-	@$(PIN) setup.cfg --extra s3 --output-file deploy/requirements.txt
-	@echo 'setuptools >= 77' | $(PIN) - --output-file deploy/requirements-build.txt
-	@printf 'mypy >= 2.4\ntypes-protobuf >= 7.35.1.20260906\ntypes-pyyaml >= 6\n' | \
-	  $(PIN) --constraints deploy/requirements.txt - --output-file deploy/requirements-compile.txt
+	@$(PIN) --python-version 3.15 setup.cfg --extra s3 --output-file deploy/requirements.txt
+	@printf 'setuptools >= 84\npy-rattler >= 0.30\n' | $(PIN) --python-version 3.10 - --output-file deploy/requirements-build.txt
+	@printf 'mypy >= 2.5\nziglang >= 0.17\ntypes-protobuf >= 7.37\ntypes-pyyaml >= 6\n' | \
+	  $(PIN) --python-version 3.15 --constraints deploy/requirements.txt - --output-file deploy/requirements-compile.txt
+	@$(dir $(UV))python deploy/release/interpreter.py pin

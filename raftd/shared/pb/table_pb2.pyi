@@ -535,6 +535,7 @@ class ServerResources(_message.Message):
     MACHINE_TOTAL_S_FIELD_NUMBER: _builtins.int
     PROCESS_CPU_S_FIELD_NUMBER: _builtins.int
     NGINX_CPU_S_FIELD_NUMBER: _builtins.int
+    RUNTIME_FIELD_NUMBER: _builtins.int
     is_compiled: _builtins.bool
     cores: _builtins.int
     """The cores that it may run on."""
@@ -549,6 +550,8 @@ class ServerResources(_message.Message):
     """This process's CPU time since it started."""
     nginx_cpu_s: _builtins.float
     """That of the NGINX in front of a proxy, if it runs as a service of the same machine."""
+    runtime: _builtins.str
+    """The versions of Python and OpenSSL, as "Python 3.15.1, OpenSSL 3.6.5"."""
     def __init__(
         self,
         *,
@@ -560,10 +563,11 @@ class ServerResources(_message.Message):
         machine_total_s: _builtins.float = ...,
         process_cpu_s: _builtins.float = ...,
         nginx_cpu_s: _builtins.float | None = ...,
+        runtime: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s", "nginx_cpu_s", b"nginx_cpu_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s", "cores", b"cores", "is_compiled", b"is_compiled", "machine", b"machine", "machine_busy_s", b"machine_busy_s", "machine_total_s", b"machine_total_s", "memory_bytes", b"memory_bytes", "nginx_cpu_s", b"nginx_cpu_s", "process_cpu_s", b"process_cpu_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s", "cores", b"cores", "is_compiled", b"is_compiled", "machine", b"machine", "machine_busy_s", b"machine_busy_s", "machine_total_s", b"machine_total_s", "memory_bytes", b"memory_bytes", "nginx_cpu_s", b"nginx_cpu_s", "process_cpu_s", b"process_cpu_s", "runtime", b"runtime"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__nginx_cpu_s: _TypeAlias = _typing.Literal["nginx_cpu_s"]  # noqa: Y015
     _WhichOneofArgType__nginx_cpu_s: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s"]  # noqa: Y015
