@@ -1,8 +1,6 @@
-"""The CloudFormation template, parsed, and stacks that are created from it on moto, an in-memory AWS.
+"""The CloudFormation template, parsed, and a stack that is created from it on moto, an in-memory AWS.
 
-moto supports only a part of CloudFormation: auto-scaling groups, subnets, ingress rules and volumes. It
-ignores the security groups of an instance, egress rules, disk types, metadata options and policies, so the
-tests check these in the template itself.
+moto ignores disk types, metadata options and policies, so the tests check these in the template itself.
 """
 
 import base64
@@ -10,7 +8,7 @@ import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -18,7 +16,6 @@ DEPLOY = Path(__file__).parents[3] / "deploy"
 TEMPLATE = DEPLOY / "cloudformation.yaml"
 REGION = "eu-central-1"
 ZONES = tuple(f"{REGION}{letter}" for letter in "abc")
-IMAGE = "ami-0123456789abcdef0"
 
 needs_aws = pytest.mark.needs("moto", "cfnlint")
 
@@ -34,104 +31,76 @@ def template() -> Mapping[str, Any]:
     return plain
 
 
-class Stack:
-    """A created stack. `cloudformation` and `ec2` are boto3 clients of moto, which may hold other stacks
-    too."""
+class Stack(NamedTuple):
+    setup: str
+    """Its output."""
+    instances: dict[str, Any]
+    """By the names of the machines."""
+    ec2: Any
 
-    def __init__(self, name: str, cloudformation: Any, ec2: Any, autoscaling: Any) -> None:
-        self.name = name
-        self.cloudformation = cloudformation
-        self.ec2 = ec2
-        self.autoscaling = autoscaling
-        self._own = [{"Name": "tag:aws:cloudformation:stack-name", "Values": [name]}]
+    def user_data(self) -> str:
+        """The script of a node's first boot."""
+        templates = self.ec2.describe_launch_templates()["LaunchTemplates"]
+        versions = (
+            self.ec2.describe_launch_template_versions(LaunchTemplateId=it["LaunchTemplateId"])
+            for it in templates
+        )
+        data = (it["LaunchTemplateVersions"][0]["LaunchTemplateData"] for it in versions)
+        (script,) = (it["UserData"] for it in data if "UserData" in it)
+        return base64.b64decode(script).decode()
 
-    def answers(self) -> dict[str, Any]:
-        """Descriptions of the stack, by operation of the AWS CLI."""
+    def rules(self) -> set[tuple[str, int, int]]:
+        """Return who may reach which ports; "group" stands for the machines."""
+        groups = self.ec2.describe_security_groups()["SecurityGroups"]
+        (group,) = (it for it in groups if it["GroupName"] != "default")
         return {
-            "describe-stacks": self.cloudformation.describe_stacks(StackName=self.name),
-            "describe-stack-resources": self.cloudformation.describe_stack_resources(StackName=self.name),
-            "describe-auto-scaling-groups": self.autoscaling.describe_auto_scaling_groups(),
+            (source, rule["FromPort"], rule["ToPort"])
+            for rule in group["IpPermissions"]
+            for source in (
+                *(it["CidrIp"] for it in rule["IpRanges"]),
+                *("group" for _ in rule["UserIdGroupPairs"]),
+            )
         }
 
-    def instances(self) -> dict[str, Any]:
-        """Its instances, by logical name."""
-        groups = {it.get("PhysicalResourceId"): it.get("LogicalResourceId") for it in self._resources()}
-        found = {}
-        for group in self.autoscaling.describe_auto_scaling_groups()["AutoScalingGroups"]:
-            if logical := groups.get(group["AutoScalingGroupName"]):
-                [instance] = group["Instances"]
-                [reservation] = self.ec2.describe_instances(InstanceIds=[instance["InstanceId"]])[
-                    "Reservations"
-                ]
-                found[logical] = reservation["Instances"][0] | {"Launched": self._launch_data(group)}
-        return found
 
-    def address(self, instance: Mapping[str, Any]) -> tuple[str, str]:
-        """The address and zone of the interface in the instance's launch template, which moto ignores."""
-        [wanted] = instance["Launched"]["NetworkInterfaces"]
-        answer = self.ec2.describe_network_interfaces(NetworkInterfaceIds=[wanted["NetworkInterfaceId"]])
-        [interface] = answer["NetworkInterfaces"]
-        assert interface["AvailabilityZone"] == instance["Placement"]["AvailabilityZone"]
-        return interface["PrivateIpAddress"], interface["AvailabilityZone"]
-
-    def _resources(self) -> list[Any]:
-        return self.cloudformation.describe_stack_resources(StackName=self.name)["StackResources"]
-
-    def _launch_data(self, group: Mapping[str, Any]) -> Any:
-        identity = group["LaunchTemplate"]["LaunchTemplateId"]
-        [version] = self.ec2.describe_launch_template_versions(LaunchTemplateId=identity)[
-            "LaunchTemplateVersions"
-        ]
-        return version["LaunchTemplateData"]
-
-    def data_volumes(self) -> dict[str, Any]:
-        volumes = self.ec2.describe_volumes(Filters=self._own)["Volumes"]
-        return {_logical_name(each): each for each in volumes}
-
-    def user_data(self, instance: Mapping[str, Any]) -> str:
-        """The user data of an instance, decoded: the script of its first boot."""
-        return base64.b64decode(instance["Launched"]["UserData"]).decode()
-
-    def rules(self) -> set[tuple[str, int, int, str]]:
-        """Allowed connections: (source group, first port, last port, destination group), by logical name."""
-        groups = {
-            each["GroupId"]: each
-            for each in self.ec2.describe_security_groups(Filters=self._own)["SecurityGroups"]
-        }
-        found = set()
-        for group in groups.values():
-            for rule in group["IpPermissions"]:
-                assert rule["IpProtocol"] == "tcp"
-                assert not rule["IpRanges"] + rule["Ipv6Ranges"] + rule["PrefixListIds"]
-                for source in rule["UserIdGroupPairs"]:
-                    sender = _logical_name(groups[source["GroupId"]])
-                    found.add((sender, rule["FromPort"], rule["ToPort"], _logical_name(group)))
-        return found
+def _for_moto() -> Mapping[str, Any]:
+    """moto does not take an instance's image from its launch template, and gives it no public address."""
+    document = json.loads(json.dumps(template()).replace('PublicIp"', 'PrivateIp"'))
+    for resource in document["Resources"].values():
+        if resource["Type"] == "AWS::EC2::Instance":
+            resource["Properties"]["ImageId"] = {"Ref": "Image"}
+    return document
 
 
 @contextmanager
-def created(name: str, file: Path = TEMPLATE, /, **parameters: str) -> Iterator[Stack]:
-    """Create a stack with these parameters on moto."""
+def created(ssh_from: str) -> Iterator[Stack]:
     import boto3
     from moto import mock_aws
 
-    zones = {f"Zone{number}": zone for number, zone in enumerate(ZONES, 1)}
-    given = {**zones, "Ami": IMAGE, "Bucket": "a-bucket", **parameters}
     with pytest.MonkeyPatch.context() as environment, mock_aws():
         for variable in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
             environment.setenv(variable, "of-nobody")
-        cloudformation = boto3.client("cloudformation", REGION)
+        cloudformation, ec2 = boto3.client("cloudformation", REGION), boto3.client("ec2", REGION)
+        ec2.create_key_pair(KeyName="cluster")
+        given = {f"Zone{number}": zone for number, zone in enumerate(ZONES, 1)}
+        given |= {
+            "Image": ec2.describe_images()["Images"][0]["ImageId"],
+            "KeyName": "cluster",
+            "SshFrom": ssh_from,
+        }
         cloudformation.create_stack(
-            StackName=name,
-            TemplateBody=file.read_text(),
+            StackName="raftd",
+            TemplateBody=json.dumps(_for_moto()),
             Capabilities=["CAPABILITY_IAM"],
             Parameters=[{"ParameterKey": key, "ParameterValue": value} for key, value in given.items()],
         )
-        [stack] = cloudformation.describe_stacks(StackName=name)["Stacks"]
+        [stack] = cloudformation.describe_stacks(StackName="raftd")["Stacks"]
         assert stack["StackStatus"] == "CREATE_COMPLETE"
-        yield Stack(name, cloudformation, boto3.client("ec2", REGION), boto3.client("autoscaling", REGION))
-
-
-def _logical_name(resource: Mapping[str, Any]) -> str:
-    tags = {tag["Key"]: tag["Value"] for tag in resource["Tags"]}
-    return str(tags["aws:cloudformation:logical-id"])
+        instances = (it for each in ec2.describe_instances()["Reservations"] for it in each["Instances"])
+        named = {
+            tag["Value"].removeprefix("raftd-"): it
+            for it in instances
+            for tag in it["Tags"]
+            if tag["Key"] == "Name"
+        }
+        yield Stack(stack["Outputs"][0]["OutputValue"], named, ec2)

@@ -1,11 +1,9 @@
 """Installs a machine's certificates, keys and revocation lists. Nothing else does.
 
-`receiver` calls this for `deliver` and `configure.sh`. The renewal and the EC2 stack run it, with a tar
-archive of the machine's folder on standard input:
+`receiver` calls this for `deliver` and `configure.sh`. The renewal runs it, with a tar archive of the
+machine's folder on standard input, of which it takes no keys:
 
-    python -m clientctl.tools.machines.raftd_python.certificate_files TLS_DIRECTORY OPERATOR_DIRECTORY [GROUP]
-
-Keys are taken only if a GROUP is given, which may then read them.
+    python -m clientctl.tools.machines.raftd_python.certificate_files TLS_DIRECTORY OPERATOR_DIRECTORY
 """
 
 import io
@@ -176,17 +174,15 @@ def _revive_services() -> None:
             systemd.control("restart", "--no-block", unit)
 
 
-def main(tls: str, operator: str, group: str = "") -> int:
+def main(tls: str, operator: str) -> int:
     """Install the archive on standard input. Returns 1 if any of it was refused."""
     os.umask(0o022)
     try:
         offered = {
-            name: content
-            for name, content in _unpacked(sys.stdin.buffer).items()
-            if group or name not in _PAIRS
+            name: content for name, content in _unpacked(sys.stdin.buffer).items() if name not in _PAIRS
         }
         files = CertificateFiles(offered, Path(tls), Path(operator))
-        files.install(group)
+        files.install(group="")
         if tls == "/etc/raftd/tls":
             _revive_services()
     except (Refused, OSError) as error:
@@ -194,9 +190,8 @@ def main(tls: str, operator: str, group: str = "") -> int:
         return 1
     refusals = [f"{files.path(name)} has revocations that the new list lacks" for name in files.shrinking]
     refusals += files.mismatches()
-    remedy = "upload the current directory" if group else "run clientctl deliver"
     for refusal in refusals:
-        print(f"{refusal}; {remedy}", file=sys.stderr)
+        print(f"{refusal}; run clientctl deliver", file=sys.stderr)
     return 1 if refusals else 0
 
 
