@@ -1,4 +1,5 @@
-# The commands of this project. `make demo` and `make test` need git, make and Python 3.11 to 3.15 with venv, nothing else.
+# The commands of this project. `make demo` and `make test` need git, make and Python with venv, nothing else.
+# Without python3.15, they fetch one (deploy/python.sh).
 
 .PHONY: help demo programs venv test check test-all lint lint-pages clean
 
@@ -25,12 +26,12 @@ help:
 	@echo '  make service              how long each kind of call waits under each fault (30 minutes)'
 	@echo
 	@echo 'Build and regenerate:'
-	@echo '  make wheel                a portable wheel and, with a C compiler, a compiled one, in dist'
-	@echo '  make release              source archive, wheels, Debian package and chart, in build/release'
+	@echo '  make installed            the programs as they ship, compiled, in $(INSTALLED)'
+	@echo '  make release              source archive, wheel, chart, and archives and Debian packages, in build/release'
 	@echo '  make reference            the reference pages, from the code'
 	@echo '  make figures              the figures and plots of the benchmarks, beside an etcd (an hour)'
 	@echo '  make proto                the code for proto/*.proto'
-	@echo '  make requirements         the hash-pinned lists for deploy/install.sh'
+	@echo '  make requirements         the hash-pinned Python and libraries of a release'
 
 include $(patsubst %,deploy/make/%.mk,environments tests generated figures release)
 

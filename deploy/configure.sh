@@ -15,7 +15,8 @@ if [[ ${1:-} == @(--help|-h) ]]; then
     exit
 fi
 [[ $# -le 1 && ${1:-} != -* ]] || fail 'usage: configure.sh [FOLDER]' 2
-(($# == 0)) || check_folder "$1"
+(($# == 0)) || [[ -f $1/clientctl.toml && $(realpath "$1") != */certs/root ]] ||
+    fail "$1 is not a machine's folder of \`clientctl setup\`" 2
 ((EUID == 0)) || fail 'only root can configure this machine; use sudo' 2
 [[ -e $base/venv ]] || fail 'raftd is not installed; install its package, or run deploy/install.sh'
 configure "${1:-}" || fail 'correct that, and run configure.sh again'

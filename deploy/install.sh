@@ -2,45 +2,37 @@
 # Installs raftd, proxyd, clientctl and bench on this machine, upgrades them in place, or removes them. Run as root. It is for
 # machines that have no Debian package of raftd.
 #
-#   install.sh                       install or upgrade; running services keep their release until rolling-restart.sh
-#   install.sh FOLDER                the same, and configure and start this machine from its folder, without `clientctl deliver`
+#   install.sh                       build this checkout's release, and install it; running services keep theirs until
+#                                    rolling-restart.sh
+#   install.sh --release FILE        the same with a finished archive, which needs no network. Besides, only this script and
+#                                    machine.sh are needed, which the archive has in share/raftd
+#   install.sh --build DIR           only build the archive, into DIR; needs no root
 #   install.sh --uninstall           stop the services and remove the programs; keep data, configuration and user
 #   install.sh --uninstall --purge   remove data, configuration, the renewal's SSH key and user as well; keep the backup
-#   install.sh --build DIR           only build the wheel, into DIR, for --wheel on other machines; needs no root
 #
-#   --compiled        compile the modules that every call passes through, which takes minutes; the wheel then fits machines
-#                     with this Python, processor and C library. By default an installation does so where there is a C
-#                     compiler with Python's headers and 1,000 MiB of free memory, and --build does not
-#   --pure            do not compile
-#   --wheel FILE      install this wheel of raftd; by default one is built from the source tree of this script
-#   --wheels DIR      take all packages from DIR instead of PyPI. Fill it on a machine that is alike:
-#                     pip download --dest DIR --requirement requirements.txt --requirement requirements-build.txt
-#   --python PYTHON   by default the newest of python3.15 to python3.11, then python3
-#   --root DIR        install below DIR, for tests: creates no user and leaves services alone; needs no root
+#   --pure       do not compile, which saves some minutes of building, and gives slower servers
+#   --root DIR   install below DIR, for tests: creates no user and leaves services alone; needs no root
 #
-# Requirements: apt-get install python3-venv on Debian 12, 13 and Ubuntu 24.04; dnf install python3.11 on Amazon Linux 2023.
-# Dependencies are pinned with hashes in requirements.txt, which `make requirements` writes.
+# Building needs PyPI, conda-forge, 1.5 GiB of memory, and python3.15 or any python3 with its venv.
 set -Eeuo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 readonly here
-# pip would take packages on PYTHONPATH for installed ones and leave them out of /opt.
-unset PYTHONPATH PYTHONHOME
 # The services do not run as root, and must be able to read the programs.
 umask 022
 
-readonly program=install.sh turn_wait_s=3600 compiler_memory_mib=1000
+readonly program=install.sh turn_wait_s=3600
 # shellcheck source=deploy/machine.sh
 source "$here/machine.sh"
 
-root='' wheel='' wheels='' python='' uninstall='' purge='' build='' compiled='' pure='' folder=''
+root='' release='' uninstall='' purge='' build='' pure=''
 while (($#)); do
     case $1 in
-        --wheel | --wheels | --python | --root | --build)
+        --release | --root | --build)
             [[ ${2:-} ]] || fail "$1 needs a value" 2
             declare "${1#--}=$2"
             shift 2
             ;;
-        --uninstall | --purge | --compiled | --pure)
+        --uninstall | --purge | --pure)
             declare "${1#--}=yes"
             shift
             ;;
@@ -49,59 +41,20 @@ while (($#)); do
             exit
             ;;
         -*) fail "unknown option $1; see install.sh --help" 2 ;;
-        *)
-            [[ ! $folder ]] || fail "give one folder, not $folder and $1" 2
-            folder=$1
-            shift
-            ;;
+        *) fail "unexpected argument $1; an archive needs --release, and a machine's folder goes to configure.sh" 2 ;;
     esac
 done
-[[ ! $folder || ! $uninstall$build ]] || fail 'a folder excludes --uninstall and --build' 2
 [[ ! $purge || $uninstall ]] || fail '--purge needs --uninstall' 2
-[[ ! $compiled || ! $pure ]] || fail '--compiled and --pure exclude each other' 2
+[[ ! $uninstall || ! $release$build$pure ]] || fail '--uninstall excludes --release, --build and --pure' 2
+[[ ! $release || ! $build$pure ]] || fail '--release builds nothing, so it excludes --build and --pure' 2
+[[ ! $release || -f $release ]] || fail "the archive $release does not exist" 2
+[[ $release || $uninstall || -d $here/release ]] || fail 'this is no checkout; give --release with an archive' 2
 [[ ! $root ]] || root=$(mkdir -p "$root" && cd "$root" && pwd)
 [[ $root || $build || $EUID -eq 0 ]] || fail 'only root can install to /opt; use sudo, or --root DIR for a trial' 2
 
 locate "$root"
-[[ ! $folder ]] || check_folder "$folder"
 [[ $build || ! -e $packaged ]] ||
     fail 'raftd is installed as a package: upgrade or remove it with apt-get, and configure it with /opt/raftd/venv/share/raftd/configure.sh' 2
-
-find_python() {
-    local candidate without_venv='' unfit='not (3, 11) <= sys.version_info[:2] <= (3, 15)'
-    # The services cannot read home directories (ProtectHome).
-    [[ $root || $build ]] || unfit+=' or sys.base_prefix.startswith(("/home/", "/root/", "/run/user/"))'
-    for candidate in ${python:-python3.15 python3.14 python3.13 python3.12 python3.11 python3}; do
-        "$candidate" -c "import sys; sys.exit($unfit)" >/dev/null 2>&1 || continue
-        if "$candidate" -c 'import venv, ensurepip' >/dev/null 2>&1; then
-            command -v "$candidate"
-            return
-        fi
-        without_venv=$candidate
-    done
-    [[ ! $without_venv ]] || fail "$without_venv has no venv module; apt-get install python3-venv"
-    [[ ! $python ]] || fail "cannot use $python: it must be Python 3.11 to 3.15, and not in a home directory"
-    fail 'found no Python 3.11 to 3.15 outside of home directories; apt-get install python3 python3-venv, or dnf install python3.11'
-}
-
-# Runs pip of the virtual environment $1.
-pip() {
-    local environment=$1
-    shift
-    "$environment/bin/python" -m pip --quiet --disable-pip-version-check --no-input "$@"
-}
-
-# Installs packages into the virtual environment $1, with --wheels from that directory only.
-install_into() {
-    local environment=$1
-    shift
-    pip "$environment" install --retries 2 ${wheels:+--no-index --find-links "$wheels"} "$@" 2>"$scratch/errors" && return
-    cat "$scratch/errors" >&2
-    # pip ends by saying that the package does not exist.
-    ! grep -qE 'after connection broken|Max retries exceeded|Could not fetch URL' "$scratch/errors" ||
-        fail 'this machine cannot reach PyPI; allow that, or install offline: the Debian package (clientctl deliver --software FILE.deb), or install.sh --wheels DIR'
-    return 1
-}
 
 # Waits until no other run of this script changes this machine.
 take_turn() {
@@ -112,93 +65,39 @@ take_turn() {
     flock --timeout "$turn_wait_s" 9 || fail "another run of install.sh has not ended within $turn_wait_s s"
 }
 
-readonly sources=(proto raftd proxyd clientctl bench setup.cfg setup.py pyproject.toml README.md LICENSE)
+can_run() { "$1/bin/python" -I -c 'import ssl, lmdb, raftd.main' 2>"$scratch/errors"; }
 
-# Builds a wheel of this tree in $1/dist. The build is reproducible, so that installing the same tree again changes nothing.
-build_wheel() {
-    local needed=(--requirement "$here/requirements-build.txt")
-    # The compiler of Python reads the types of what is imported.
-    [[ ! $compiled ]] || needed+=(--requirement "$here/requirements.txt" --requirement "$here/requirements-compile.txt")
-    mkdir "$1/tree"
-    (cd "$here/.." && cp -R "${sources[@]}" "$1/tree")
-    find "$1/tree" -name __pycache__ -prune -exec rm -rf {} +
-    "$found" -m venv "$1/venv"
-    install_into "$1/venv" --no-compile --require-hashes --only-binary :all: "${needed[@]}"
-    SOURCE_DATE_EPOCH=315532800 RAFTD_COMPILE=$compiled \
-        pip "$1/venv" wheel --no-deps --no-build-isolation --wheel-dir "$1/dist" "$1/tree"
-}
-
-# Checks whether this machine has a C compiler and Python's headers.
-can_compile() {
-    "$found" - <<'END'
-import os, shutil, sys, sysconfig
-
-compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
-headers = os.path.join(sysconfig.get_path("include"), "Python.h")
-sys.exit(not (shutil.which(compiler) and os.path.exists(headers)))
-END
-}
-
-# mypyc peaks at 841 MiB.
-has_memory_to_compile() {
-    (($(sed -n 's/^MemAvailable: *\([0-9]*\).*/\1/p' /proc/meminfo) >= compiler_memory_mib * 1024)) && return
-    echo "install.sh: compiling needs $compiler_memory_mib MiB of free memory; plain Python is installed" >&2
-    return 1
-}
-
-# Sets `wheel` to a compiled wheel of this tree, if one can be built. It is kept for the next installation.
-find_compiled_wheel() {
-    local kept
-    kept=$(cd "$here/.." && find "${sources[@]}" -type f -not -name '*.pyc' -print0 | sort -z | xargs -0 sha256sum)
-    kept=$base/wheels/$("$found" --version | cat - <(echo "$kept${MYPYC_OPT_LEVEL:-}") "$here"/requirements*.txt | sha256sum | cut -c1-12)
-    if [[ ! -e $kept ]]; then
-        echo 'install.sh: compiling raftd takes some minutes; --pure leaves it out'
-        nice "$here/install.sh" --build "$scratch/compiled" --compiled --python "$found" ${wheels:+--wheels "$wheels"} || {
-            echo 'install.sh: raftd could not be compiled; plain Python is installed' >&2
-            return
-        }
-        rm -rf "$base/wheels"
-        mkdir -p "$base/wheels"
-        mv "$scratch/compiled" "$kept"
+# Unpacks the archive $1 as releases/$name, and sets `name`. That release is kept if it is there already, and works.
+add_release() {
+    local processor
+    read -r name processor < <(tar --extract --gzip --file "$1" --to-stdout --occurrence --wildcards --no-wildcards-match-slash \
+        '*/release' 2>/dev/null) && [[ $name == [0-9]*([-.+[:alnum:]]) ]] ||
+        fail "$1 is not the archive of a release; nothing was changed"
+    [[ $processor == "$(uname -m)" ]] || fail "$1 is for $processor, and this machine has $(uname -m); nothing was changed"
+    if [[ ! -e $base/releases/$name/complete ]] || ! can_run "$base/releases/$name"; then
+        tar --extract --gzip --no-same-owner --file "$1" --directory "$scratch" 2>"$scratch/errors" ||
+            fail "cannot unpack $1 ($(grep --max-count=1 . "$scratch/errors")); nothing was changed"
+        can_run "$scratch/$name" || fail "the release does not run here ($(tail -n 1 "$scratch/errors")); nothing was changed"
+        [[ ! $root ]] || sed -i "1s|^#!|#!$root|" "${commands[@]/#/$scratch/$name/bin/}"
+        # Before it counts as complete: a loss of power must not leave empty files.
+        sync --file-system "$scratch"
+        touch "$scratch/$name/complete"
+        mkdir -p "$base/releases"
+        rm -rf "${base:?}/releases/$name"
+        mv "$scratch/$name" "$base/releases"
     fi
-    wheel=$(echo "$kept"/raftd-*.whl)
+    touch "$base/releases/$name"  # the newest, for remove_old_releases
 }
 
-# Installs wheel $1 with its dependencies into a new virtual environment releases/$release, and sets `release`. A complete
-# environment of the same release is kept.
-make_release() {
-    local version
-    version=$(basename "$1" | cut -d- -f2)
-    release=$version-$(cat "$1" "$here"/{requirements.txt,*.service,*.timer,*.sh} <("$found" --version) | sha256sum | cut -c1-12)
-    if [[ -e $base/releases/$release/complete ]]; then
-        touch "$base/releases/$release"  # the newest, for remove_old_releases
-        return
-    fi
-    rm -rf "${base:?}/releases/$release"
-    mkdir -p "$base/releases"
-    "$found" -m venv "$base/releases/$release"
-    install_into "$base/releases/$release" --require-hashes --only-binary :all: --requirement "$here/requirements.txt"
-    pip "$base/releases/$release" install --no-deps --no-index "$1"
-    pip "$base/releases/$release" check
-    local share=$base/releases/$release/share/raftd
-    mkdir -p "$share"
-    install -m 644 "$here"/*.{service,timer} "$here"/examples/*.toml "$here"/{requirements.txt,machine.sh} "$share"
-    install -m 755 "$here"/{configure,rolling-restart,renew-certificates}.sh "$share"
-    cp --recursive --no-preserve=mode "$here"/{grafana,nginx,prometheus} "$share"
-    [[ ! -d $here/../docs ]] || cp --recursive --no-preserve=mode "$here/../docs" "$share"
-    # The machine gets the manual, without the programs that write it.
-    rm -rf "$share"/docs/{generators,__init__.py,__pycache__}
-    touch "$base/releases/$release/complete"
-}
-
+# Installs the units and the examples from the directory $1.
 install_files() {
     local file target example
     mkdir -p "$links"
     install -d -m 755 "$configuration" "$configuration/tls"
     while read -r file target; do
-        install -D -m 644 "$here/$file" "$root$target"
+        install -D -m 644 "$1/$file" "$root$target"
     done < <(system_files /etc)
-    for example in "$here"/examples/*.toml; do
+    for example in "$1"/*.toml; do
         install -m 644 "$example" "$configuration/$(basename "$example").example"
     done
     [[ $root ]] || systemd-sysusers "$users"
@@ -259,34 +158,27 @@ remove_everything() {
     fi
 }
 
-[[ $build ]] || take_turn
+if [[ ! $release && ! $uninstall ]]; then
+    python=$("$here/python.sh")
+    release=$(cd "$here/.." && "$python" -B -m deploy.release ${pure:+--pure})
+fi
+if [[ $build ]]; then
+    install -D -m 644 --target-directory "$build" "$release"
+    exit
+fi
+take_turn
 if [[ $uninstall ]]; then
     remove_everything
     exit
 fi
-found=$(find_python)
-[[ ! $compiled ]] || can_compile || fail "--compiled needs a C compiler and Python's headers: apt-get install gcc python3-dev"
-scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
-if [[ ! $wheel && ! $build && ! $pure ]] && can_compile && { [[ $compiled ]] || has_memory_to_compile; }; then
-    find_compiled_wheel
-fi
-if [[ ! $wheel ]]; then
-    build_wheel "$scratch"
-    wheel=$(echo "$scratch"/dist/raftd-*.whl)
-fi
-if [[ $build ]]; then
-    install -D -m 644 --target-directory "$build" "$wheel"
-    exit
-fi
-[[ -f $wheel ]] || fail "wheel $wheel does not exist"
-make_release "$wheel"
-install_files
-switch_to "$release"
+# On the file system of the releases, so that one appears there whole or not at all.
+scratch=$base/unpacking
+rm -rf "$scratch"
+mkdir -p "$scratch"
+trap 'rm -rf "$scratch"; rmdir "$base" 2>/dev/null || true' EXIT
+add_release "$release"
+install_files "$base/releases/$name/share/raftd"
+switch_to "$name"
 remove_old_releases
-configure "$folder" || fail 'correct that, and run install.sh again'
-if [[ $folder ]]; then
-    echo "install.sh: release $release is installed, and configured from $folder"
-else
-    echo "install.sh: release $release is installed; configure it by clientctl deliver, or as in $configuration/*.example"
-fi
+configure '' || fail 'correct that, and run install.sh again'
+echo "install.sh: release $name is installed; configure it by clientctl deliver, or as in $configuration/*.example"

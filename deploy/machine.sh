@@ -1,15 +1,15 @@
 # shellcheck shell=bash
 # What install.sh, configure.sh and the Debian package do to a machine. They set `program`, source this file, and call `locate`.
 #
-# Each release is a virtual environment in /opt/raftd/releases, and /opt/raftd/venv links to the current one. A running program
-# keeps its own release, because Python imports some modules long after the start.
+# Each release is a directory in /opt/raftd/releases with its own Python, and /opt/raftd/venv links to the current one. A running
+# program keeps its own release, because Python imports some modules long after the start.
 # shellcheck disable=SC2034,SC2154  # the scripts that source this file share its variables
 
 readonly commands=(raftd proxyd clientctl raftd-bench)
 readonly unit_files=({raftd@,raftd-backup,raftd-renewal,proxyd,proxyd@}.service raftd-renewal.timer)
 readonly needrestart=/etc/needrestart/conf.d/raftd.conf
 
-# Prints each file that a machine gets besides the releases: its path in deploy, and its path on the machine. $1 is where systemd
+# Prints each file that a machine gets besides the releases: its name in share/raftd, and its path on the machine. $1 is where systemd
 # finds such files: /etc for install.sh, and /usr/lib for the package.
 system_files() {
     local name
@@ -68,10 +68,6 @@ allow_renewal() {
     mkdir -p "${drop_in%/*}"
     printf '[Service]\nReadWritePaths="%s"\n' "${directory//%/%%}" >"$drop_in"
     systemd daemon-reload
-}
-
-check_folder() {
-    [[ -f $1/clientctl.toml && $(realpath "$1") != */certs/root ]] || fail "$1 is not a machine's folder of \`clientctl setup\`" 2
 }
 
 # Lets the renewal and the backup write to their directories. If $1 names a machine's folder, installs it and starts its services.

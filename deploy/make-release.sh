@@ -1,29 +1,25 @@
 #!/usr/bin/env bash
-# Builds the release of this tree: the source archive, the portable and the compiled wheel, the Debian package, the chart, and
-# SHA256SUMS. `make release` runs it on the last commit. It publishes nothing, and needs no root.
+# Builds the files of this tree's release: the source archive, the wheel, the chart, an archive and a Debian package for each
+# processor, and SHA256SUMS. `make release` runs it on the last commit. It publishes nothing, and needs dpkg-deb but no root.
 #
-#   make-release.sh DIRECTORY [WHEEL]   write the files into a new DIRECTORY; with WHEEL, take that instead of compiling one
-#
-# The compiled wheel and the package fit this machine's distribution and processor.
-# Requirements: apt-get install debhelper gcc python3-dev python3-venv
+#   make-release.sh DIRECTORY [ARCHIVE…]   write the files into a new DIRECTORY; take these archives instead of building any
 set -Eeuo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 readonly here program=make-release.sh
 # shellcheck source=deploy/machine.sh
 source "$here/machine.sh"
-[[ ($# -eq 1 || $# -eq 2) && $1 != -* ]] || fail 'usage: make-release.sh DIRECTORY [WHEEL]' 2
-readonly directory=$1 given=${2:-} python=/usr/bin/python3
+[[ $# -ge 1 && $1 != -* ]] || fail 'usage: make-release.sh DIRECTORY [ARCHIVE…]' 2
+readonly directory=$1
+archives=("${@:2}")
 [[ ! -e $directory ]] || fail "$directory exists; remove it, or name another directory" 2
-[[ ! $given || -f $given ]] || fail "wheel $given does not exist" 2
-if ! command -v dh >/dev/null || ! "$python" -c 'import ensurepip' 2>/dev/null; then
-    fail 'a release needs Debian or Ubuntu, and: apt-get install debhelper gcc python3-dev python3-venv'
-fi
+command -v dpkg-deb >/dev/null || fail 'the Debian packages need dpkg-deb; build a release on Debian or Ubuntu'
+python=$("$here/python.sh")
 version=$(sed -n 's/^version = //p' "$here/../setup.cfg")
-readonly version name=raftd-$version
+readonly python version name=raftd-$version
 (($(grep -cxF -e "version: $version" -e "appVersion: $version" "$here/helm/Chart.yaml") == 2)) ||
     fail "set version and appVersion in deploy/helm/Chart.yaml to $version, as in setup.cfg"
 
-unset PYTHONPATH PYTHONHOME RAFTD_COMPILE MYPYC_OPT_LEVEL
+unset PYTHONPATH PYTHONHOME MYPYC_OPT_LEVEL
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$EPOCHSECONDS}
 umask 022
 scratch=$(mktemp -d)
@@ -36,6 +32,12 @@ pack() {
         --mode=go=u-w --dereference --hard-dereference "${@:2}"
 }
 
+# Builds the distribution of the kind $1 from the tree $2, into the directory $3.
+build() {
+    (cd "$2" && "$scratch/venv/bin/python" -c "import sys, setuptools.build_meta as it; it.build_$1(sys.argv[1])" "$3") \
+        >"$scratch/log" 2>&1 || fail "$(<"$scratch/log")"
+}
+
 # Unpacks this tree's source distribution as $source.
 unpack_source() {
     mkdir "$scratch/tree"
@@ -45,8 +47,7 @@ unpack_source() {
     "$python" -m venv "$scratch/venv"
     "$scratch/venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --require-hashes --only-binary :all: \
         --requirement "$here/requirements-build.txt"
-    (cd "$scratch/tree" && "$scratch/venv/bin/python" -c 'from setuptools import build_meta; build_meta.build_sdist("..")') \
-        >"$scratch/log" 2>&1 || fail "$(<"$scratch/log")"
+    build sdist "$scratch/tree" "$scratch"
     tar --extract --no-same-owner --file "$source.tar.gz" --directory "$scratch"
 }
 
@@ -55,15 +56,16 @@ unpack_source
 pack "$name.tar.gz" --directory "$scratch" "$name"
 # The rest is built from the source archive, which shows that it is complete.
 pack "$name.tgz" --directory "$source/deploy" --transform 's/^helm/raftd/' helm
-"$source/deploy/install.sh" --build "$made" --python "$python"
-if [[ $given ]]; then
-    install -D -m 644 --target-directory "$scratch/compiled" "$given"
-else
-    echo 'make-release.sh: compiling raftd takes some minutes'
-    "$source/deploy/install.sh" --build "$scratch/compiled" --compiled --python "$python"
+build wheel "$source" "$made"
+if ((${#archives[@]} == 0)); then
+    for processor in x86_64 aarch64; do
+        archives+=("$(cd "$source" && "$python" -B -m deploy.release --processor "$processor")")
+    done
 fi
-"$source/deploy/debian/build.sh" "$scratch"/compiled/*.whl "$made"
-mv "$scratch"/compiled/*.whl "$made"
+for archive in "${archives[@]}"; do
+    install -m 644 "$archive" "$made"
+    "$source/deploy/debian/build.sh" "$archive" "$made"
+done
 (cd "$made" && sha256sum -- * >"$scratch/SHA256SUMS")
 mv "$scratch/SHA256SUMS" "$made"
 mkdir -p "$(dirname "$directory")"

@@ -38,11 +38,8 @@ jobs:
           persist-credentials: false
           # The tests take earlier releases from the history.
           fetch-depth: 0
-      - name: Install micromamba, which supplies the newest Python
+      - name: Install micromamba, which supplies the linter of the pages
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: .ci/run ${{ inputs.target }}
-        env:
-          # The campaign includes the Rust client, which has no wheels for the newest Python.
-          PYTHON: ${{ inputs.target == 'campaign' && '/usr/bin/python3' || '' }}

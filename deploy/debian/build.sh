@@ -1,67 +1,38 @@
 #!/usr/bin/env bash
-# Builds the Debian package of a wheel, with the pinned dependencies, for this machine's system Python. It needs no root.
+# Makes a Debian package of a release's archive, for any Debian or Ubuntu with that processor. It needs dpkg-deb, but no root.
 #
-#   build.sh WHEEL DIRECTORY [FLAG…]   write the package into DIRECTORY; the flags are those of install.sh, such as --wheels
-#
-# Requirements: apt-get install debhelper python3-venv
+#   build.sh ARCHIVE DIRECTORY   write the package into DIRECTORY
 set -Eeuo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 readonly here program=build.sh
 # shellcheck source=deploy/machine.sh
 source "$here/../machine.sh"
-(($# >= 2)) || fail 'usage: build.sh WHEEL DIRECTORY [FLAG…]' 2
-command -v dh >/dev/null || fail 'debhelper is missing: apt-get install debhelper python3-venv'
-readonly wheel=$1 directory=$2
+(($# == 2)) || fail 'usage: build.sh ARCHIVE DIRECTORY' 2
 umask 022
-scratch=$(mktemp -d)
-readonly scratch tree=$scratch/tree
-trap 'rm -rf "$scratch"' EXIT
-# By its versioned name: the compiled modules fit no other.
-python=$(realpath /usr/bin/python3)
-readonly python
+tree=$(mktemp -d)
+readonly tree shipped=$tree/usr/lib/raftd documents=$tree/usr/share/doc/raftd
+trap 'rm -rf "$tree"' EXIT
 
-# Installs the wheel as install.sh does, and moves the environment to tree/release. The package compiles its bytecode when it is installed.
-make_environment() {
-    local release
-    PIP_COMPILE=0 PYTHONDONTWRITEBYTECODE=1 \
-        "$here/../install.sh" --root "$scratch/root" --python "$python" --wheel "$wheel" "$@" >/dev/null
-    release=$(realpath "$scratch/root/opt/raftd/venv")
-    "$release/bin/python" -I -B -m pip uninstall --quiet --yes pip setuptools 2>"$scratch/log" || fail "$(<"$scratch/log")"
-    mv "$release" "$tree/release"
-    cd "$tree/release"
-    echo "${release##*/}" >release
-    rm -r complete include bin/[Aa]ctivate* lib/*/site-packages/raftd-*.dist-info/direct_url.json
-    find . -name __pycache__ -prune -exec rm -r {} +
-    # Nothing may name the directory of this build, or have a checksum that depends on it.
-    find bin pyvenv.cfg -type f -exec sed -i "s|$scratch/root||" {} +
-    sed -i -e '\|^\.\./\.\./\.\./bin/|d' -e '/direct_url\.json,/d' lib/*/site-packages/*.dist-info/RECORD
-}
-
-write_changelog() {
-    local version
-    version=$(basename "$wheel" | cut -d- -f2)
-    cat <<END
-raftd ($version-1+py${python##*python}) stable; urgency=medium
-
-  * Release $version.
-
- -- $(sed -n 's/^Maintainer: //p' "$here/control")  $(date --utc --rfc-email --date "@${SOURCE_DATE_EPOCH:-$EPOCHSECONDS}")
-END
-}
-
-mkdir -p "$tree" "$directory"
-(make_environment "${@:3}")
-cp -R "$here" "$here/../../CHANGELOG.md" "$tree"
+chmod 755 "$tree"
+mkdir -p "$shipped" "$documents" "$tree"/{DEBIAN,etc/raftd/tls,usr/bin} "$2"
+tar --extract --file "$1" --directory "$shipped" --strip-components=1
 while read -r file target; do
-    install -D -m 644 "$here/../$file" "$tree/files$target"
+    install -D -m 644 "$shipped/share/raftd/$file" "$tree$target"
 done < <(system_files /usr/lib)
-for name in "${commands[@]}"; do
-    echo "opt/raftd/venv/bin/$name usr/bin/$name" >>"$tree/debian/links"
-done
-write_changelog >"$tree/debian/changelog"
-"$tree/release/bin/python" -I -B "$here/copyright.py" >"$tree/debian/copyright"
-(cd "$tree" && PYTHON_PACKAGE=${python##*/} dpkg-buildpackage --build=binary --no-sign --no-check-builddeps) >"$scratch/log" 2>&1 || {
-    cat "$scratch/log" >&2
-    fail 'dpkg-buildpackage failed'
-}
-mv "$scratch"/raftd_*.deb "$directory"
+ln -s "${commands[@]/#//opt/raftd/venv/bin/}" "$tree/usr/bin"
+ln -s ../../../lib/raftd/share/raftd/docs "$documents/manual"
+cp "$shipped/copyright" "$documents"
+gzip --best --no-name <"$here/../../CHANGELOG.md" >"$documents/changelog.gz"
+
+read -r name processor <"$shipped/release"
+declare -A architectures=([x86_64]=amd64 [aarch64]=arm64)
+cat "$here/control" - >"$tree/DEBIAN/control" <<END
+Version: ${name%-*}-1
+Architecture: ${architectures[$processor]}
+Installed-Size: $(du --summarize --apparent-size --block-size=1K "$tree" | cut -f1)
+END
+install -m 755 "$here"/{postinst,prerm,postrm} "$tree/DEBIAN"
+echo "$needrestart" >"$tree/DEBIAN/conffiles"
+(cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$tree/DEBIAN/md5sums"
+# xz takes many times as long to pack and to unpack, and not every tool reads zstd.
+dpkg-deb --root-owner-group -Zgzip -z6 --build "$tree" "$2" >/dev/null

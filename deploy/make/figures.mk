@@ -45,16 +45,14 @@ missing-figures: $(READY) build/etcdload
 	@$(BIN)/python -c 'from bench.clusters import etcd; print("make figures: beside etcd", etcd.version(etcd.find()))'
 	@for program in etcdctl etcdutl nginx strace; do command -v $$program >/dev/null || \
 	  { echo "make figures: this needs $$program on the PATH: see docs/design/benchmarks.md" >&2; exit 1; }; done
-	@$(PIP_INSTALL) 'matplotlib >= 3.8'
-	$(AGAIN) installed
-	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
-	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
+	@$(PIP_INSTALL) --editable '.[plot]'
+	$(AGAIN) installed INSTALL=
 	@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json) $(GENERATORS:%=build/figures/%.done); \
 	  status=$$?; $(BIN)/python -m docs.generators.figures build/figures && exit $$status
 
-# Only the times of whole commands, beside the etcdctl on the PATH, without compiling.
-command-figures: $(READY)
-	@$(BIN)/python -m docs.generators.command_times $(BIN)/clientctl
+# Only the times of whole commands, beside the etcdctl on the PATH.
+command-figures: $(READY) installed
+	@$(BIN)/python -m docs.generators.command_times $(COMPILED_BIN)/clientctl
 
 # A comparison that fails still writes its partial results.
 build/figures/%.json:

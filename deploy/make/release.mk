@@ -1,18 +1,6 @@
-# The wheels, and the files of a release.
+# The files of a release.
 
-.PHONY: wheel release
-
-PACKAGES := proto raftd proxyd clientctl bench
-
-# Compiling takes minutes, so the wheels are rebuilt only if something has changed.
-wheel: dist/.ready
-	@ls dist/*.whl
-BUILD = deploy/install.sh --build dist --python $(BIN)/python
-dist/.ready: $(READY) setup.py $(wildcard deploy/requirements*.txt) $(shell find $(PACKAGES) -name '*.py')
-	@rm -rf dist
-	@$(BUILD)
-	@$(BUILD) --compiled || echo 'make wheel: the wheel is not compiled' >&2
-	@touch $@
+.PHONY: release
 
 # Builds the last commit, so that no ignored file gets into the release, with that commit's time on all files.
 release:

@@ -3,18 +3,15 @@
 .PHONY: test-pods campaign mutants torture service
 
 # PART names sets of tests (tests/harness/tiers/parts.py). WITH=installed starts the programs of an installation instead of this
-# checkout's, and WITH=oldest takes the oldest dependencies.
+# checkout's.
 PART = quick
 WITH =
 WORKERS = auto
-OLDEST = build/oldest
 RAFTD_MACHINES_CACHE ?= build/machines
 export RAFTD_MACHINES_CACHE
 PYTEST_FLAGS = --quiet --dist loadgroup --durations=5
 PYTEST = $(BIN)/python -m pytest $(PYTEST_FLAGS)
 PYTEST_installed = RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST)
-# Only later versions of click have PowerShell completion, and clientctl says so.
-PYTEST_oldest = $(OLDEST)/bin/python -m pytest $(PYTEST_FLAGS) -k 'not powershell'
 ifeq ($(PART),compiled)
 WITH = installed
 # The installation comes first on the path, and pytest appends this checkout, for the tests.

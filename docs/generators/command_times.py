@@ -105,8 +105,7 @@ def main(clientctl):
     load = os.getloadavg()[0]
     programs = ("etcdctl", "clientctl")
     headings = ["ms (of CPU)", *(f"{program} {name}" for name in OPERATIONS for program in programs)]
-    python = output_of(Path(clientctl).with_name("python"), "--version").strip()
-    release = output_of(Path(clientctl).with_name("raftd"), "--version").strip()
+    release, python = output_of(Path(clientctl).with_name("raftd"), "--version").splitlines()
     conditions = (
         f"Medians of {ROUNDS} runs, with etcdctl {output_of('etcdctl', 'version').split()[2]} "
         f"and the clientctl of {release} on {python}. "

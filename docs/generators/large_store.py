@@ -110,14 +110,15 @@ def cell(samples):
 
 
 def main(programs, keys=KEYS):
-    raftd, clientctl, python = (Path(programs, name) for name in ("raftd", "clientctl", "python"))
+    raftd, clientctl = Path(programs, "raftd"), Path(programs, "clientctl")
+    release, python = output_of(raftd, "--version").splitlines()
     load = os.getloadavg()[0]
     theirs, ours = measure(etcd.find(), "etcdutl", keys), measure(raftd, clientctl, keys)
     rows = [[row, cell(theirs[row]), cell(ours[row])] for row in ours]
     conditions = (
         f"The keys were written once, and the rest was repeated {ROUNDS} times, with etcd "
-        f"{etcd.version(etcd.find())} and {output_of(raftd, '--version').strip()} on "
-        f"{output_of(python, '--version').strip()}. The machine had a load average of {load:.1f} before."
+        f"{etcd.version(etcd.find())} and {release} on "
+        f"{python}. The machine had a load average of {load:.1f} before."
     )
     block = f"{table([f'{keys:,} keys', 'etcd', 'raftd'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
     publish(LARGE_STORE, block)

@@ -5,7 +5,7 @@ import os
 
 def is_present(path: str | os.PathLike[str]) -> bool:
     """Return whether a file or directory exists, and raise OSError if that is unknown. `os.path.exists`
-    returns False then, and since Python 3.14 so does `Path.exists`."""
+    returns False then, and so does `Path.exists`."""
     try:
         os.stat(path)
     except FileNotFoundError, NotADirectoryError:

@@ -19,7 +19,7 @@ PACKAGES = {
     "dh": "debhelper python3-venv",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
-    "gcc": "gcc python3-dev",
+    "gcc": "gcc libc6-dev",
     "go": "golang-go",
     "h2load": "nghttp2-client",
     "ip": "iproute2",
@@ -41,7 +41,7 @@ PACKAGES = {
 
 GO_CLIENT = "/usr/share/gocode/src/go.etcd.io/etcd/clientv3"
 
-MODULES = {"boto3", "cfnlint", "flask", "moto"}
+MODULES = {"boto3", "cfnlint", "moto"}
 """Python modules that `make venv EXTRAS=dev,aws` installs."""
 
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"

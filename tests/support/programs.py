@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
-RELEASES = FIRST, LAST = "4172837c", "c6501ba4"
+RELEASES = "4172837c", "c6501ba4", "3ceb9a83"
 """The commits of the releases that this one works beside."""
+LAST = RELEASES[-1]
 PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")
 INSTALLABLE = (
     *PROGRAMS,

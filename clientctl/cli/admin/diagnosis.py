@@ -102,7 +102,8 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
 def _versions(survey: Survey) -> str:
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, report in survey.servers():
-        names[version_in(report.release) or "unknown"].append(name)
+        runtime = f" ({report.resources.runtime})" if report.resources.runtime else ""
+        names[(version_in(report.release) or "unknown") + runtime].append(name)
     listed = "; ".join(f"{version} on {', '.join(servers)}" for version, servers in sorted(names.items()))
     return f" Version{'s' * (len(names) > 1)}: {listed}."
 

@@ -39,13 +39,13 @@ software_option: Final = click.option(
     "--software",
     type=click.Path(exists=True, path_type=Path),
     metavar="PATH",
-    help="The checkout or Debian package to install.  Default: for a new machine, the release of the others; "
-    "otherwise the source tree from which clientctl was installed.",
+    help="The checkout, release archive or Debian package to install.  Default: for a new machine, the "
+    "release of the others; otherwise the source tree from which clientctl was installed.",
 )
 pure_option: Final = click.option(
     "--pure/--no-pure",
     default=None,
-    help="Install a checkout as plain Python, or compile it.  Default: as last time; at first, compile.",
+    help="Build a checkout as plain Python, or compile it.  Default: as last time; at first, compile.",
 )
 wait_option: Final = click.option(
     "--wait",

@@ -1,6 +1,6 @@
 """Sets up a cluster's machines. Each line imports only from those below it:
 
-    delivery, restore, teardown, rebuilding, renewal, ec2   the commands
+    delivery, restore, teardown, rebuilding, renewal        the commands
     verify                                                  whether the result works
     apply                                                   the changes
     plan                                                    which changes are needed
@@ -8,7 +8,7 @@
     describe                                                what they should be like
     ssh                                                     the way to them
     raftd_python, system_python                             what runs on them
-    machine, errors
+    machine, source, errors
 
 A command may also build on another, as `restore` does on `delivery`.
 """

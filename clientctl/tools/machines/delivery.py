@@ -42,7 +42,7 @@ from clientctl.tools.machines.raftd_python.receiver import LEFT_ALONE, Request
 from clientctl.tools.machines.raftd_python.retention import BACKUP
 from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
-from clientctl.tools.machines.system_python import claim, installer
+from clientctl.tools.machines.system_python import claim, inspection, installer
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 from clientctl.tools.machines.verify import verification
@@ -478,9 +478,16 @@ class Delivery:
 
     def _still_stale(self, machines: Sequence[Machine]) -> list[Machine]:
         """Return those of the machines that no earlier phase has restarted."""
-        if self._options.software.upgrades:
-            self._ask(Request.OUTDATE, machines)
+        self._each(self._outdate, machines)
         return [machine for machine in self._remaining(machines) if self._stale.get(machine.name)]
+
+    def _outdate(self, machine: Machine) -> None:
+        """A machine knows only of the restarts that its settings call for, and the plan may have more."""
+        planned = [unit for step in self.plan.steps if step.name == machine.name for unit in step.units]
+        seen = self._seen.inspection.facts[machine.name]["units"] if planned else {}
+        if invocations := {unit: found["invocation"] for unit, found in seen.items() if unit in planned}:
+            stale = self._logins.to(machine).call(inspection.outdate, invocations=invocations)
+            self._stale[machine.name] = list(dict.fromkeys((*self._stale.get(machine.name, ()), *stale)))
 
     def _progress_of(self, machine: Machine) -> Callable[[str], None]:
         return lambda text: self._progress(f"{machine.name}: {text}")

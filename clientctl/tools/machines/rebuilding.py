@@ -3,10 +3,9 @@
 import base64
 import json
 import re
-import zlib
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
-from tarfile import TarError
 from tempfile import TemporaryDirectory
 from typing import Final
 
@@ -110,13 +109,16 @@ def _fetch_authorities(
 def _fetch_software(source: Machine, made: Logins, draft: Path, say: Callable[[str], None]) -> None:
     """Let later deliveries install what the machines have, in the same way."""
     try:
-        installed = made.to(source).call(installer.installed_software, timeout_s=STEP_TIMEOUT_S)
+        fetch = partial(made.to(source).call, installer.installed_software, timeout_s=STEP_TIMEOUT_S)
+        content = bytearray()
+        while (installed := fetch(offset=len(content)))["part"] and len(content) <= software.BYTES_MAX:
+            content += base64.b64decode(installed["part"])
         if installed["is_pure"]:
             (draft / software.PURE_FILE).touch()
-        if not installed["content"]:
+        if not content:
             raise Refused("it has kept no copy")
-        software.keep(draft, base64.b64decode(installed["content"]))
-    except (Refused, TarError, EOFError, zlib.error) as error:
+        software.keep(draft, bytes(content))
+    except (Refused, *software.DAMAGE) as error:
         say(
             f"Warning: cannot fetch the installed release from {source.name} ({error}). Give `deliver` that "
             "release with --software when you add a machine."

@@ -32,7 +32,7 @@ from raftd.shared.settings.configuration import (
     load,
 )
 from raftd.shared.settings.configuration_files import ConfigurationError
-from raftd.shared.settings.installed_version import installed_version
+from raftd.shared.settings.installed_version import installed_runtime, installed_version
 from raftd.shared.standard_error import replace_standard_error
 from raftd.shared.systems import pip_install
 from raftd.shared.tasks import event_loop
@@ -111,7 +111,8 @@ def run[C: Configuration](
         )
     try:
         given = sys.argv[1:] if arguments is None else arguments
-        load_configuration = partial(load, kind, program, installed_version(), about, given, environ)
+        version = f"{installed_version()}\n{installed_runtime()}"
+        load_configuration = partial(load, kind, program, version, about, given, environ)
         configuration = load_configuration()
     except Answered as answer:
         try:

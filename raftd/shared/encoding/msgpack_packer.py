@@ -1,8 +1,8 @@
 """msgpack encoding for plain values, with one packer per thread.
 
 `msgpack.packb` creates a packer per value, which costs 1.7 µs for its buffer against 0.2 µs for the value.
-But threads must not share a packer: a garbage collection inside `pack` may run code that switches threads
-(Python 3.11 can collect on any allocation), and both would then write into the same buffer.
+But threads must not share a packer: if `pack` runs Python code, such as a finalizer, another thread may get
+its turn, and both would then write into the same buffer.
 """
 
 import threading

@@ -6,6 +6,8 @@ from importlib import metadata
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec
 from pathlib import Path
+lazy import platform
+lazy import ssl
 
 # Resolved now: an upgrade points the link /opt/raftd/venv to another release while this one runs.
 _PACKAGES = Path(__file__).resolve().parents[3]
@@ -19,6 +21,11 @@ def is_compiled() -> bool:
 def installed_version() -> str:
     """Return the version, followed by "(compiled)" for a compiled build."""
     return metadata.version("raftd") + (" (compiled)" if is_compiled() else "")
+
+
+def installed_runtime() -> str:
+    """Return the versions of Python and OpenSSL, which a release carries."""
+    return f"Python {platform.python_version()}, {' '.join(ssl.OPENSSL_VERSION.split()[:2])}"
 
 
 @cache

@@ -8,13 +8,15 @@ from pathlib import Path
 
 from raftd.shared.budgets import limit_bytes
 from raftd.shared.pb.table_pb2 import ServerResources
-from raftd.shared.settings.installed_version import is_compiled
+from raftd.shared.settings.installed_version import installed_runtime, is_compiled
 
 
 def own_resources() -> ServerResources:
     """Return the current figures. Blocks."""
     cores = os.process_cpu_count()
-    found = ServerResources(is_compiled=is_compiled(), cores=cores or 1, memory_bytes=limit_bytes())
+    found = ServerResources(
+        is_compiled=is_compiled(), cores=cores or 1, memory_bytes=limit_bytes(), runtime=installed_runtime()
+    )
     with suppress(OSError, ValueError):  # not Linux, or /proc is hidden
         boot_id = Path("/proc/sys/kernel/random/boot_id").read_bytes()
         ticks = Path("/proc/stat").read_text().split(maxsplit=9)[1:9]

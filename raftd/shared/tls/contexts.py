@@ -2,13 +2,18 @@
 
 import os
 import ssl
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
+from typing import Final
+lazy import ctypes
 lazy import tempfile
 
 from raftd.shared.tls.credentials import TlsCredentials
+
+_MFD_CLOEXEC: Final = 1
 
 
 @lru_cache(maxsize=16)
@@ -59,8 +64,12 @@ def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContex
 def _as_file(content: bytes) -> Iterator[str]:
     """Yield a temporary path with this content, for a library that accepts only files. The file is in memory
     if possible, and otherwise readable only by its owner."""
-    if hasattr(os, "memfd_create") and os.path.exists("/proc/self/fd"):
-        with open(os.memfd_create("certificate"), "wb", buffering=0) as file:
+    if sys.platform == "linux" and os.path.exists("/proc/self/fd"):
+        # The Python of a release lacks `os.memfd_create`.
+        descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
+        if descriptor < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        with open(descriptor, "wb", buffering=0) as file:
             file.write(content)
             yield f"/proc/self/fd/{file.fileno()}"
     else:

@@ -22,8 +22,7 @@ export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
 apt-get install -qq --yes --no-install-recommends -o Dpkg::Options::=--force-unsafe-io {packages}
 apt-get clean
-apt-get install -qq --yes --no-install-recommends --download-only gcc libc6-dev python3-dev
-mkdir /srv/mirror && cd /srv/mirror && mv /var/cache/apt/archives/*.deb .
+mkdir /srv/mirror && cd /srv/mirror
 apt-get download -qq -o APT::Sandbox::User=root python3-venv python{python}-venv \
     nginx nginx-common libnginx-mod-stream
 echo 'deb [trusted=yes] file:/srv/mirror ./' >/etc/apt/sources.list
@@ -44,7 +43,6 @@ def bootstrap(root: Path, suite: str = SUITE) -> None:
     mirrors = sorted(call(*targets).split())[:1]
     call("unshare", "--mount", "debootstrap", "--variant=minbase", suite, root, *mirrors)
     shutil.copy("/etc/hosts", root / "etc")
-    # Only the tests of the EC2 stack need the AWS CLI, and they run on one suite.
-    packages = " ".join((*PACKAGES, *(["awscli"] if suite == SUITE else [])))
+    packages = " ".join(PACKAGES)
     call("chroot", root, "sh", "-ec", PREPARE.format(packages=packages, python=PYTHONS[suite], user=USER))
     (root / "srv/mirror/Packages").write_text(call("dpkg-scanpackages", ".", cwd=root / "srv/mirror"))

@@ -5,8 +5,9 @@ Building them takes minutes. Set RAFTD_MACHINES_CACHE to a directory to keep the
 
 import fcntl
 import hashlib
-import json
 import os
+import platform
+import re
 import shutil
 import sys
 from dataclasses import dataclass
@@ -14,25 +15,22 @@ from functools import partial
 from importlib import metadata
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from urllib.parse import unquote
 
+from clientctl.tools.machines import source
 from tests.e2e.machines import debian
 from tests.e2e.machines.commands import call
-from tests.support.programs import INSTALLABLE, RELEASES, TESTS, unpack_release
+from tests.support.programs import INSTALLABLE, LAST, TESTS, installed_packages, unpack_release
 
 ROOT = TESTS.parent
-SOURCES = (
-    *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
-    *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
-)
 VERSION = metadata.version("raftd")
 NEXT_VERSION = f"{VERSION}.1"
 """That of `Images.next`."""
 EARLIER = "7c876be1"
 """A checkout whose `setup` wrote no description."""
-LAST_VERSION = "0.2.0"
+LAST_VERSION = "0.3.0"
 PYTHON = Path("/usr/bin/python3")
-"""The host's own builds the layers, because earlier releases may not support the one that runs the tests."""
+"""Earlier releases run on the machines' own Python, and the host has the same."""
+CONDA = os.environ.get("CONDA_CHANNEL_ALIAS") or "https://conda.anaconda.org"
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
@@ -43,15 +41,20 @@ exec env -i PATH=/usr/sbin:/usr/bin chroot "$2/root" sh -c "$3"
 
 @dataclass(frozen=True)
 class Release:
-    """A layer with a release in /releases/NAME, and packed in /releases/NAME.tar.gz. Nothing is installed,
-    but the release's virtual environment exists, so that install.sh need not create it on each machine."""
+    """A layer with a release in /releases/NAME. Nothing is installed, but it is unpacked already, so that
+    install.sh need not do that on each machine."""
 
     name: str
     layer: Path
+    flags: str
 
     @property
     def installer(self):
-        return f"/releases/{self.name}/deploy/install.sh --wheel /releases/{self.name}/raftd-*.whl"
+        return f"/releases/{self.name}/deploy/install.sh {self.flags}"
+
+    @property
+    def archive(self):
+        return next((self.layer / "releases" / self.name).glob("*.tar.gz"))
 
 
 @dataclass(frozen=True)
@@ -78,77 +81,85 @@ class Images:
         return self._cached(suite, [Path(debian.__file__)], partial(debian.bootstrap, suite=suite))
 
     def pypi(self, suite=debian.SUITE):
-        """What stands in for PyPI on that release: a directory with the pinned wheels, and pip.conf."""
+        """What stands in for PyPI if a machine of that suite builds or installs the last release."""
+
+        def build(layer):
+            with TemporaryDirectory(dir=self._cache) as scratch:
+                for file in unpack_release(LAST, Path(scratch), ("deploy",)).glob("deploy/requirements*.txt"):
+                    _download(file, debian.PYTHONS[suite], layer / "srv/wheels")
+            _configure_pip(layer)
+
+        return Download(self._cached(f"pypi_{suite}_{LAST}", [], build))
+
+    def mirrors(self):
+        """What stands in for PyPI and conda-forge on the laptop, which builds this release or the last."""
+        pins = ROOT / f"deploy/release/python-{platform.machine()}.txt"
         lists = sorted((ROOT / "deploy").glob("requirements*.txt"))
 
         def build(layer):
-            (layer / "etc").mkdir(parents=True)
-            (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
             with TemporaryDirectory(dir=self._cache) as scratch:
-                for release in RELEASES:
-                    unpack_release(release, Path(scratch), ("deploy",))
-                own = {
-                    it.read_text(): it for it in (*Path(scratch).glob("*/deploy/requirements*.txt"), *lists)
-                }
-                for file in own.values():
-                    _download(file, debian.PYTHONS[suite], layer / "srv/wheels")
+                last = unpack_release(LAST, Path(scratch), ("deploy",)) / "deploy/requirements.txt"
+                for file in (*lists, last):
+                    _download(file, "3.15", layer / "srv/wheels")
+            _configure_pip(layer)
+            subdir = "conda-forge/linux-" + platform.machine().replace("x86_", "")
+            (folder := layer / "srv/conda" / subdir).mkdir(parents=True)
+            for name in re.findall(r"(?m)^\S+\.conda", pins.read_text()):
+                call("curl", "--silent", "--fail", "--location", "-O", f"{CONDA}/{subdir}/{name}", cwd=folder)
+            (layer / "etc/profile.d").mkdir()
+            (layer / "etc/profile.d/conda.sh").write_text("export CONDA_CHANNEL_ALIAS=file:///srv/conda\n")
 
-        return Download(self._cached(f"pypi_{suite}", lists, build))
+        return Download(self._cached(f"mirrors_{LAST}", [pins, *lists], build))
 
     def present(self):
-        return self._release("present", _sources(), lambda scratch: ROOT)
-
-    def of_commit(self, commit):
-        return self._release(
-            commit, [], lambda scratch: unpack_release(commit, scratch, (*INSTALLABLE, "docs"))
-        )
+        """This tree. It is compiled if RAFTD_INSTALLED is, which then has left that archive in the cache."""
+        packages = installed_packages()
+        is_compiled = bool(packages and any(packages.glob("raftd__mypyc.*")))
+        return self._release("present", lambda scratch: ROOT, is_compiled=is_compiled)
 
     def next(self):
         """This tree with a higher version."""
 
         def copy(scratch):
-            (tree := scratch / "tree").mkdir()
-            call("cp", "-R", *SOURCES, "docs", tree, cwd=ROOT)
-            call("sed", "-i", "s/^version = .*/&.1/", tree / "setup.cfg")
-            return tree
+            source.unpack(source.pack(ROOT).archive, scratch)
+            call("sed", "-i", "s/^version = .*/&.1/", scratch / "setup.cfg")
+            return scratch
 
-        return self._release("next", _sources(), copy)
+        return self._release("next", copy, is_compiled=False)
 
     def packaged(self):
-        """What `make release` builds of this tree. It compiles nothing: it takes the compiled wheel of `make
-        installed`, or else the portable one."""
-        wheel = _compiled_wheel() or next(self.present().layer.glob("releases/*/raftd-*.whl"))
+        """What `make release` builds of this tree, but only with the archive of `present`."""
+        archive = self.present().archive
 
         def build(layer):
-            call(ROOT / "deploy/make-release.sh", Download(layer).files, wheel)
+            call(ROOT / "deploy/make-release.sh", Download(layer).files, archive)
 
-        return Download(self._cached("packaged", [*_sources(), wheel], build))
+        return Download(self._cached("packaged", [archive], build))
 
     def next_package(self):
         """The package of `next`, in the folder of that name."""
+        archive = self.next().archive
 
         def build(layer):
-            release = self.next().layer / "releases/next"
-            (wheel,) = release.glob("raftd-*.whl")
-            directory = Download(layer).files / "next"
-            call(ROOT / "deploy/debian/build.sh", wheel, directory, "--wheels", release / "wheels")
+            call(ROOT / "deploy/debian/build.sh", archive, Download(layer).files / "next")
 
-        return Download(self._cached("upgrade", _sources(), build))
+        return Download(self._cached("upgrade", [archive], build))
 
     def package_of(self, commit):
         """The package of an earlier release, in a folder named by its commit."""
 
         def build(layer):
-            release = self.of_commit(commit).layer / "releases" / commit
-            (wheel,) = release.glob("raftd-*.whl")
-            with TemporaryDirectory(dir=self._cache) as scratch:
-                tree = unpack_release(commit, Path(scratch), (*INSTALLABLE, "CHANGELOG.md", "docs"))
-                directory = Download(layer).files / commit
-                call(tree / "deploy/debian/build.sh", wheel, directory, "--wheels", release / "wheels")
+            with TemporaryDirectory(dir=self._cache) as name:
+                tree = unpack_release(commit, Path(name), (*INSTALLABLE, "CHANGELOG.md", "docs"))
+                call(tree / "deploy/install.sh", "--build", name, "--python", PYTHON)
+                (wheel,) = Path(name).glob("raftd-*.whl")
+                call(tree / "deploy/debian/build.sh", wheel, Download(layer).files / commit)
 
         return Download(self._cached(f"package_{commit}", [], build))
 
     def earlier(self):
+        flags = f"--wheel /releases/{EARLIER}/raftd-*.whl"
+
         def build(layer):
             with TemporaryDirectory(dir=self._cache) as name:
                 scratch = Path(name)
@@ -157,26 +168,31 @@ class Images:
                 call(tree / "deploy/install.sh", "--build", release, "--python", PYTHON)
                 shutil.copytree(tree / "deploy", release / "deploy")
                 _download(tree / "deploy/requirements.txt", debian.PYTHONS[debian.SUITE], release / "wheels")
-                command = f"{Release(EARLIER, layer).installer} --wheels /releases/{EARLIER}/wheels"
+                command = f"{Release(EARLIER, layer, flags).installer} --wheels /releases/{EARLIER}/wheels"
                 self._install(scratch, command, layer)
 
-        return Release(EARLIER, self._cached(EARLIER, [], build))
+        return Release(EARLIER, self._cached(EARLIER, [], build), flags)
 
-    def _release(self, name, sources, tree_in):
+    def _release(self, name, tree_in, *, is_compiled):
+        flags = f"--release /releases/{name}/raftd-*.tar.gz"
+
         def build(layer):
             with TemporaryDirectory(dir=self._cache) as directory:
                 scratch = Path(directory)
-                (release := scratch / f"upper/releases/{name}").mkdir(parents=True)
-                # In place of `aws s3 cp --only-show-errors FILE URL`.
-                (scratch / "aws").write_text(f'#!/bin/sh\nexec cp "$4" "{release}.tar.gz"\n')
-                (scratch / "aws").chmod(0o755)
-                path = f"{scratch}:{PYTHON.parent}:{os.environ['PATH']}"
-                script = tree_in(scratch) / "deploy/ec2/release.sh"
-                call(script, "software", "bucket", env={**os.environ, "PATH": path})
-                call("tar", "-xzf", f"{release}.tar.gz", "-C", release)
-                self._install(scratch, f"/releases/{name}/deploy/ec2/install-release.sh", layer)
+                tree, release = tree_in(scratch / "tree"), scratch / f"upper/releases/{name}"
+                call(tree / "deploy/install.sh", "--build", release, *([] if is_compiled else ["--pure"]))
+                call(
+                    "install",
+                    "-D",
+                    "-t",
+                    release / "deploy",
+                    tree / "deploy/install.sh",
+                    tree / "deploy/machine.sh",
+                )
+                self._install(scratch, Release(name, layer, flags).installer, layer)
 
-        return Release(name, self._cached(name, sources, build))
+        kind = f"{name}_compiled" if is_compiled else name
+        return Release(name, self._cached(kind, source.files_of(ROOT), build), flags)
 
     def _install(self, scratch, command, layer):
         """Run an installer on Debian without a network, and keep only the releases."""
@@ -206,20 +222,9 @@ class Images:
 
 def _download(requirements, python, directory):
     flags = ("--no-deps", "--only-binary=:all:", f"--python-version={python}", "--dest", directory)
-    call(sys.executable, "-m", "pip", "--python", PYTHON, "download", *flags, "--requirement", requirements)
+    call(sys.executable, "-m", "pip", "download", *flags, "--requirement", requirements)
 
 
-def _compiled_wheel():
-    """Return the wheel of RAFTD_INSTALLED, if it is compiled for the machines' Python."""
-    installed = os.environ.get("RAFTD_INSTALLED")
-    origins = "lib/python3.11/site-packages/raftd-*.dist-info/direct_url.json"
-    for origin in Path(installed).glob(origins) if installed else ():
-        wheel = Path(unquote(json.loads(origin.read_text())["url"].removeprefix("file://")))
-        if "-cp311-" in wheel.name:
-            return wheel
-    return None
-
-
-def _sources():
-    paths = (path for part in SOURCES for path in (ROOT / part, *(ROOT / part).rglob("*")))
-    return sorted(path for path in paths if path.is_file() and path.suffix != ".pyc")
+def _configure_pip(layer):
+    (layer / "etc").mkdir()
+    (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")

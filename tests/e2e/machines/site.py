@@ -1,8 +1,8 @@
 """The machines of the install guide as a cloud hands them out, and a laptop that has only SSH.
 
-A machine has no raftd, no venv and little memory. Root cannot log in, and a firewall outside the machine
-drops whatever is not allowed. The laptop reaches the machines only at public addresses, which no interface
-has.
+A machine has no raftd, no compiler, no venv, no PyPI and little memory. Root cannot log in, and a firewall
+outside the machine drops whatever is not allowed. The laptop reaches the machines only at public addresses,
+which no interface has.
 """
 
 import os
@@ -11,12 +11,13 @@ import re
 import select
 import subprocess
 
+from clientctl.tools.machines import source
 from docs.generators.console import Step, sections
 from tests.e2e.machines import debian
 from tests.e2e.machines.commands import call
 from tests.e2e.machines.debian import USER
 from tests.e2e.machines.fleet import DELIVERY_BOUND_S, each
-from tests.e2e.machines.images import ROOT, SOURCES
+from tests.e2e.machines.images import ROOT
 from tests.e2e.machines.manual import NODES, follow
 from tests.support.programs import INSTALLABLE, archive_of
 
@@ -52,6 +53,8 @@ ip saddr 10.0.1.9-10.0.1.15 tcp dport 2379 accept
 ip saddr 10.0.1.11-10.0.1.15 tcp dport 2380 accept
 """
 """As in the guide's table."""
+COMPILE_ONE = """sed -i '/^INTERPRETED/i COMPILED = ["raftd/shared/http2/frames.py"]'"""
+"""One module shows that a delivery compiles. All of them would take minutes, for each change."""
 CONFIRMS = "CLIENTCTL_DELIVER_YES"
 PUBLIC = """
 flush ruleset
@@ -64,13 +67,16 @@ table ip internet {{
 
 class Site:
     """`releases` are layers of all machines. With `installer`, they have raftd when they boot, and the laptop
-    has no checkout, which saves time."""
+    has no checkout, which saves time. With `has_pypi`, the last release's `deliver` can install on them."""
 
-    def __init__(self, fleet, images, *releases, suite=debian.SUITE, installer=""):
+    def __init__(self, fleet, images, *releases, suite=debian.SUITE, installer="", has_pypi=False):
         self.fleet, self.machines = fleet, fleet.machines
-        self._layers, self._system = (*releases, images.pypi(suite)), images.system(suite)
+        self._layers, self._system = (
+            (*releases, *([images.pypi(suite)] if has_pypi else [])),
+            images.system(suite),
+        )
         self._installer = installer
-        self.laptop = self._create("laptop", LAPTOP)
+        self.laptop = self._create("laptop", LAPTOP, *([] if installer else [images.mirrors()]))
         self.laptop.is_laptop = True
         self.laptop.run("rm", "/etc/sudoers.d/90-cloud-init-users")
         # Lines are typed without a terminal, so this stands for the person's answer to `deliver`.
@@ -85,17 +91,19 @@ class Site:
     def __getitem__(self, name):
         return self.machines[name]
 
-    def _create(self, name, address):
-        machine = self.fleet.create(name, address, *self._layers, system=self._system)
+    def _create(self, name, address, *layers):
+        machine = self.fleet.create(name, address, *layers, *self._layers, system=self._system)
         machine.boot()
         if self._installer:
             machine.shell(self._installer)
         return machine
 
     def _check_out(self):
-        files = ("--exclude=__pycache__", *SOURCES, "docs", "Makefile")
-        source = subprocess.run(["tar", "-c", *files], cwd=ROOT, capture_output=True, check=True).stdout
-        self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", "/checkout", stdin=source)
+        self.laptop.run(
+            "runuser", "-u", USER, "--", "tar", "-xz", "-C", "/checkout", stdin=source.pack(ROOT).archive
+        )
+        self.laptop.write("/checkout/Makefile", (ROOT / "Makefile").read_text())
+        self.laptop.shell(f"{COMPILE_ONE} deploy/release/hot_modules.py")
         # Each line is typed into a new shell.
         self.laptop.shell("echo '. /checkout/.venv/bin/activate 2>/dev/null' >>~/.profile")
 
@@ -105,6 +113,7 @@ class Site:
         self.laptop.shell(f"mkdir {checkout}")
         archive = archive_of(commit, INSTALLABLE)
         self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", checkout, stdin=archive)
+        self.laptop.shell(f"{COMPILE_ONE} {checkout}/setup.py")
         return checkout
 
     def launch(self, names, *, open_ports=OPEN_PORTS, small=True):

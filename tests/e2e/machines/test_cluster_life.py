@@ -159,12 +159,10 @@ def test_another_delivery_changes_nothing(site):
 def test_two_nodes_and_a_proxy_are_added(site):
     before = site.invocations()
     site.launch(LATER, small=False)
-    # One module shows that the delivery compiles. All of them would take ten minutes.
-    site.laptop.shell("""sed -i '/^INTERPRETED =/i COMPILED = ["raftd/shared/http2/frames.py"]' setup.py""")
+    site.laptop.shell("echo '# pulled' >>raftd/main.py")
     setup, deliver, doctor = MEMBERS["Add machines"]
     steps = [setup, replace(deliver, command=f"{deliver.command} --software .")]
     assert site.follow(steps).count("installed raftd (compiled)") == len(LATER)
-    assert [name for name in LATER if site[name].path("/usr/bin/gcc").is_symlink()] == ["p2"]
     assert "(compiled)" in site["n4"].shell("raftd --version")
     site.nodes += ["n4", "n5"]
     site.proxies += ["p2"]
@@ -219,6 +217,8 @@ def test_an_upgrade_that_is_interrupted_is_finished_by_the_next(site):
 
 def test_a_rollback_and_another_upgrade(site):
     present = site.releases()
+    refused = site.laptop.attempt(f"{DELIVER} --software {site.last_release}")
+    assert (refused.returncode, "add --upgrade" in refused.stdout) == (3, True), refused
     site.laptop.shell(f"{DELIVER} --upgrade --pure --software {site.last_release}")
     assert len(site.releases() - present) == len(site.releases()) == 1
     site.check_that_all_is_well()

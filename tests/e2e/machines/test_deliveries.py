@@ -124,7 +124,6 @@ def test_a_timer_outside_the_cluster_renews_whatever_ssh_shares(admin):
     admin.wait_for("clientctl doctor", "All is well. 3 of 3")
 
 
-@pytest.mark.needs("dh")
 def test_a_package_is_delivered_to_machines_without_pypi(admin, fleet, images):
     (package,) = images.packaged().files.glob("raftd_*.deb")
     admin.path("/root/raftd.deb").write_bytes(package.read_bytes())
@@ -138,5 +137,5 @@ def test_a_package_is_delivered_to_machines_without_pypi(admin, fleet, images):
     assert new.shell("clientctl put app/key value") == "OK\n"
     assert (
         "it has the Debian package"
-        in admin.attempt("clientctl deliver --upgrade --software /releases/present").stdout
+        in admin.attempt("clientctl deliver --upgrade --software /releases/present/raftd-*.tar.gz").stdout
     )

@@ -35,6 +35,6 @@ def test_the_shared_operators_key_is_replaced(fleet, images):
     # A folder can still be installed by hand.
     node.shell("systemctl stop raftd@n1 && rm -r /root/n1 /etc/raftd/n1.toml")
     admin.shell("scp -r /etc/raftd/certs/n1 root@10.0.1.11:/root/")
-    assert "started raftd@n1" in node.shell(f"{present.installer} /root/n1")
+    assert "started raftd@n1" in node.shell("/opt/raftd/venv/share/raftd/configure.sh /root/n1")
     restore = "rm -f /root/db; clientctl backup restore /var/lib/raftd-backup /root/db"
     node.wait_for(restore, "has revision 2 ")

@@ -134,22 +134,20 @@ def test_a_laptop_whose_clock_is_ahead_is_told_and_recovers(site):
     assert "corrected their start" in site.laptop.attempt("clientctl setup").stderr
 
 
-def test_an_installation_waits_for_apt_and_names_the_offline_way(site):
-    """Ctrl-C ends the wait."""
-    lock = (
-        "import fcntl, signal; fcntl.lockf(f := open('/var/lib/dpkg/lock-frontend', 'w'), 2); signal.pause()"
-    )
-    site["n2"].shell(f'systemd-run --unit=updates python3 -c "{lock}"')
-    site["n2"].wait_for("apt-get check", "Could not get lock")
-    status, shown = site.in_terminal(DELIVER.command, {"n2: waiting for another package manager": "\x03"})
-    assert (status, "Traceback" in shown) == (130, False), shown
-    site["n2"].shell("systemctl stop updates")
-    site["n3"].shell("mv /etc/pip.conf /root")
-    done = site.laptop.attempt(DELIVER.command)
-    site["n3"].shell("mv /root/pip.conf /etc")
-    assert re.search("^n3: FAILED: .*cannot reach PyPI.*--software FILE.deb", done.stdout, re.MULTILINE), done
-    assert "n2: installed raftd (plain Python, which is slower: compiling needs" in done.stdout
-    assert "not started, because a new cluster needs n3" in done.stdout
+def test_a_laptop_that_cannot_build_changes_no_machine(site):
+    done = site.laptop.attempt(f"CONDA_CHANNEL_ALIAS=file:///srv/nothing {DELIVER.command}")
+    assert re.search(
+        "^n3: FAILED: .*cannot get Python from file:///srv/nothing", done.stdout, re.MULTILINE
+    ), done
+    each(lambda name: site[name].shell("! test -e /opt/raftd"), FIVE)
+
+
+def test_a_release_that_is_half_sent_changes_no_machine(site):
+    status, shown = site.in_terminal(DELIVER.command, {r": sent ": "\x03"})
+    assert (status, "compiling" in shown, "Traceback" in shown) == (130, True, False), shown
+    for name in FIVE:
+        site[name].wait_for("pgrep --count --full 'python3 -[I]'", "0")
+        site[name].shell("! test -e /opt/raftd && ! ls /var/cache | grep raftd")
 
 
 def test_the_guide_works_with_settings_for_interactive_use(site):
@@ -159,6 +157,8 @@ def test_the_guide_works_with_settings_for_interactive_use(site):
     before = each(site.logins, NODES[:2])
     done = site.laptop.attempt(DELIVER.command)
     assert (done.returncode, DELIVER.accepts(done.stdout)) == (0, True), done
+    assert "building" not in done.stderr, "the laptop has kept the release"
+    assert "(compiled)" in site["n1"].shell("! command -v cc && raftd --version")
     assert each(site.logins, NODES[:2]) == [count + 1 for count in before]
     site.follow(USE)
     site.laptop.shell("rm ~/.ssh/config")
@@ -184,6 +184,16 @@ def test_only_the_chosen_machine_has_the_authorities_keys(site):
     ssh = "ssh -i /etc/raftd/renewal/.ssh/key -o UserKnownHostsFile=/etc/raftd/renewal/.ssh/known_hosts"
     assert "uid=" not in site["p1"].attempt(f"{ssh} {USER}@10.0.1.11 id").stdout
     assert site.laptop.shell(DELIVER.command) == "".join(f"{name}: up to date\n" for name in FIVE)
+
+
+def test_services_and_renewal_do_without_the_machines_python(site):
+    each(lambda name: site[name].shell("mv /usr/bin/python3 /usr/lib/python3.* /root"), FIVE)
+    site.reboot(FIVE)
+    site["app"].wait_for("clientctl get app/greeting", "hello")
+    before = site["n3"].shell("cat /etc/raftd/tls/server.crt")
+    site["p1"].shell("/opt/raftd/venv/share/raftd/renew-certificates.sh send /etc/raftd/renewal")
+    assert site["n3"].shell("cat /etc/raftd/tls/server.crt") != before
+    each(lambda name: site[name].shell("mv /root/python3 /usr/bin && mv /root/python3.* /usr/lib"), FIVE)
 
 
 def test_doctor_finds_what_a_reboot_or_a_month_would_show(site):

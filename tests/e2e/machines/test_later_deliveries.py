@@ -27,7 +27,7 @@ INSTANCES = ("proxyd@5401", "proxyd@5402")
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images)
+    made = Site(fleet, images, has_pypi=True)
     made.launch(FIVE)
     made.pause_daily_renewal()
     made.trust_host_keys()
@@ -60,10 +60,7 @@ def test_a_cluster_of_the_last_release_is_adopted_without_a_question(site):
     site.laptop.shell(f"{old}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
     site.load.start()
     status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
-    report = [
-        *UP_TO_DATE.splitlines(),
-        "(cluster): adopted the user app, which exists already, as it is (roles: app)",
-    ]
+    report = UP_TO_DATE.splitlines()
     assert (status, shown.splitlines()[-len(report) :]) == (0, report), shown
     assert site.laptop.shell(DELIVER) == UP_TO_DATE
     assert "No backup is set up" in site.follow(USE)
@@ -249,7 +246,7 @@ def test_a_rebuilt_directory_has_the_release_of_the_machines(site):
     command = re.search(r"(?ms)^clientctl setup --rebuild-from.*?[^\\]$", page)[0]
     assert "Warning" not in site.laptop.shell(f"{command} --dir rebuilt 2>&1")
     assert site.laptop.shell("ls rebuilt/.software").strip() == release_of(site["p1"])
-    site.laptop.shell("test -e rebuilt/.pure && rm -r rebuilt")
+    site.laptop.shell("! test -e rebuilt/.pure && rm -r rebuilt")
 
 
 def test_a_new_directory_takes_over_on_request(site):
@@ -264,7 +261,7 @@ def test_the_cluster_is_taken_down_and_returns_with_its_data(site):
     site.follow(keeping)
     traces = f"ss -Hltn 'sport != 22'; find /etc/raftd -name '*.key'; grep raftd {HOME}/.ssh/*; ls /opt"
     assert each(lambda name: site[name].shell(traces), FIVE) == [""] * len(FIVE)
-    site.laptop.shell(f"{DELIVER} --pure")  # since its reboot, p1 has the memory to compile
+    site.laptop.shell(DELIVER)
     site.follow(USE[1:])
 
 

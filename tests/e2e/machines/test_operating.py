@@ -35,6 +35,19 @@ def site(fleet, images):
     return made
 
 
+def test_a_reinstallation_restarts_what_its_plan_names(site):
+    units = {"n1": "raftd@n1", "p1": "proxyd@5401"}
+    before = {name: site[name].shown(unit, "InvocationID") for name, unit in units.items()}
+    for name in units:
+        site[name].shell("rm /opt/raftd/venv/bin/python")
+    said = site.laptop.shell("clientctl deliver")
+    assert "reloaded raftd-nginx" in said
+    assert [
+        name for name, unit in units.items() if site[name].shown(unit, "InvocationID") == before[name]
+    ] == []
+    site.check_that_all_is_well()
+
+
 def test_a_new_cluster_has_users(site):
     site["app"].shell("clientctl put app/key value")
     assert "permission denied" in site["app"].attempt("clientctl put other/key value").stderr

@@ -1,25 +1,34 @@
 """The release's files, and its Debian package on a machine with a real systemd, no compiler and no network:
 installation, upgrade, rollback and removal. The tests share their machines and depend on their order."""
 
+import platform
 import re
 import tarfile
 
 import pytest
 
 from tests.e2e.kubernetes.control_plane import PROGRAMS
-from tests.e2e.machines import WITH_PACKAGE
+from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.commands import call
 from tests.e2e.machines.images import NEXT_VERSION, VERSION
 from tests.repository.deploy.stack import DEPLOY
 from tests.support.waiting import BOUND_S
 
-pytestmark = WITH_PACKAGE
+pytestmark = ON_MACHINES
 
 SHARE = "/opt/raftd/venv/share/raftd"
 INSTALL = "apt-get install --yes ./raftd_*.deb"
 UPGRADE = "apt-get install --yes ./next/raftd_*.deb"
 UNITS = ("raftd@n1", "proxyd")
 CLIENTCTL = f"clientctl --endpoints 127.0.0.1:5379 --timeout {BOUND_S}s"
+OWN_TRUST = """
+import datetime, socket, ssl, threading, zoneinfo
+(server := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain("own.crt", "own.key")
+ours, theirs = socket.socketpair()
+threading.Thread(target=server.wrap_socket, args=(theirs, True), daemon=True).start()
+with ssl.create_default_context().wrap_socket(ours, server_hostname="own"):
+    print(datetime.datetime.now(zoneinfo.ZoneInfo("Own/Zone")).tzname())
+"""
 
 
 @pytest.fixture(scope="module")
@@ -64,9 +73,15 @@ def test_the_checksums_cover_the_release(images):
     files = images.packaged().files
     checked = re.findall(r"^(.+): OK$", call("sha256sum", "--check", "SHA256SUMS", cwd=files), re.MULTILINE)
     assert {*checked, "SHA256SUMS"} == {it.name for it in files.iterdir()}
-    for ending in (".tar.gz", "-py3-none-any.whl", ".deb", ".tgz"):
+    for ending in (
+        f"-{VERSION}.tar.gz",
+        f"-{platform.machine()}.tar.gz",
+        "-py3-none-any.whl",
+        ".deb",
+        ".tgz",
+    ):
         assert len([it for it in checked if it.endswith(ending)]) == 1, ending
-    with tarfile.open(next(files.glob("*.tar.gz"))) as source:
+    with tarfile.open(files / f"raftd-{VERSION}.tar.gz") as source:
         assert not [it for it in source.getnames() if re.search(r"/(\.venv|\.git|build|__pycache__)/", it)]
         assert [it for it in source.getnames() if it.endswith("/.dockerignore")]
 
@@ -82,16 +97,16 @@ def test_the_charts_archive_is_whole(images):
     assert "panels" in rendered
 
 
-def test_installing_starts_nothing(machine):
+def test_installing_starts_nothing(machine, images):
     assert machine.attempt("command -v cc gcc").stdout == ""
     machine.shell(f"umask 077; {INSTALL}")
     assert machine.shell("systemctl list-units --plain --no-legend 'raftd*' 'proxyd*'") == ""
     assert machine.shown("raftd-renewal.timer", "UnitFileState") == "disabled"
-    assert "python3.11," in machine.shell("dpkg-query --show --showformat '${Depends}' raftd")
+    assert "python" not in machine.shell("dpkg-query --show --showformat '${Depends}' raftd")
     unsafe = "! -type l ( ! -user root -o -perm /022 -o ! -perm -004 )"
     assert machine.run("find", "/usr/lib/raftd", "/opt/raftd", "/etc/raftd", *unsafe.split()) == ""
     assert machine.shell("find /opt/raftd/venv/ -path '*/trio/__pycache__/__init__.*.pyc'")
-    is_compiled = bool(machine.shell("find /checkout -name '*-cp311-*.whl'"))
+    is_compiled = any(images.present().layer.glob("opt/**/raftd__mypyc.*"))
     for command in ("raftd", "proxyd", "clientctl", "/opt/raftd/venv/bin/raftd-bench"):
         version = machine.run("runuser", "-u", "raftd", "--", command, "--version")
         assert ("(compiled)" in version) == is_compiled
@@ -120,7 +135,9 @@ def test_the_package_and_the_installer_set_a_machine_up_alike(machine, fleet, im
 
 def test_every_library_comes_with_its_licence(machine):
     pinned = re.findall(r"^([\w-]+)==(\S+)", (DEPLOY / "requirements.txt").read_text(), re.MULTILINE)
-    headings = re.findall(r"={79}\n(\S+) (\S+): ", machine.shell("cat /usr/share/doc/raftd/copyright"))
+    notices = machine.shell("cat /usr/share/doc/raftd/copyright")
+    assert {"python", "openssl"} < set(re.findall(r"={79}\n(\w+)-\d\S+: ", notices))
+    headings = re.findall(r"={79}\n(\S+) (\S+): ", notices)
     assert {(name.lower().replace("_", "-"), version) for name, version in headings} == set(pinned)
 
 
@@ -128,6 +145,17 @@ def test_the_examples_run(machine):
     start_the_examples(machine)
     assert machine.shell(f"{CLIENTCTL} put greeting hello") == "OK\n"
     assert machine.shell("dpkg --verify raftd") == ""
+
+
+def test_the_machines_authorities_and_time_zones_apply(machine):
+    machine.shell(
+        "mkdir -p /etc/ssl/certs /usr/share/zoneinfo/Own && cd /root && "
+        "cp /usr/share/zoneinfo/Asia/Tokyo /usr/share/zoneinfo/Own/Zone && "
+        "openssl req -x509 -newkey ed25519 -nodes -subj /CN=own -keyout own.key -out own.crt && "
+        "cp own.crt /etc/ssl/certs/$(openssl x509 -hash -noout -in own.crt).0"
+    )
+    machine.write("/root/own.py", OWN_TRUST)
+    assert machine.shell("cd /root && /opt/raftd/venv/bin/python own.py") == "JST\n"
 
 
 def test_a_backup_volume_that_is_missing_does_not_fail_the_package(machine):

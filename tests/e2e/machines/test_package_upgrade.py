@@ -5,14 +5,14 @@ import json
 
 import pytest
 
-from tests.e2e.machines import WITH_PACKAGE
+from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.images import LAST_VERSION, VERSION
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import NODES
 from tests.e2e.machines.site import FIVE, INSTALL, Site
 from tests.support.programs import LAST
 
-pytestmark = WITH_PACKAGE
+pytestmark = [*ON_MACHINES, pytest.mark.needs("dh")]  # for the last release's package
 
 _, SETUP, *_ = INSTALL["Five machines"]
 INSTALL_LAST = f"apt-get install --yes --allow-downgrades /checkout/{LAST}/raftd_*.deb"

@@ -21,7 +21,7 @@ UP_TO_DATE = "".join(f"{name}: up to date\n" for name in FIVE)
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images)
+    made = Site(fleet, images, has_pypi=True)
     made.launch(FIVE)
     made.pause_daily_renewal()
     made.trust_host_keys()

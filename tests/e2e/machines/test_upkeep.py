@@ -24,7 +24,7 @@ PORTS = "ss -Hltn | awk '{print $4}' | sort"
 
 @pytest.fixture(scope="module")
 def site(fleet, images):
-    made = Site(fleet, images, suite="trixie")
+    made = Site(fleet, images, suite="trixie", has_pypi=True)
     made.launch((*FIVE, "p2"))
     for name in PROXIES:
         made[name].shell("dpkg --purge $(dpkg-query --show --showformat '${Package} ' '*nginx*')")
@@ -135,7 +135,6 @@ def test_a_node_that_returns_with_old_data_is_added_again(site):
 
 
 def test_the_rollback_remembers_not_to_compile(site, tmp_path):
-    """Since their reboots, the machines have the memory for it."""
     with no_call_fails(site, tmp_path):
         said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
     assert said.count("installed raftd (plain Python)") == len(FIVE) + 1

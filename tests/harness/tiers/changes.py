@@ -8,7 +8,6 @@ from tests.harness.tiers.runner import files_from_git
 TESTS = Path(__file__).parents[2]
 STORIES, SERVICE = "full_stack/test_full_stack.py", "full_stack/test_service.py"
 LEAKS = "integration/cluster/test_leaks.py"
-EC2 = ("e2e/machines/test_ec2.py", "e2e/machines/test_ec2_upgrade.py")
 CALLS_FOR = {
     "bench/": ("unit/bench/test_commands.py", "e2e/processes/test_demo.py"),
     "bench/etcdload/": ("e2e/torture/test_torture.py",),
@@ -25,12 +24,10 @@ CALLS_FOR = {
         "e2e/processes/test_certificates.py",
     ),
     "clientctl/tools/machines/": ("unit/clientctl/machines", "e2e/machines/test_deliveries.py"),
-    "clientctl/tools/machines/ec2.py": EC2,
     "deploy/": ("repository/deploy/test_install.py", "e2e/machines/test_services.py"),
-    "deploy/cloudformation.yaml": ("repository/deploy/test_cloudformation.py",),
+    "deploy/cloudformation.yaml": ("repository/deploy/test_cloudformation.py", "e2e/machines/test_ec2.py"),
     "deploy/container/": ("e2e/processes/test_compose.py",),
     "deploy/debian/": ("e2e/machines/test_package.py",),
-    "deploy/ec2/": EC2,
     "deploy/helm/": ("repository/deploy/test_chart.py",),
     "deploy/nginx/": ("e2e/processes/test_nginx.py",),
     "docs/": ("repository/manual/test_pages.py", "repository/manual/test_programs.py"),

@@ -42,7 +42,6 @@ RECOVERIES = (
     "e2e/machines/test_runbook.py",
     "e2e/machines/test_restore.py",
     "e2e/machines/test_ec2.py",
-    "e2e/machines/test_ec2_upgrade.py",
 )
 UPGRADES = (
     "e2e/machines/test_cluster_life.py",
@@ -99,8 +98,8 @@ PROMISES = {
         "unit/clientctl/machines/test_restore",
     ),
     "earlier releases and their data keep working": (
-        f"{MIXED}test_a_rolling_upgrade[c6501ba4-present]",
-        f"{MIXED}test_a_rolling_upgrade_with_authentication[c6501ba4]",
+        f"{MIXED}test_a_rolling_upgrade[3ceb9a83-present]",
+        f"{MIXED}test_a_rolling_upgrade_with_authentication[3ceb9a83]",
         "integration/node/lifecycle/test_releases.py",
     ),
     "TLS and users keep others out": (
@@ -129,23 +128,8 @@ PROMISES = {
     ),
 }
 """The tests that CI adds to `make test`."""
-VERSION_SENSITIVE = (
-    "unit/clientctl/cli/test_command_line.py",
-    "unit/clientctl/cli/test_verbs.py",
-    "unit/clientctl/handles/",
-    "unit/clientctl/recipes/",
-    "unit/clientctl/test_three_clients.py",
-    "integration/cluster/test_grpcio.py",
-    "unit/shared/gateway/",
-    "unit/shared/test_event_loop.py",
-    "unit/shared/tls/test_tls.py",
-    "unit/testing/",
-)
-"""The tests that depend most on the versions of Python and of the dependencies: the commands (click), TLS
-(cryptography), threads, and whole servers."""
 SAMPLES = {
     "promises": Part(Kind.SLOW | Kind.PROCESSES, sum(PROMISES.values(), ())),
-    "versions": Part(Kind.QUICK, VERSION_SENSITIVE),
     "compiled": Part(
         Kind.QUICK,
         (

@@ -1,7 +1,6 @@
 """install.sh compiles the modules of the hot path, and a cluster of compiled programs serves as any other."""
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ from tests.support.processes.cluster import running_cluster
 from tests.support.processes.commands import run
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("gcc"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(1800)]
 
 INSTALLED = Path(DEPLOY.parent, os.environ.get("RAFTD_INSTALLED") or "build/compiled/opt/raftd/venv").parents[
     2
@@ -27,14 +26,18 @@ INSTALLED = Path(DEPLOY.parent, os.environ.get("RAFTD_INSTALLED") or "build/comp
 """`make installed` has compiled it already. It stays for the next run: compiling takes minutes."""
 
 
-async def install(*arguments):
-    argv = [str(DEPLOY / "install.sh"), "--root", str(INSTALLED), "--python", sys.executable, *arguments]
+async def install():
+    argv = [
+        str(DEPLOY / "install.sh"),
+        "--root",
+        str(INSTALLED),
+    ]
     done = await trio.run_process(argv, capture_stdout=True, capture_stderr=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 async def test_a_compiled_cluster_serves_puts_gets_watches_transactions_and_users(tmp_path, monkeypatch):
-    await install("--compiled")
+    await install()
     # Programs would find this checkout in the directory in which they are started.
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
     monkeypatch.delenv("PYTHONPATH", raising=False)

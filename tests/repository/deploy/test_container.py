@@ -17,9 +17,7 @@ SERVICES = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["
 
 def test_the_image_has_what_the_build_takes():
     copied = set(re.findall(r"^COPY (\w+) /source/\1$", IMAGE, re.MULTILINE))
-    assert copied == {path.parent.name for path in DEPLOY.parent.glob("*/py.typed")}
-    (line,) = re.findall(r"^COPY (.+) /source/deploy/$", IMAGE, re.MULTILINE)
-    assert all((DEPLOY.parent / file).is_file() for file in line.split())
+    assert copied == {"deploy", *(path.parent.name for path in DEPLOY.parent.glob("*/py.typed"))}
 
 
 @pytest.mark.parametrize(("program", "kind"), [("raftd", NodeConfiguration), ("proxyd", ProxyConfiguration)])

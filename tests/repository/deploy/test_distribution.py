@@ -23,7 +23,6 @@ FILES = (
     "mkdocs.yml",
     "tests",
     "setup.cfg",
-    "setup.py",
     "pyproject.toml",
     "README.md",
     "CHANGELOG.md",

@@ -3,6 +3,7 @@
 import configparser
 import importlib.metadata
 import os
+import platform
 import re
 import subprocess
 from pathlib import Path
@@ -12,6 +13,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.repository.deploy.stack import DEPLOY
+from tests.support.small_release import DAMAGES, small_release
 from tests.support.waiting import BOUND_S
 
 INSTALL = str(DEPLOY / "install.sh")
@@ -92,11 +94,9 @@ def test_the_two_units_of_the_proxy_differ_only_for_nginx() -> None:
 
 
 def run(*arguments: str) -> str:
-    # With this PYTHONPATH pip finds raftd installed already. Compiling would take longer than it saves.
-    environ = {**os.environ, "PYTHONPATH": str(DEPLOY.parent), "PIP_COMPILE": "0"}
-    done = subprocess.run(
-        [INSTALL, *arguments], env=environ, capture_output=True, text=True, timeout=BOUND_S, check=False
-    )
+    # With this PYTHONPATH pip would find raftd installed already.
+    environ = {**os.environ, "PYTHONPATH": str(DEPLOY.parent)}
+    done = subprocess.run([INSTALL, *arguments], env=environ, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -109,10 +109,13 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
     assert "is installed" in first
     (release,) = os.listdir(root / "opt/raftd/releases")
     program = root / "opt/raftd/venv/bin/raftd"
-    assert (
-        subprocess.check_output([program, "--version"], text=True)
-        == f"raftd {SETTINGS['metadata']['version']}\n"
+    pins = dict(
+        re.findall(r"(?m)^(\w+)-([\d.]+)-", (DEPLOY / f"release/python-{platform.machine()}.txt").read_text())
     )
+    assert subprocess.check_output([program, "--version"], text=True).splitlines() == [
+        f"raftd {SETTINGS['metadata']['version']}",
+        f"Python {pins['python']}, OpenSSL {pins['openssl']}",
+    ]
     (root / "etc/raftd/n1.toml").write_text("# mine")
     made_at = program.stat().st_mtime_ns
     (root / "mnt").mkdir()
@@ -131,19 +134,45 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
     assert not (root / "etc/raftd").exists()
 
 
+UNFIT = {
+    **{name: (damage(small_release()), "cannot unpack") for name, damage in DAMAGES.items()},
+    "no archive": (b"<html>", "is not the archive of a release"),
+    "another processor": (small_release("riscv64"), "is for riscv64"),
+    "another C library": (small_release(python="echo 'GLIBC_2.28 not found' >&2; exit 1"), "GLIBC_2.28"),
+}
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("has_release", [True, False])
+@pytest.mark.parametrize("fault", UNFIT)
+def test_an_unfit_archive_changes_nothing(tmp_path, fault, has_release):
+    def files():
+        return {
+            it: it.is_file() and it.read_bytes() for top in ("opt", "etc") for it in (root / top).rglob("*")
+        }
+
+    root, archive, (content, words) = tmp_path / "root", tmp_path / "raftd.tar.gz", UNFIT[fault]
+    if has_release:
+        archive.write_bytes(small_release(name="9.9.8-earlier"))
+        run("--root", str(root), "--release", str(archive))
+    before = files()
+    archive.write_bytes(content)
+    argv = [INSTALL, "--root", root, "--release", archive]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=BOUND_S, check=False)
+    (line,) = done.stderr.splitlines()
+    assert (done.returncode, words in line, files()) == (1, True, before), line
+
+
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
         (["--bogus"], "unknown option --bogus; see install.sh --help"),
-        (["--wheel"], "--wheel needs a value"),
+        (["--release"], "--release needs a value"),
         (["--purge"], "--purge needs --uninstall"),
-        (["--compiled", "--pure"], "--compiled and --pure exclude each other"),
-        (
-            ["--root", "ROOT", "--python", "/nonexistent"],
-            "cannot use /nonexistent: it must be Python 3.11 to 3.15",
-        ),
-        (["--root", "ROOT", "--wheel", "/nonexistent.whl"], "wheel /nonexistent.whl does not exist"),
+        (["raftd.tar.gz"], "unexpected argument raftd.tar.gz; an archive needs --release"),
+        (["--release", "x", "--pure"], "--release builds nothing"),
+        (["--root", "ROOT", "--release", "/nonexistent"], "the archive /nonexistent does not exist"),
     ],
 )
 def test_wrong_usage_is_one_line(arguments: list[str], words: str, tmp_path: Path) -> None:

@@ -45,7 +45,6 @@ def test_a_first_use(page, tmp_path):
         "bench",
         "deploy",
         "setup.cfg",
-        "setup.py",
         "pyproject.toml",
     )
     subprocess.run(["cp", "-R", *parts, "README.md", "LICENSE", str(checkout)], cwd=ROOT, check=True)

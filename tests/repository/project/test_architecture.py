@@ -71,9 +71,9 @@ CLIENTCTL_LAYERS = (
 MACHINES = "clientctl.tools.machines"
 # From the bottom up: what runs on a machine, the way there, the steps of a delivery, and the commands.
 MACHINES_LAYERS = (
-    *("errors", "machine", "system_python", "raftd_python", "ssh"),
+    *("errors", "machine", "source", "system_python", "raftd_python", "ssh"),
     *("describe", "observe", "plan", "apply", "verify"),
-    *("delivery", "restore", "teardown", "rebuilding", "renewal", "ec2"),
+    *("delivery", "restore", "teardown", "rebuilding", "renewal"),
 )
 # From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
 BENCH_LAYERS = (

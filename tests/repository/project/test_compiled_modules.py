@@ -1,20 +1,19 @@
-"""Rules that make the modules in setup.py behave the same when compiled."""
+"""Rules that make the modules that a release compiles behave the same when compiled."""
 
 import ast
 import importlib
 import inspect
-import runpy
+import re
 import sys
 import threading
 import typing
 from collections import Counter
-from functools import cache
 from pathlib import Path
-from unittest.mock import Mock, patch
 
 import pytest
 
 from clientctl.requests import put_request, range_request
+from deploy.release import hot_modules
 from raftd.shared.transport.client.channel import connect
 from tests.support.methods import KV
 from tests.support.nodes.serving import proxy_of, serving
@@ -27,17 +26,8 @@ CONSUMERS = {"all", "any", "dict", "frozenset", "list", "max", "min", "next", "s
 METHODS = {"extend", "join", "union", "update"}
 
 
-@cache
-def setup_script():
-    """Return the variables of setup.py, which runs here without setuptools."""
-    with patch.dict(
-        sys.modules, {"setuptools": Mock(), "setuptools.command.build_ext": Mock(build_ext=object)}
-    ):
-        return runpy.run_path(str(ROOT / "setup.py"))
-
-
 def compiled_modules():
-    return [ROOT / name for name in setup_script()["hot_modules"]()]
+    return [ROOT / name for name in hot_modules.hot_modules()]
 
 
 @pytest.mark.slow
@@ -70,10 +60,9 @@ async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
         if number >= 4 * CALLS and file.startswith((f"{ROOT}/raftd/", f"{ROOT}/proxyd/"))
     }
     assert len(hot) > 50
-    script = setup_script()
-    exempt = script["modules_in"](
-        [*script["INTERPRETED"], *script["COLD"], "raftd/testing"]
-    )  # the test's clock
+    exempt = hot_modules.modules_in(
+        [*hot_modules.INTERPRETED, *hot_modules.COLD, "raftd/testing"]
+    )  # its clock
     assert hot - {*compiled_modules(), *exempt} == set()
 
 
@@ -232,8 +221,6 @@ def test_lazy_expressions_are_found():
     assert list(lazy_expressions(ast.parse(source))) == [2]
 
 
-@pytest.mark.parametrize(("available_mib", "jobs"), [(100, 1), (280, 1), (800, 3), (64_000, 8)])
-def test_no_more_compilers_run_than_fit_into_memory(tmp_path, monkeypatch, available_mib, jobs):
-    monkeypatch.setattr("os.cpu_count", lambda: 8)
-    (tmp_path / "meminfo").write_text(f"MemFree: 1 kB\nMemAvailable:   {available_mib * 1024} kB\n")
-    assert setup_script()["compile_jobs"](tmp_path / "meminfo") == jobs
+def test_no_import_is_lazy():
+    """mypyc would make it eager in silence, and so load what a command or a plaintext server does without."""
+    assert [path for path in compiled_modules() if re.search(r"(?m)^lazy ", path.read_text())] == []

@@ -1,11 +1,16 @@
 """All files name the same version of Python, and a missing module gets one line."""
 
+import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
 
+from clientctl.tools.machines.restore.observation import _SHARED_MODULES
+from clientctl.tools.machines.ssh.connection import SESSION_MODULES
+from clientctl.tools.machines.ssh.remote import SENT
 from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[3]
@@ -13,6 +18,30 @@ ROOT = Path(__file__).parents[3]
 
 def run(*command):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=BOUND_S, check=False)
+
+
+def test_all_files_require_one_version():
+    version = (ROOT / ".python-version").read_text().strip()
+    assert version == "{}.{}".format(*sys.version_info)
+    assert f"python_requires = >={version}\n" in (ROOT / "setup.cfg").read_text()
+    assert f'target-version = "py{version.replace(".", "")}"' in (ROOT / "pyproject.toml").read_text()
+    for name in ("python.sh", "install.sh", "release/__main__.py"):
+        assert set(re.findall(r"\bpython(3\.\d+)", (ROOT / "deploy" / name).read_text())) == {version}
+    for pins in ROOT.glob("deploy/release/python-*.txt"):
+        assert f"\npython-{version}." in pins.read_text()
+
+
+def test_ruff_knows_each_module_that_runs_in_another_python():
+    """They are sent to a machine's own Python, or to that of the last release."""
+    targets = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
+
+    def target_of(path):
+        return next((it for pattern, it in targets.items() if Path(f"{path}.py").full_match(pattern)), None)
+
+    assert {target_of(f"clientctl/tools/{it}") for it in SESSION_MODULES} == {"py39"}
+    in_release = [f"clientctl/tools/{it}" for it in (*SENT, "machines/raftd_python/contents")]
+    in_release += [f"raftd/shared/{it}" for it in _SHARED_MODULES]
+    assert set(map(target_of, in_release)) == {"py39", "py311"}
 
 
 def without_lmdb(program, *arguments):

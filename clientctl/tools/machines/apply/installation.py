@@ -1,45 +1,27 @@
 """Installs raftd on the machines that lack it, or on request on all that have other software."""
 
 import base64
+import hashlib
 import shutil
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from itertools import groupby
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from clientctl.files.output_file import write_output
+from clientctl.tools.machines.apply.building import build
 from clientctl.tools.machines.machine import Machine
-from clientctl.tools.machines.observe.software import (
-    ARCHIVE,
-    SOFTWARE,
-    Choice,
-    Software,
-)
-from clientctl.tools.machines.plan.installation import (
-    COMPILER_DISK_MIB,
-    COMPILER_MEMORY_MIB,
-    can_compile,
-    platform_of,
-)
+from clientctl.tools.machines.observe.software import SOFTWARE, Choice, Kind, Software
 from clientctl.tools.machines.plan.outcomes import Outcomes
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import installer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.inspection import Facts
-from raftd.shared.tls.identity import Role
 
 STEP_TIMEOUT_S: Final = 60 * 60
-WHEELS: Final = ".wheels"
-"""In the certificates' directory: compiled wheels, for later machines, a resumed upgrade or a rollback."""
 KEPT_RELEASES: Final = 2
-
-
-class _Wheel(NamedTuple):
-    name: str
-    content: str
-    """In Base64."""
-    note: str
-    """Whether it is compiled, and otherwise why not."""
+PARTS_PER_REPORT: Final = 8
 
 
 class Installation:
@@ -55,95 +37,58 @@ class Installation:
         progress: Callable[[str], None],
     ) -> None:
         self._software = software
-        self._choice = choice
+        self._is_pure = bool(choice.is_pure)
         self._facts = facts
         self._logins = logins
-        self._wheels, self._sources = directory / WHEELS, directory / SOFTWARE
+        self._kept = directory / SOFTWARE
         self._progress = progress
 
     def run(self, machines: Sequence[Machine], outcomes: Outcomes) -> None:
         """Install on these machines. Running services keep their release."""
-        name = self._software.path.name if self._software.is_package else ARCHIVE
-        self._keep(self._sources, self._sources / self._software.digest / name, self._software.content)
-        content = base64.b64encode(self._software.content).decode()
-        alike: defaultdict[tuple[str, str], list[Machine]] = defaultdict(list)
 
-        def begin(machine: Machine) -> str:
-            with outcomes.catching(machine.name):
-                if not self._software.is_package:
-                    return str(self._call(machine, installer.prepare))
-                self._call(machine, installer.install_package, content=content, source=self._software.digest)
-                outcomes.note(machine.name, f"installed {self._software.path.name}")
-            return ""
+        def processor_of(machine: Machine) -> str:
+            return self._facts[machine.name]["processor"]
 
-        for machine, python in zip(machines, self._logins.each(begin, machines), strict=True):
-            if python:
-                alike[platform_of(self._facts[machine.name]), python].append(machine)
-        self._logins.each(lambda kind: self._install_alike(alike[kind], kind[1], content, outcomes), alike)
-
-    def _install_alike(
-        self, machines: Sequence[Machine], python: str, archive: str, outcomes: Outcomes
-    ) -> None:
-        """Build one wheel for these machines, and install it on all."""
-        # Compiling slows a machine down, which harms a node most.
-        builder = max(
-            machines,
-            key=lambda machine: (can_compile(self._facts[machine.name]), machine.role is not Role.NODE),
-        )
-        try:
-            wheel = self._wheel(builder, python, archive)
-        except Refused as refused:
-            for machine in machines:
-                reason = refused if machine == builder else f"raftd could not be built on {builder.name}"
-                outcomes.drop(machine.name, str(reason))
-            return
-
-        def install(machine: Machine) -> None:
-            files = {"archive": archive, "name": wheel.name, "content": wheel.content}
-            with outcomes.catching(machine.name):
-                self._call(
-                    machine, installer.install_wheel, python=python, source=self._software.digest, **files
-                )
-                outcomes.note(machine.name, f"installed raftd ({wheel.note})")
-
-        self._logins.each(install, machines)
-
-    def _wheel(self, builder: Machine, python: str, archive: str) -> _Wheel:
-        """Raises Refused."""
-        facts = self._facts[builder.name]
-        kept = self._wheels / self._software.digest[:16] / f"{platform_of(facts)} {python}".replace(" ", "-")
-        if self._choice.is_pure:
-            note = "plain Python"
-        elif found := next(kept.glob("*.whl"), None):
-            return _Wheel(found.name, base64.b64encode(found.read_bytes()).decode(), "compiled")
-        elif not can_compile(facts):
-            note = (
-                f"plain Python, which is slower: compiling needs a machine with {COMPILER_MEMORY_MIB} MiB of "
-                f"free memory and {COMPILER_DISK_MIB} MiB of free disk space"
-            )
-        else:
+        self._keep()
+        for processor, group in groupby(sorted(machines, key=processor_of), processor_of):
+            alike = list(group)
             try:
-                built = self._call(builder, installer.build, archive=archive, python=python, compiled=True)
+                files = self._files_for(processor)
             except Refused as refused:
-                note = f"plain Python, which is slower: compiling has failed with {refused}"
+                for machine in alike:
+                    outcomes.drop(machine.name, str(refused))
             else:
-                self._keep(self._wheels, kept / Path(built["name"]).name, base64.b64decode(built["content"]))
-                return _Wheel(**built, note="compiled")
-        built = self._call(builder, installer.build, archive=archive, python=python, compiled=False)
-        return _Wheel(**built, note=note)
+                self._logins.each(partial(self._install, files=files, outcomes=outcomes), alike)
 
-    def _keep(self, cache: Path, path: Path, content: bytes) -> None:
-        """Add a file to a cache, and drop the older releases that no machine has."""
-        path.parent.mkdir(parents=True, exist_ok=True)
-        write_output(path, content, 0o644)
-        for old in sorted(cache.iterdir(), key=lambda path: path.stat().st_mtime)[:-KEPT_RELEASES]:
-            if not any(facts["source"].startswith(old.name) for facts in self._facts.values()):
-                shutil.rmtree(old, ignore_errors=True)
+    def _files_for(self, processor: str) -> dict[str, bytes]:
+        """Return the software, and then its archive if it is a checkout. Raises Refused."""
+        files = {str(self._software.label.kind): self._software.content}
+        if Kind.CHECKOUT in files:
+            files[Kind.ARCHIVE] = build(self._software, processor, self._progress, is_pure=self._is_pure)
+        return files
 
-    def _call(self, machine: Machine, function: Callable[..., object], **arguments: Any) -> Any:
+    def _install(self, machine: Machine, files: Mapping[str, bytes], outcomes: Outcomes) -> None:
         def progress(text: str) -> None:
             self._progress(f"{machine.name}: {text}")
 
-        return self._logins.to(machine).call(
-            function, timeout_s=STEP_TIMEOUT_S, progress=progress, **arguments
-        )
+        with outcomes.catching(machine.name):
+            call = partial(self._logins.to(machine).call, timeout_s=STEP_TIMEOUT_S, progress=progress)
+            for name, content in files.items():
+                for number, offset in enumerate(range(0, len(content), installer.PART_BYTES)):
+                    if number and not number % PARTS_PER_REPORT:
+                        progress(f"sent {offset >> 20} of {len(content) >> 20} MiB")
+                    part = base64.b64encode(content[offset : offset + installer.PART_BYTES]).decode()
+                    call(installer.receive, name=name, offset=offset, part=part)
+            digests = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
+            call(installer.install, digests=digests, source=self._software.digest)
+            built = "raftd (plain Python)" if self._is_pure else "raftd (compiled)"
+            what = built if Kind.CHECKOUT in files else self._software.path.name
+            outcomes.note(machine.name, f"installed {what}")
+
+    def _keep(self) -> None:
+        """Keep the software in the directory, and drop the older releases that no machine has."""
+        (folder := self._kept / self._software.digest).mkdir(parents=True, exist_ok=True)
+        write_output(folder / self._software.label.kind, self._software.content, 0o644)
+        for old in sorted(self._kept.iterdir(), key=lambda path: path.stat().st_mtime)[:-KEPT_RELEASES]:
+            if not any(facts["source"] == old.name for facts in self._facts.values()):
+                shutil.rmtree(old, ignore_errors=True)

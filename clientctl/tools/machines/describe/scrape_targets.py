@@ -7,7 +7,8 @@ from typing import Final
 
 from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.machine import Machine
-from clientctl.tools.machines.raftd_python.nginx import OWN_NGINX, instance_settings, instances
+from clientctl.tools.machines.raftd_python.nginx import PROBE_PORT, instance_settings, instances
+from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
 from raftd.shared.settings.hosts import join_address, split_address
 from raftd.shared.tls.identity import Role
 
@@ -37,7 +38,7 @@ def _programs(machine: Machine, description: Description, settings: str) -> Iter
     elif description.nginx:
         for index, unit in enumerate(instances(description.nginx).values()):
             yield "proxyd", f"{name}/{unit}", _metrics_url(instance_settings(settings, index))
-        yield OWN_NGINX.unit, name, f"http://127.0.0.1:{OWN_NGINX.probe_port}"
+        yield NGINX_UNIT, name, f"http://127.0.0.1:{PROBE_PORT}"
     else:
         yield "proxyd", name, _metrics_url(settings)
     if description.backup and name == description.backup_on:

@@ -13,7 +13,7 @@ from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.raftd_python.nginx import instances
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import inspection, renewer
-from clientctl.tools.machines.system_python.host import PYTHON_MINORS, Refused
+from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.inspection import Attempt, Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.members.survey import Problem
@@ -115,7 +115,7 @@ def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Ins
     return found
 
 
-def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator[Problem]:
+def unfitness(machine: Machine, facts: Facts) -> Iterator[Problem]:
     """Yield why raftd cannot be installed on a machine."""
     name, system = machine.name, facts["system"]
     if facts["processor"] not in PROCESSORS:
@@ -123,8 +123,6 @@ def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator
     if facts["systemd"] < SYSTEMD_MIN:
         has = f"has systemd {facts['systemd']}, not {SYSTEMD_MIN}" if facts["systemd"] else "runs no systemd"
         yield Problem(name, f"{system} {has}", _SUPPORTED)
-    if needs_python and int(facts["python"].partition(".")[2]) not in PYTHON_MINORS:
-        yield Problem(name, f"{system} has Python {facts['python']}, not Python 3.11 to 3.15", _SUPPORTED)
     if facts["memory_mib"] < MEMORY_MIN_MIB:
         yield Problem(
             name, f"it has {facts['memory_mib']} MiB of memory", "use a machine with 512 MiB or more"

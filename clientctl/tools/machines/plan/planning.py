@@ -16,12 +16,12 @@ from clientctl.tools.machines.observe.preflight import (
     server_unit,
     shared_destinations,
 )
-from clientctl.tools.machines.observe.software import Choice
+from clientctl.tools.machines.observe.software import Choice, Kind
 from clientctl.tools.machines.plan.deletions import deletions
-from clientctl.tools.machines.plan.installation import lacks_software, obstacles
+from clientctl.tools.machines.plan.installation import ignored_choice, lacks_software, obstacles
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.steps import Plan, Step
-from clientctl.tools.machines.raftd_python.nginx import OWN_NGINX, lack_of_memory
+from clientctl.tools.machines.raftd_python.nginx import PROBE_PORT, lack_of_memory
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
@@ -129,7 +129,7 @@ class _Planner:
             machine
             for machine in seen.description.machines
             if machine.name in self._facts
-            and lacks_software(machine.name, self._facts, options.software, seen.software)
+            and lacks_software(self._facts[machine.name], options.software, seen.software)
         ]
         self._recovers = any(preview.lists for preview in seen.previews.values())
         self._leaving = [machine for machine in seen.revoked if machine.ssh and machine.role is not Role.NODE]
@@ -214,6 +214,9 @@ class _Planner:
                 "data; leave the flag out to keep that data, or first delete it with "
                 "`clientctl teardown --delete-data`"
             )
+        ignored = ignored_choice(self._facts, self._options.software, self._seen.software)
+        if ignored and not self._options.restores:  # a restore has no --upgrade, and must not wait for one
+            return f"nothing was changed, because {ignored}"
         retiring = {machine.name for machine in self._seen.retiring}
         is_in_use = self._seen.is_founded or any(facts["running"] for facts in self._facts.values())
         needs_all = self._options.software.upgrades or not is_in_use
@@ -295,7 +298,7 @@ class _Planner:
                 yield (
                     f"{name} enforces SELinux, which may deny NGINX its ports; if so, run these there: "
                     f"`semanage port --add --type http_port_t --proto tcp {PROXY_PORT}`, "
-                    f"`semanage port --add --type http_port_t --proto tcp {OWN_NGINX.probe_port}`, "
+                    f"`semanage port --add --type http_port_t --proto tcp {PROBE_PORT}`, "
                     "`setsebool -P httpd_can_network_connect on`"
                 )
         servers = (machine.name for machine in self._gets_software if machine.role is not Role.CLIENT)
@@ -408,9 +411,11 @@ class _Planner:
         name, preview, claim = machine.name, self._preview(machine), self._seen.claims[machine.name]
         if machine in self._gets_software:
             offer = self._seen.software
-            is_pure = self._options.software.is_pure and offer.software and not offer.software.is_package
+            assert offer.software is not None
+            kind, new, _ = offer.software.label
+            is_pure = self._options.software.is_pure and kind is Kind.CHECKOUT
             how = " as plain Python (--no-pure compiles it)" if is_pure else ""
-            old, new = self._facts[name]["version"], offer.software and offer.software.version
+            old = self._facts[name]["version"]
             versions = (f", version {new}" if new else "") + (f", in place of {old}" if old else "")
             yield Step(Phase.INSTALL_SOFTWARE, name, f"install {offer.title}{how}{versions}")
         if preview is None or preview.error or self._recovers or not claim["identity"]:
@@ -450,7 +455,7 @@ class _Planner:
         if starting := [unit for unit in units if unit in stopped]:
             yield Step(Phase.START, name, f"enable and start {', '.join(starting)}")
         if NGINX_UNIT in stale:
-            yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}")
+            yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}", units=[NGINX_UNIT])
             stale |= set(units) - {BACKUP_UNIT}
         elif NGINX_UNIT in running and machine in self._gets_software:
             yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}, if that release needs it")
@@ -459,7 +464,7 @@ class _Planner:
         if restarting := [unit for unit in units if unit in stale - {NGINX_UNIT}]:
             is_of_node = machine.role is Role.NODE and restarting != [BACKUP_UNIT]
             phase = Phase.RESTART_NODES if is_of_node else Phase.RESTART_OTHERS
-            yield Step(phase, name, f"restart {', then '.join(restarting)}")
+            yield Step(phase, name, f"restart {', then '.join(restarting)}", units=restarting)
         if facts and machine.role is Role.CLIENT:
             if not facts["may_read_keys"]:
                 yield Step(Phase.ADMIT_USERS, name, f"add {facts['user']} to the group raftd")

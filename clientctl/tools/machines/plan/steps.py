@@ -15,6 +15,8 @@ class Step(NamedTuple):
     text: str
     is_final: bool = False
     """Whether it removes, revokes, stops or deletes something for good."""
+    units: Sequence[str] = ()
+    """The services that it restarts or reloads."""
 
 
 @dataclass(frozen=True)

@@ -8,10 +8,10 @@ from typing import Final
 from cryptography import x509
 
 from clientctl.tools.machines.raftd_python.certificate_files import NAMES
-from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE, COUNTS, OWN_NGINX, Layout, instances
+from clientctl.tools.machines.raftd_python.nginx import CONFIGURATION_FILE, COUNT_FILE, COUNTS, instances
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
 from clientctl.tools.machines.system_python.host import PEM_SUFFIXES, Refused, read_text
-from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 
 CLIENT_FILE: Final = "clientctl.toml"
 PROXY_FILE: Final = "proxyd.toml"
@@ -50,14 +50,14 @@ def proxyd_count(files: Mapping[str, str]) -> int:
     return int(text)
 
 
-def units_of(files: Mapping[str, str], layout: Layout = OWN_NGINX) -> dict[str, str]:
+def units_of(files: Mapping[str, str]) -> dict[str, str]:
     """Return a folder's services in the order of their start, by their files on the machine. Raises
     Refused."""
     units = {name: unit for name in files if (unit := unit_of(name))}
     if not (count := proxyd_count(files)):
         return units
     units.pop(PROXY_FILE, None)
-    return {**instances(count, layout), layout.file: layout.unit, **units}
+    return {**instances(count), CONFIGURATION_FILE: NGINX_UNIT, **units}
 
 
 def _node_of(folder: Path) -> str:

@@ -1,7 +1,7 @@
 """The files that put NGINX in front of several proxyd on one machine.
 
-They are the same for a delivery and for the EC2 stack, but for their `Layout`. `make reference` generates
-`deploy/nginx/passthrough.conf` from them too.
+A delivery runs NGINX as `UNIT`, apart from any other site's configuration and reloads. `make reference`
+generates `deploy/nginx/passthrough.conf` from the same text.
 """
 
 import os
@@ -10,7 +10,7 @@ import sys
 import tomllib
 from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
-from typing import Final, NamedTuple
+from typing import Final
 
 from clientctl.tools.machines.raftd_python.toml_text import with_value
 from clientctl.tools.machines.system_python.host import STREAM_MODULES, read_text
@@ -25,6 +25,10 @@ DROP_IN: Final = "proxyd@.service.d/siblings.conf"
 SOURCE_NETWORK: Final = "127.0.79.0/24"
 """NGINX connects from here if it sends PROXY headers, and otherwise from 127.0.0.1, so a proxyd serves both
 configurations without guessing."""
+FIRST_PORT: Final = 5401
+"""The port of the first proxyd, after which its unit is named."""
+PROBE_PORT: Final = 5400
+"""Where monitoring finds NGINX, on loopback."""
 SIBLINGS_DIRECTORY: Final = "/run/raftd-proxyd"
 MEMORY_PER_PROXYD_MIB: Final = 128
 PROXYD_FILES: Final = 65536
@@ -95,9 +99,9 @@ stream {{
         * 127.0.79.4;
     }}
 
-    log_format connections '{layout.log_prefix}$remote_addr:$remote_port -> $upstream_addr $status '
+    log_format connections '{log_prefix}$remote_addr:$remote_port -> $upstream_addr $status '
                            '$bytes_received/$bytes_sent bytes $session_time s';
-    access_log {layout.access_log} connections;
+    access_log {access_log} connections;
 
     server {{
         # TCP finds the clients whose machines are gone.
@@ -139,58 +143,11 @@ _EXAMPLE_HEADER: Final = """\
 # only connections that could not be established.
 
 """
-
-
-class Layout(NamedTuple):
-    """The names, ports and paths of an NGINX and its proxyd."""
-
-    unit: str
-    file: str
-    """NGINX's configuration, relative to /etc/raftd."""
-    header: str
-    """The first line of each generated file."""
-    first_instance: int
-    """The first proxyd's unit is proxyd@ with this number."""
-    first_port: int
-    process: Sequence[str]
-    """The directives that depend on the unit. They may refer to {connections}."""
-    access_log: str
-    log_prefix: str
-    has_ipv6: bool
-    probe_port: int = 0
-    """Where monitoring finds NGINX, on loopback; 0 for nowhere."""
-
-
-OWN_NGINX: Final = Layout(
-    unit=NGINX_UNIT,
-    file=CONFIGURATION_FILE,
-    header=HEADER,
-    first_instance=5401,
-    first_port=5401,
-    process=(*(f"include {pattern};" for pattern in STREAM_MODULES), "pid /run/raftd-nginx/nginx.pid;"),
-    access_log="syslog:server=unix:/dev/log,nohostname",
-    log_prefix="",
-    has_ipv6=True,
-    probe_port=5400,
-)
-"""A delivery runs NGINX as `UNIT`, apart from any other site's configuration and reloads."""
-SYSTEM_NGINX: Final = Layout(
-    unit="nginx",
-    file="../nginx/nginx.conf",
-    header="# Written by raftd's EC2 stack. An upgrade overwrites any changes.\n",
-    first_instance=1,
-    first_port=23791,
-    process=(
-        "include /etc/nginx/modules-enabled/*.conf;",
-        "include /usr/share/nginx/modules/*.conf;",
-        "worker_rlimit_nofile {connections};",
-        "pid /run/nginx.pid;",
-    ),
-    access_log="/var/log/nginx/connections.log",
-    log_prefix="$time_iso8601 ",
-    has_ipv6=False,
-)
-"""The EC2 stack uses the distribution's service."""
+_EXAMPLE_PROCESS: Final = """\
+include /etc/nginx/modules-enabled/*.conf;
+include /usr/share/nginx/modules/*.conf;
+worker_rlimit_nofile {connections};
+pid /run/nginx.pid;"""
 
 
 def lack_of_memory(count: int, memory_mib: int) -> str:
@@ -203,10 +160,10 @@ def lack_of_memory(count: int, memory_mib: int) -> str:
     )
 
 
-def unit_settings(settings: str, count: int, layout: Layout) -> str:
+def unit_settings(settings: str, count: int) -> str:
     """Return what the unit of each proxyd needs in addition, given proxyd.toml. Raises ValueError."""
     # A shutdown reverses the order, so NGINX still carries the replies to the calls in flight.
-    text = f"{layout.header}[Unit]\nAfter={layout.unit}.service\n\n"
+    text = f"{HEADER}[Unit]\nAfter={NGINX_UNIT}.service\n\n"
     text += f"[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
     values = tomllib.loads(settings)
     logs = PurePosixPath(str(values.get("audit-log") or values.get("audit_log"))).parent
@@ -215,13 +172,13 @@ def unit_settings(settings: str, count: int, layout: Layout) -> str:
     return text
 
 
-def instances(count: int, layout: Layout = OWN_NGINX) -> dict[str, str]:
+def instances(count: int) -> dict[str, str]:
     """Return the unit of each proxyd by the name of its settings."""
-    numbers = range(layout.first_instance, layout.first_instance + count)
+    numbers = range(FIRST_PORT, FIRST_PORT + count)
     return {f"proxyd-{number}.toml": f"proxyd@{number}" for number in numbers}
 
 
-def instance_settings(settings: str, index: int, layout: Layout = OWN_NGINX) -> str:
+def instance_settings(settings: str, index: int) -> str:
     """Return the text of proxyd.toml with the ports of one of `instances`. Raises ValueError."""
     if "proxy-protocol-networks" in (key.replace("_", "-") for key in tomllib.loads(settings)):
         raise ValueError("proxy-protocol-networks cannot be set behind NGINX, which expects no PROXY header")
@@ -238,11 +195,11 @@ def instance_settings(settings: str, index: int, layout: Layout = OWN_NGINX) -> 
 
     for key, value in own.items():
         settings = with_value(settings, (key,), shifted(value))
-    fixed = {"listen-addr": f"127.0.0.1:{layout.first_port + index}"}
+    fixed = {"listen-addr": f"127.0.0.1:{FIRST_PORT + index}"}
     fixed |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
     for key, value in fixed.items():
         settings = with_value(with_value(settings, (key.replace("-", "_"),), None), (key,), value)
-    return layout.header + settings
+    return HEADER + settings
 
 
 def _stride(ports: set[int]) -> int:
@@ -260,34 +217,41 @@ def worker_connections(count: int, memory_bytes: int) -> int:
     return min(2 * (clients + BACKLOG), NGINX_FILES)
 
 
-def configuration(address: str, count: int, layout: Layout = OWN_NGINX) -> str:
+def configuration(address: str, count: int) -> str:
     """Return the configuration of an NGINX on this machine that listens where a single proxyd would."""
     addresses = [address]
-    if layout.has_ipv6 and address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
+    if address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
         addresses.append(address.replace("0.0.0.0", "[::]"))
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return layout.header + _render(addresses, count, layout, memory_bytes)
+    text = _CONFIGURATION.format(
+        process="\n".join([*(f"include {it};" for it in STREAM_MODULES), "pid /run/raftd-nginx/nginx.pid;"]),
+        access_log="syslog:server=unix:/dev/log,nohostname",
+        log_prefix="",
+        **_fields(addresses, range(FIRST_PORT, FIRST_PORT + count), memory_bytes),
+    )
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    temporary = "\n".join(f"    {kind}_temp_path /run/raftd-nginx;" for kind in kinds)
+    return HEADER + text + _PROBE.format(port=PROBE_PORT, temporary=temporary)
 
 
 def example_configuration() -> str:
     """Return deploy/nginx/passthrough.conf, which suits two proxyd with any amount of memory."""
-    return _EXAMPLE_HEADER + _render(["2379"], 2, SYSTEM_NGINX, sys.maxsize)
+    fields = _fields(["2379"], (23791, 23792), sys.maxsize)
+    return _EXAMPLE_HEADER + _CONFIGURATION.format(
+        process=_EXAMPLE_PROCESS.format_map(fields),
+        access_log="/var/log/nginx/connections.log",
+        log_prefix="$time_iso8601 ",
+        **fields,
+    )
 
 
-def _render(addresses: Sequence[str], count: int, layout: Layout, memory_bytes: int) -> str:
-    ports = range(layout.first_port, layout.first_port + count)
-    connections = worker_connections(count, memory_bytes)
-    text = _CONFIGURATION.format(
-        layout=layout,
-        process="\n".join(layout.process).format(connections=connections),
-        workers=(count + 1) // 2,
-        connections=connections,
-        source_network=SOURCE_NETWORK,
-        servers="\n".join(f"        server 127.0.0.1:{port} max_fails=0;" for port in ports),
-        listeners="\n".join(
+def _fields(addresses: Sequence[str], ports: Sequence[int], memory_bytes: int) -> dict[str, object]:
+    return {
+        "workers": (len(ports) + 1) // 2,
+        "connections": worker_connections(len(ports), memory_bytes),
+        "source_network": SOURCE_NETWORK,
+        "servers": "\n".join(f"        server 127.0.0.1:{port} max_fails=0;" for port in ports),
+        "listeners": "\n".join(
             f"        listen {address} backlog={BACKLOG} so_keepalive=30s:10s:3;" for address in addresses
         ),
-    )
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temporary = "\n".join(f"    {kind}_temp_path /run/raftd-nginx;" for kind in kinds)
-    return text + (_PROBE.format(port=layout.probe_port, temporary=temporary) if layout.probe_port else "")
+    }

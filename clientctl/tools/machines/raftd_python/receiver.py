@@ -29,12 +29,12 @@ from clientctl.tools.machines.raftd_python.folder import (
     units_of,
 )
 from clientctl.tools.machines.raftd_python.nginx import (
+    CONFIGURATION_FILE,
     COUNT_FILE,
     COUNTS,
     DROP_IN,
-    OWN_NGINX,
+    HEADER,
     UNIT,
-    Layout,
     configuration,
     instance_settings,
     instances,
@@ -60,7 +60,7 @@ from clientctl.tools.machines.system_python.host import (
     run,
     write_text,
 )
-from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, Systemd
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT, Systemd
 
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
@@ -83,7 +83,6 @@ class Request(StrEnum):
     START = "start"
     STOP = "stop"
     RESTART = "restart"
-    OUTDATE = "outdate"
     RECONNECT = "reconnect"
     FOUND = "found"
     JOIN = "join"
@@ -101,33 +100,24 @@ class _Edit(NamedTuple):
 
 class Receiver:
     """This machine. Below a `root` other than "", only files change. `changes` says what has been done.
-    `records` names the directory in /etc/raftd that remembers the last delivery.
 
     Methods may raise Refused or OSError.
     """
 
-    def __init__(
-        self,
-        files: Mapping[str, str],
-        root: str = "",
-        *,
-        layout: Layout = OWN_NGINX,
-        records: str = "delivered",
-    ) -> None:
+    def __init__(self, files: Mapping[str, str], root: str = "") -> None:
         self.changes: list[str] = []
         self._files = files
         self._root = root
-        self._layout = layout
         self._systemd = Systemd(root)
         self._configuration = Path(f"{root}/etc/raftd")
-        self._delivered = self._configuration / records
+        self._delivered = self._configuration / "delivered"
         """The folder's settings as of the last delivery, by which local edits are recognized."""
-        self._units = units_of(files, layout)
+        self._units = units_of(files)
         self._node = next((unit for unit in self._units.values() if unit.startswith("raftd@")), "")
         self._data = Path(f"{root}/var/lib/raftd/{self._node.removeprefix('raftd@')}")
-        self._nginx_unit = Path(f"{root}/etc/systemd/system/{OWN_NGINX.unit}.service")
+        self._nginx_unit = Path(f"{root}/etc/systemd/system/{NGINX_UNIT}.service")
         self._drop_in = self._nginx_unit.parent / DROP_IN
-        self._instances = list(instances(proxyd_count(files), layout).values())
+        self._instances = list(instances(proxyd_count(files)).values())
         self._certificates = CertificateFiles(
             files, self._configuration / "tls", self._configuration / "operator"
         )
@@ -157,7 +147,6 @@ class Receiver:
                 Request.START: self.start,
                 Request.STOP: self.stop,
                 Request.RESTART: self.restart,
-                Request.OUTDATE: self.outdate,
                 Request.RECONNECT: self.reconnect,
                 Request.FOUND: self.found,
                 Request.JOIN: self.join,
@@ -206,13 +195,13 @@ class Receiver:
         whose place they take."""
         surplus = self._surplus_proxies()
         # The first proxyd behind NGINX has the metrics port of the single one, so the others serve meanwhile.
-        first, *others = instances(proxyd_count(self._files) or 1, self._layout).values()
+        first, *others = instances(proxyd_count(self._files) or 1).values()
         if "proxyd" in surplus.values():
             for unit in others:
                 self._start(unit)
-            self._hand_ports_over(["proxyd"], self._layout.unit)
-        elif self._layout.unit in surplus.values():
-            self._hand_ports_over([first, self._layout.unit], "proxyd")
+            self._hand_ports_over(["proxyd"], NGINX_UNIT)
+        elif NGINX_UNIT in surplus.values():
+            self._hand_ports_over([first, NGINX_UNIT], "proxyd")
         for unit in self._units.values():
             self._start(unit)
         self._remove_proxies(surplus)
@@ -235,19 +224,14 @@ class Receiver:
         Former workers serve their connections by the former configuration. A proxyd that restarts sends its
         clients away gracefully.
         """
-        if self._layout.unit in self._stale():
+        if NGINX_UNIT in self._stale():
             for unit in self._instances:
                 self._systemd.mark_stale(unit)
-            self._systemd.raise_file_limit(self._layout.unit)
-            self._systemd.reload(self._layout.unit)
-            self.changes.append(f"reloaded {self._layout.unit}")
+            self._systemd.raise_file_limit(NGINX_UNIT)
+            self._systemd.reload(NGINX_UNIT)
+            self.changes.append(f"reloaded {NGINX_UNIT}")
             self._restart_instances()
             self._stand_in_for_proxyd()
-
-    def outdate(self) -> None:
-        """Mark the services that run another release than the installed one for `restart`."""
-        for unit in self._outdated():
-            self._systemd.mark_stale(unit)
 
     def reconnect(self) -> None:
         """Restart each proxyd, so that it looks for its cluster at its endpoints."""
@@ -384,16 +368,12 @@ class Receiver:
         if is_growing and total_mib and (lack := lack_of_memory(count, total_mib)):
             raise Refused(lack)
         running = list(filter(self._systemd.is_running, self._instances))
-        edits = [
-            self._edit(file, instance_settings(settings, n, self._layout))
-            for n, file in enumerate(instances(count, self._layout))
-        ]
-        yield _Edit(self._drop_in, unit_settings(settings, count, self._layout), outdates=running)
+        edits = [self._edit(file, instance_settings(settings, n)) for n, file in enumerate(instances(count))]
+        yield _Edit(self._drop_in, unit_settings(settings, count), outdates=running)
         yield from edits
-        if self._layout is OWN_NGINX:
-            yield _Edit(self._nginx_unit, UNIT)
+        yield _Edit(self._nginx_unit, UNIT)
         address = tomllib.loads(self._files[PROXY_FILE])["listen-addr"]
-        yield self._edit(self._layout.file, configuration(address, count, self._layout))
+        yield self._edit(CONFIGURATION_FILE, configuration(address, count))
         yield _Edit(self._delivered / COUNT_FILE, self._files[COUNT_FILE])
 
     def _apply(self, edit: _Edit) -> None:
@@ -439,7 +419,7 @@ class Receiver:
         if not unit or not self._systemd.is_running(unit):
             return ""
         if (
-            unit in (BACKUP_UNIT, self._layout.unit)
+            unit in (BACKUP_UNIT, NGINX_UNIT)
             or installed is None
             or not differs_only_in_machines(installed, text)
         ):
@@ -456,7 +436,7 @@ class Receiver:
         release, outdated = os.path.realpath(f"{self._root}/opt/raftd/venv"), []
         for unit in filter(self._systemd.is_running, self._units.values()):
             command = read_text(Path(f"/proc/{self._systemd.show(unit, 'MainPID')}/cmdline")) or ""
-            if unit != self._layout.unit and f"{release}/" not in command:
+            if unit != NGINX_UNIT and f"{release}/" not in command:
                 outdated.append(unit)
         return outdated
 
@@ -481,7 +461,7 @@ class Receiver:
     def _stand_in_for_proxyd(self) -> None:
         """Let `systemctl start proxyd` start NGINX and its proxyd. Disabling them undoes this."""
         if self._instances:
-            self._systemd.control("add-wants", "proxyd.service", *self._instances, self._layout.unit)
+            self._systemd.control("add-wants", "proxyd.service", *self._instances, NGINX_UNIT)
 
     def _hand_ports_over(self, former: list[str], unit: str) -> None:
         """Start `unit` in the place of the `former` services, which return if that fails."""
@@ -499,9 +479,9 @@ class Receiver:
 
     def _nginx_setup(self) -> dict[str, str]:
         """Return the NGINX that a delivery has set up here and its proxyd, by their files."""
-        units = {self._layout.file: self._layout.unit, **instances(max(COUNTS), self._layout)}
+        units = {CONFIGURATION_FILE: NGINX_UNIT, **instances(max(COUNTS))}
         texts = {name: read_text(self._configuration / name) or "" for name in units}
-        return {name: unit for name, unit in units.items() if texts[name].startswith(self._layout.header)}
+        return {name: unit for name, unit in units.items() if texts[name].startswith(HEADER)}
 
     def _surplus_proxies(self) -> dict[str, str]:
         """Return the services that this proxy's folder no longer has, by their files."""
@@ -515,9 +495,9 @@ class Receiver:
 
     def _remove_proxies(self, units: Mapping[str, str]) -> None:
         for name, unit in units.items():
-            if unit != self._layout.unit or self._nginx_unit.exists():
+            if unit != NGINX_UNIT or self._nginx_unit.exists():
                 self._systemd.control("disable", "--now", unit)
-            if unit == self._layout.unit:
+            if unit == NGINX_UNIT:
                 self._nginx_unit.unlink(missing_ok=True)
                 self._drop_in.unlink(missing_ok=True)
                 with suppress(OSError):  # it may have the operator's files too

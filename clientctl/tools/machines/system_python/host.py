@@ -11,8 +11,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-PYTHON_MINORS: Final = range(11, 16)
-"""The versions of Python 3 on which raftd runs."""
 PEM_SUFFIXES: Final = (".key", ".crt", ".crl")
 STREAM_MODULES: Final = ("/etc/nginx/modules-enabled/*stream.conf", "/usr/share/nginx/modules/*stream.conf")
 """The files that load NGINX's stream module, on Debian and on Amazon Linux."""

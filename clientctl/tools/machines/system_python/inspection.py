@@ -11,7 +11,6 @@ import re
 import shutil
 import socket
 import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -19,14 +18,13 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from clientctl.tools.machines.system_python.host import (
-    PYTHON_MINORS,
     STREAM_MODULES,
     Refused,
     memory_mib,
     read_text,
     run,
 )
-from clientctl.tools.machines.system_python.session import login_user, ssh_port
+from clientctl.tools.machines.system_python.session import login_user, root, ssh_port
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
@@ -53,6 +51,8 @@ _listeners: Final[list[socket.socket]] = []
 class Unit(TypedDict):
     state: str
     """systemd's ActiveState; empty without systemd."""
+    invocation: str
+    """Its InvocationID, which each start changes."""
     is_enabled: bool
     last_words: str
     """The last line of its log, if it has failed."""
@@ -79,11 +79,8 @@ class Facts(TypedDict):
     processor: str
     systemd: int
     """Its version; 0 if it does not run."""
-    python: str
-    """The version of the newest Python 3 that it has, or that its package manager is known to offer."""
     memory_mib: int
     swap_mib: int
-    available_mib: int
     disk_mib: int
     """The free space for programs."""
     user: str
@@ -93,8 +90,6 @@ class Facts(TypedDict):
     ssh_port: int
     host_keys: list[str]
     is_installed: bool
-    lost_python: str
-    """The version of Python for which raftd was installed, if that is gone. It then counts as uninstalled."""
     is_packaged: bool
     is_compiled: bool
     is_configured: bool
@@ -118,24 +113,21 @@ class Facts(TypedDict):
 def facts(units: list[str]) -> Facts:
     """Describe this machine, and the state of these services."""
     release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
-    systemd, lost = Systemd(""), lost_python(CURRENT_RELEASE)
+    systemd = Systemd("")
     installed = CURRENT_RELEASE.glob("lib*/python3*/site-packages/raftd-*.dist-info")
     return Facts(
         system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
         processor=platform.machine(),
         systemd=int([*re.findall(r"\d+", systemd.control("--version")), "0"][0]),
-        python=_newest_python(),
         memory_mib=memory_mib(),
         swap_mib=memory_mib("SwapTotal"),
-        available_mib=memory_mib("MemAvailable"),
         disk_mib=min(shutil.disk_usage(path).free for path in ("/opt", "/var") if os.path.isdir(path))
         // _MIB,
         user=login_user(),
         may_read_keys=login_user() == "root" or "raftd" in run("id", "-nG", login_user()).split(),
         ssh_port=ssh_port(),
         host_keys=[read_text(path) or "" for path in sorted(Path("/etc/ssh").glob("ssh_host_*_key.pub"))],
-        is_installed=(CURRENT_RELEASE / "bin/python").exists() and not lost,
-        lost_python=lost,
+        is_installed=(CURRENT_RELEASE / "bin/python").exists(),
         is_packaged=os.path.exists("/opt/raftd/packaged"),
         is_compiled=is_compiled(CURRENT_RELEASE),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
@@ -152,17 +144,7 @@ def facts(units: list[str]) -> Facts:
 
 
 def is_compiled(release: Path) -> bool:
-    # Fedora and Amazon Linux put compiled packages into lib64, which is no link to lib since Python 3.15.
     return any(release.glob("lib*/*/site-packages/raftd/shared/http2/frames.*.so"))
-
-
-def lost_python(release: Path) -> str:
-    """Return the version of Python that a release needs, if its interpreter is gone or has become another."""
-    needed = [path.parent.name.removeprefix("python") for path in release.glob("lib*/python3*/site-packages")]
-    with suppress(OSError, Refused):
-        if ".".join(re.findall(r"\d+", run(str(release / "bin/python"), "--version"))[:2]) in needed:
-            return ""
-    return min(needed, default="")
 
 
 def has_nginx() -> bool:
@@ -226,9 +208,19 @@ def state_of(unit: str) -> Unit:
     has_failed = state != "active" and systemd.show(unit, "Result") not in ("", "success")
     return Unit(
         state=state,
+        invocation=systemd.show(unit, "InvocationID"),
         is_enabled=systemd.is_enabled(unit),
         last_words=systemd.last_words(unit) if has_failed else "",
     )
+
+
+def outdate(invocations: dict[str, str]) -> list[str]:
+    """Mark these services for a restart, and return those that have had none since these invocations."""
+    systemd = Systemd(root())
+    for unit, invocation in invocations.items():
+        if systemd.show(unit, "InvocationID") == invocation:
+            systemd.mark_stale(unit)
+    return [unit for unit in invocations if systemd.is_stale(unit)]
 
 
 def renewal() -> Renewal:
@@ -282,12 +274,6 @@ def _probe(host: str, port: int) -> Attempt:
 
 def _attempt(number: int, text: str) -> Attempt:
     return Attempt(error=errno.errorcode.get(number, str(number)), text=text)
-
-
-def _newest_python() -> str:
-    minors = [minor for minor in PYTHON_MINORS if shutil.which(f"python3.{minor}")]
-    offered = [11] if shutil.which("dnf") else []
-    return f"3.{max([*minors, *offered] or [sys.version_info.minor])}"
 
 
 def _own_addresses() -> str:

@@ -1,25 +1,27 @@
-"""Runs on a machine, as root: installs what `install.sh` needs, and runs it, or installs the Debian package.
+"""Runs on a machine, as root: installs a release's archive or its Debian package, and NGINX.
 
-Files come and go in Base64. Functions may raise Refused or OSError.
+Files come and go in Base64, in parts. Functions may raise Refused or OSError.
 """
 
 from __future__ import annotations
 
 import base64
 import fcntl
+import hashlib
 import os
 import re
 import shutil
 import signal
 import subprocess
+import tempfile
 import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import IO, Final, TypedDict
 
-from clientctl.tools.machines.system_python.host import PYTHON_MINORS, Refused, run, write_text
+from clientctl.tools.machines.system_python.host import Refused, run, write_text
 from clientctl.tools.machines.system_python.inspection import (
     CURRENT_RELEASE,
     NGINX,
@@ -28,10 +30,12 @@ from clientctl.tools.machines.system_python.inspection import (
     has_nginx,
     is_compiled,
 )
-from clientctl.tools.machines.system_python.session import at_hangup, hung_up, progress, root
+from clientctl.tools.machines.system_python.session import hung_up, progress, root
 
 WORKSPACE: Final = Path("/var/cache/raftd-delivery")
 """Not in /tmp, which may be in memory, or forbid running programs."""
+PART_BYTES: Final = 2 * 1024 * 1024
+"""A whole release in one message would not fit into the memory of a small machine."""
 BUSY_WAIT_S: Final = 15 * 60
 """How long a package manager may be busy, as with the updates of a machine's first boot."""
 BUSY_PAUSE_S: Final = 3.0
@@ -49,13 +53,13 @@ _APT_INSTALL: Final = (
     *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
     *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
 )
-_HAS_VENV: Final = f"import sys, venv, ensurepip; assert sys.version_info.minor in {PYTHON_MINORS}"
-_HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include') + '/Python.h')"
+_received: Final[dict[str, IO[bytes]]] = {}
+"""These files have no names on the disk, so nothing is left of them if the connection ends."""
 
 
 class InstalledSoftware(TypedDict):
-    content: str
-    """The archive or package, in Base64; empty unless a `deliver` that keeps it has installed it."""
+    part: str
+    """Empty after the end, and unless a `deliver` that keeps the software has installed it."""
     is_pure: bool
     """True for a checkout that runs as plain Python."""
 
@@ -68,59 +72,38 @@ class _Busy(Refused):
         self.holder = holder
 
 
-def prepare() -> str:
-    """Install a Python that can run raftd, unless there is one. Returns its command."""
-    if not _python() and shutil.which("dnf"):
-        try:
-            _install_packages("python3.14")
-        except Refused as refused:
-            if "Unable to find a match" not in str(refused):  # older images do not offer it
-                raise
-            _install_packages("python3.11")
-    elif not _python():
-        _install_packages("python3-venv")
-    if not (python := _python()):
-        raise Refused("found no Python 3.11 to 3.15 with the module venv; install one")
-    return python
+def receive(name: str, offset: int, part: str) -> None:
+    """Take a part of a file for `install`."""
+    if not offset:
+        _received[name] = tempfile.TemporaryFile(dir=WORKSPACE.parent)  # noqa: SIM115 - `install` closes it
+    _received[name].write(base64.b64decode(part))
 
 
-def build(archive: str, python: str, compiled: bool) -> dict[str, str]:
-    """Build a wheel of the source in `archive`, and return its `name` and `content`."""
-    if compiled and not (shutil.which("gcc") and _succeeds(python, "-c", _HAS_HEADERS)):
-        headers = [f"{python}-devel"] if shutil.which("dnf") else ["libc6-dev", "python3-dev"]
-        _install_packages("gcc", *headers)
+def install(digests: dict[str, str], source: str) -> None:
+    """Install the last of the received files, whether it is newer or older than what is installed, and keep
+    the first as its software. `digests` has their SHA-256. Running services keep their release."""
     with _workspace():
-        progress("compiling raftd, which takes some minutes" if compiled else "building raftd")
-        flags = ["--build", "wheel", "--python", python, *(["--compiled"] if compiled else [])]
-        _run("nice", _unpack(archive), *flags, may_abandon=True)
-        (wheel,) = (WORKSPACE / "wheel").iterdir()
-        return {"name": wheel.name, "content": base64.b64encode(wheel.read_bytes()).decode()}
-
-
-def install_wheel(archive: str, python: str, name: str, content: str, source: str) -> None:
-    """Install a wheel that `build` has made of `archive`. Running services keep their release."""
-    with _workspace():
+        files = [_take(name, digest) for name, digest in digests.items()]
         progress("installing raftd")
-        (WORKSPACE / name).write_bytes(base64.b64decode(content))
-        _run(_unpack(archive), "--wheel", name, "--python", python)
-        _record(WORKSPACE / "source.tar.gz", source)
+        if files[-1].suffix == ".deb":
+            _apt_install("--allow-downgrades", "--reinstall", str(files[-1]))
+        else:
+            scripts = ("*/share/raftd/install.sh", "*/share/raftd/machine.sh")
+            flags = ("--extract", "--strip-components=3", "--occurrence", "--wildcards")
+            _run("tar", *flags, f"--file={files[-1]}", *scripts)
+            _run("bash", "install.sh", "--release", str(files[-1]))
+        shutil.move(str(files[0]), CURRENT_RELEASE / SOFTWARE_FILE)
+        write_text(CURRENT_RELEASE / SOURCE_FILE, source)
 
 
-def install_package(content: str, source: str) -> None:
-    """Install a Debian package of raftd, whether it is newer or older than the installed one."""
-    with _workspace():
-        progress("installing the package")
-        (package := WORKSPACE / "raftd.deb").write_bytes(base64.b64decode(content))
-        _apt_install("--allow-downgrades", "--reinstall", str(package))
-        _record(package, source)
-
-
-def installed_software() -> InstalledSoftware:
-    release = Path(root() + str(CURRENT_RELEASE))
-    kept, is_packaged = release / SOFTWARE_FILE, release.with_name("packaged").exists()
+def installed_software(offset: int) -> InstalledSoftware:
+    release, part = Path(root() + str(CURRENT_RELEASE)), b""
+    with suppress(FileNotFoundError), (release / SOFTWARE_FILE).open("rb") as kept:
+        kept.seek(offset)
+        part = kept.read(PART_BYTES)
     return InstalledSoftware(
-        content=base64.b64encode(kept.read_bytes()).decode() if kept.exists() else "",
-        is_pure=release.exists() and not (is_packaged or is_compiled(release)),
+        part=base64.b64encode(part).decode(),
+        is_pure=release.exists() and not (release.with_name("packaged").exists() or is_compiled(release)),
     )
 
 
@@ -150,22 +133,17 @@ def join_group(user: str) -> None:
     run("gpasswd", "--add", user, "raftd")
 
 
-def _python() -> str:
-    candidates = (f"python3.{minor}" for minor in reversed(PYTHON_MINORS))
-    return next((candidate for candidate in candidates if _succeeds(candidate, "-c", _HAS_VENV)), "")
-
-
-def _succeeds(*argv: str) -> bool:
-    try:
-        run(*argv)
-    except (Refused, OSError):
-        return False
-    return True
-
-
-def _record(software: Path, source: str) -> None:
-    shutil.move(str(software), CURRENT_RELEASE / SOFTWARE_FILE)
-    write_text(CURRENT_RELEASE / SOURCE_FILE, source)
+def _take(name: str, digest: str) -> Path:
+    """Move a received file into the workspace."""
+    found = hashlib.sha256()
+    with _received.pop(name) as received, (WORKSPACE / name).open("wb") as file:
+        received.seek(0)
+        while part := received.read(PART_BYTES):
+            found.update(part)
+            file.write(part)
+    if found.hexdigest() != digest:
+        raise Refused(f"{name} was damaged on the way, so nothing was installed; deliver again")
+    return WORKSPACE / name
 
 
 def _install_packages(*names: str) -> None:
@@ -219,16 +197,8 @@ def _workspace() -> Iterator[None]:
             shutil.rmtree(WORKSPACE, ignore_errors=True)
 
 
-def _unpack(archive: str) -> str:
-    """Unpack the source into the workspace, and return the path of its installer."""
-    (WORKSPACE / "source.tar.gz").write_bytes(base64.b64decode(archive))
-    run("tar", "--extract", f"--file={WORKSPACE}/source.tar.gz", f"--directory={WORKSPACE}")
-    return f"{WORKSPACE}/deploy/install.sh"
-
-
-def _run(*argv: str, may_abandon: bool = False) -> None:
-    """Run a program, and pass on what `install.sh` waits for. Raises Refused with its errors. With
-    `may_abandon`, it is killed when the connection ends."""
+def _run(*argv: str) -> None:
+    """Run a program, and pass on what `install.sh` waits for. Raises Refused with its errors."""
     directory = str(WORKSPACE if WORKSPACE.is_dir() else "/var/tmp")
     lines: deque[str] = deque(maxlen=KEPT_LINES)
     with subprocess.Popen(
@@ -242,8 +212,6 @@ def _run(*argv: str, may_abandon: bool = False) -> None:
         errors="replace",
         start_new_session=True,
     ) as process:
-        if may_abandon:
-            at_hangup(lambda: _kill(process))
         for line in filter(None, map(str.strip, process.stdout or ())):
             lines.append(line)
             if line.startswith("install.sh: waiting"):
@@ -256,9 +224,3 @@ def _run(*argv: str, may_abandon: bool = False) -> None:
         reason = "; ".join(shown)
         is_busy = (argv[0], process.returncode) == ("dnf", _DNF_LOCKED) or _BUSY.search(reason)
         raise _Busy(reason, shown[0]) if is_busy else Refused(reason)
-
-
-def _kill(process: subprocess.Popen[str]) -> None:
-    if process.poll() is None:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)

@@ -160,7 +160,7 @@ def pump(tunnel: socket.socket, send: Callable[[str], None]) -> None:
     while True:
         try:
             data = tunnel.recv(CHUNK_BYTES)
-        except socket.timeout:  # noqa: UP041 - not yet TimeoutError in Python 3.9. Only sending is bounded.
+        except socket.timeout:
             continue
         except OSError:
             data = b""

@@ -121,11 +121,6 @@ def _of_machines(
         yield Problem(name, f"cannot be checked by SSH ({reason})", "correct that, or deliveries fail too")
     yield from found.problems
     for name, facts in sorted(found.facts.items()):
-        if lost := facts["lost_python"]:
-            problem = f"raftd cannot start, because it was installed for Python {lost}, which is gone"
-            package = " with --software and a package for this system" if facts["is_packaged"] else ""
-            yield Problem(name, problem, (*_DELIVER, f"{package}, which installs it again"))
-            continue
         if not (facts["is_installed"] and facts["is_configured"]):
             yield Problem(name, "has not been set up", _DELIVER)
             continue

@@ -50,12 +50,21 @@ class SteadyClient:
         return {text for _, text in self.lines("call-error", "watch-error")}
 
 
+def with_rust_client(directory):
+    """Its binding has no wheels for Python 3.15, so it gets an environment of the system's Python."""
+    python = str(directory / "bin/python")
+    subprocess.run(["/usr/bin/python3", "-I", "-m", "venv", directory], check=True)
+    subprocess.run([python, "-I", "-m", "pip", "install", "--quiet", "etcd-client-py >= 0.6.1"], check=True)
+    return python
+
+
 def command_of(language, directory):
     if language == "node":
         return [shutil.which("node"), str(SOURCES / "node_client.js")]
     if language != "go":
+        python = with_rust_client(directory / "venv") if language == "rust" else sys.executable
         # Tests of an installation set PYTHONSAFEPATH, which would hide the module beside the script.
-        return [sys.executable, "-E", str(SOURCES / f"{language}_client.py")]
+        return [python, "-E", str(SOURCES / f"{language}_client.py")]
     environ = {**os.environ, "GO111MODULE": "off", "GOFLAGS": "", "GOPATH": "/usr/share/gocode"}
     environ.setdefault("GOCACHE", str(directory / "cache"))
     subprocess.run(["go", "build", "-o", directory, SOURCES / "go_client.go"], env=environ, check=True)
@@ -98,16 +107,12 @@ async def locks_below(cluster, prefix):
     return [(kv.key, kv.create_revision) for kv in found.kvs if kv.lease]
 
 
-RUST = ["rust"] if sys.version_info < (3, 15) else []
-"""Its binding has no wheels for later versions. `make test-all` runs this test on the oldest Python too."""
-
-
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("languages", "rounds"),
     [
-        pytest.param(["go", "python", *RUST], 1, id="sample"),
-        pytest.param(["go", "python", *RUST], 10, id="long", marks=pytest.mark.campaign),
+        pytest.param(["go", "python", "rust"], 1, id="sample"),
+        pytest.param(["go", "python", "rust"], 10, id="long", marks=pytest.mark.campaign),
         pytest.param(["node"], 10, id="node", marks=[pytest.mark.campaign, pytest.mark.needs("node-etcd3")]),
     ],
 )

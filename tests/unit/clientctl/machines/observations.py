@@ -21,18 +21,18 @@ ROLES = {**dict.fromkeys(NODES, Role.NODE), "p1": Role.PROXY, "app": Role.CLIENT
 MACHINES = {name: Machine(name, role, (name,), name) for name, role in ROLES.items()}
 DESCRIPTION = Description("test", list(MACHINES.values()), [], "/backup", "p1")
 EDITION = Edition("ours", {"alice": "a person"}).following([])
-FACTS = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "python": "3.11", "source": "old"}
+FACTS = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "source": "old"}
 FACTS |= {
     "memory_mib": 430,
     "swap_mib": 0,
-    "available_mib": 300,
     "disk_mib": 5000,
     "is_packaged": False,
     "has_nginx": False,
 }
 FACTS |= {"is_installed": True, "is_configured": True, "is_compiled": False, "may_read_keys": True}
+FACTS |= {"units": {}}
 FACTS |= {"version": "", "host_keys": [], "enforces_selinux": False, "update_starts_nginx": False}
-NEWER = Offer(Software(Path(), False, b"", "new"), "the checkout")
+NEWER = Offer(Software(Path(), b"", "new"), "the checkout")
 
 
 def survey(names, *, by_node=True):

@@ -12,7 +12,6 @@ from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.admin.remedies import place_beside
 from clientctl.errors import NotDone
 from clientctl.tools.machines.system_python import inspection
-from clientctl.tools.machines.system_python.inspection import lost_python
 from clientctl.tools.machines.verify.doctor import _of_units, examine
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
@@ -50,17 +49,6 @@ def test_a_remedy_works_where_it_is_printed(tmp_path, monkeypatch, directory, co
     assert place_beside(Path(directory)).format(("run ", command)) == f"run {expected}"
 
 
-@pytest.mark.parametrize(("present", "lost"), [("3.11.9", ""), ("3.13.1", "3.11"), (None, "3.11")])
-def test_a_python_that_has_gone_or_changed_is_named(tmp_path, present, lost):
-    assert lost_python(tmp_path) == ""
-    (tmp_path / "lib/python3.11/site-packages").mkdir(parents=True)
-    (tmp_path / "bin").mkdir()
-    if present:
-        (tmp_path / "bin/python").write_text(f"#!/bin/sh\necho Python {present}")
-        (tmp_path / "bin/python").chmod(0o755)
-    assert lost_python(tmp_path) == lost
-
-
 @pytest.mark.parametrize(
     ("state", "doing"), [("active", ["runs"]), ("activating", ["keeps restarting"]), ("failed", [])]
 )
@@ -86,7 +74,7 @@ def test_a_compiled_release_is_recognized_in_either_folder(tmp_path, folder):
     (package := tmp_path / folder / "python3.15/site-packages/raftd/shared/http2").mkdir(parents=True)
     assert not inspection.is_compiled(tmp_path)
     (package / "frames.cpython-315-x86_64-linux-gnu.so").touch()
-    assert (inspection.is_compiled(tmp_path), lost_python(tmp_path)) == (True, "3.15")
+    assert inspection.is_compiled(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,7 @@
-"""Installing Python with a stand-in for dnf 4.14."""
+"""Receiving software, and installing packages with a stand-in for dnf 4.14."""
+
+import base64
+import hashlib
 
 import pytest
 
@@ -9,37 +12,49 @@ DNF = """#!/bin/sh
 cd "${{0%/*}}"
 for package; do :; done
 [ -e failed ] || {{ : >failed; {failure}; }}
-/bin/ln -s /bin/true "$package"
+: >"$package"
 """
 
 
-@pytest.fixture
-def prepare_after(tmp_path, monkeypatch):
-    """Returns a function that installs Python, while the first run of dnf fails by these commands."""
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(installer, "BUSY_PAUSE_S", 0)
+@pytest.fixture(autouse=True)
+def workspace(tmp_path, monkeypatch):
+    monkeypatch.setattr(installer, "WORKSPACE", tmp_path / "workspace")
     monkeypatch.setattr(installer, "progress", print)
 
-    def prepare_after(failure):
+
+@pytest.fixture
+def install_after(tmp_path, monkeypatch):
+    """Returns a function that installs a package, while the first run of dnf fails by these commands."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(installer, "BUSY_PAUSE_S", 0)
+
+    def install_after(failure):
         (tmp_path / "dnf").write_text(DNF.format(failure=failure))
         (tmp_path / "dnf").chmod(0o755)
-        return installer.prepare()
+        installer._install_packages("nginx")
 
-    return prepare_after
-
-
-def test_a_busy_dnf_is_waited_for(prepare_after):
-    assert prepare_after("echo State : Sleeping; exit 200") == "python3.14"
+    return install_after
 
 
-def test_an_older_image_gets_an_older_python(prepare_after):
-    assert prepare_after("echo Error: Unable to find a match: python3.14; exit 1") == "python3.11"
+def test_a_busy_dnf_is_waited_for(install_after, tmp_path):
+    install_after("echo State : Sleeping; exit 200")
+    assert (tmp_path / "nginx").exists()
 
 
 @pytest.mark.parametrize(
     ("failure", "words"),
     [("echo Error: Failed to download metadata; exit 1", "metadata"), ("kill -9 $$", "add swap")],
 )
-def test_no_other_failure_leads_to_the_older_python(prepare_after, failure, words):
+def test_any_other_failure_is_reported(install_after, failure, words):
     with pytest.raises(Refused, match=words):
-        prepare_after(failure)
+        install_after(failure)
+
+
+@pytest.mark.parametrize("parts", [[b"ab"], [b"ab", b"cX"], [b"ab", b"cd", b"cd"]])
+def test_a_file_that_has_not_arrived_whole_is_not_installed(tmp_path, monkeypatch, parts):
+    monkeypatch.setattr(installer, "_run", pytest.fail)
+    for number, part in enumerate(parts):
+        installer.receive("release.tar.gz", 2 * number, base64.b64encode(part).decode())
+    with pytest.raises(Refused, match="damaged on the way"):
+        installer.install({"release.tar.gz": hashlib.sha256(b"abcd").hexdigest()}, "source")
+    assert [it.name for it in tmp_path.iterdir()] == ["workspace.lock"]

@@ -1,6 +1,7 @@
 """The plans of `deliver` and `teardown`, for observations that are made up."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -45,6 +46,22 @@ def test_a_cluster_that_is_up_to_date_is_only_checked():
         (Phase.CHECK_CLIENTS, "app"),
         (Phase.CHECK_BACKUP, "p1"),
     ]
+
+
+def test_software_that_no_machine_would_get_is_refused():
+    named, same = Choice(Path("older")), NEWER._replace(software=replace(NEWER.software, digest="old"))
+    assert "add --upgrade" in plan(observed(software=NEWER), software=named).refusal
+    assert not plan(observed(software=same), software=named).refusal
+    upgrade = plan(observed(software=NEWER), software=named._replace(upgrades=True))
+    assert upgrade.names_in(Phase.INSTALL_SOFTWARE) == list(MACHINES)
+
+
+def test_a_reinstallation_plans_the_restart_of_what_runs():
+    seen = observed(software=NEWER)
+    seen.inspection.facts["n1"]["is_installed"] = False
+    del seen.previews["n1"]
+    restarts = [(step.name, *step.units) for step in plan(seen).steps if step.text.startswith("restart")]
+    assert restarts == [("n1", "raftd@n1")]
 
 
 def test_a_directory_founds_a_second_cluster_only_on_request():

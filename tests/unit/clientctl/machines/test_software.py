@@ -8,10 +8,12 @@ import pytest
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.preflight import unfitness
-from clientctl.tools.machines.observe.software import read_software
+from clientctl.tools.machines.observe.software import Kind, Offer, read_software
+from clientctl.tools.machines.plan.installation import obstacles
 from raftd.shared.tls.identity import Role
+from tests.support.small_release import DAMAGES, small_release
 
-FIT = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "python": "3.11"}
+FIT = {"system": "debian 12", "processor": "aarch64", "systemd": 252}
 FIT |= {"memory_mib": 430, "disk_mib": 5000}
 
 
@@ -39,25 +41,37 @@ def test_a_checkout_with_crlf_is_the_same_software(tmp_path):
 
 def test_other_files_are_refused(tmp_path):
     (tmp_path / "raftd.whl").write_bytes(b"PK")
-    for path in (tmp_path, tmp_path / "raftd.whl"):
-        with pytest.raises(CertificatesRefused, match="give a checkout of raftd, or its Debian package"):
+    (tmp_path / "source.tar.gz").write_bytes(read_software(checkout(tmp_path / "source", "\n")).content)
+    for path in (tmp_path, tmp_path / "raftd.whl", tmp_path / "source.tar.gz"):
+        with pytest.raises(CertificatesRefused, match="give a checkout of raftd, the archive of a release"):
             read_software(path)
+
+
+def test_an_archive_names_its_version_and_processor(tmp_path):
+    (file := tmp_path / "renamed").write_bytes(small_release("aarch64"))
+    assert read_software(file).label == (Kind.ARCHIVE, "9.9.9", "aarch64")
+    machine, offer = Machine("n1", Role.NODE, ("a",), "a"), Offer(read_software(file), "it")
+    facts = FIT | {"is_packaged": False}
+    assert list(obstacles(machine, facts, offer)) == []
+    (problem,) = obstacles(machine, facts | {"processor": "x86_64"}, offer)
+    assert problem.problem == "its processor is x86_64, and it is for aarch64"
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_damaged_archive_is_refused(tmp_path, damage):
+    (file := tmp_path / "raftd.tar.gz").write_bytes(DAMAGES[damage](small_release()))
+    with pytest.raises(CertificatesRefused, match="is damaged"):
+        read_software(file)
 
 
 @pytest.mark.parametrize(
     ("facts", "problems"),
     [
         ({}, []),
-        (
-            {"system": "ubuntu 22.04", "systemd": 249, "python": "3.10"},
-            [
-                "ubuntu 22.04 has systemd 249, not 250",
-                "ubuntu 22.04 has Python 3.10, not Python 3.11 to 3.15",
-            ],
-        ),
+        ({"system": "ubuntu 22.04", "systemd": 249}, ["ubuntu 22.04 has systemd 249, not 250"]),
         ({"processor": "armv7l", "memory_mib": 200}, ["its processor is armv7l", "it has 200 MiB of memory"]),
     ],
 )
 def test_an_unfit_machine_gets_all_its_problems(facts, problems):
     machine = Machine("n1", Role.NODE, ("a",), "a")
-    assert [it.problem for it in unfitness(machine, FIT | facts, needs_python=True)] == problems
+    assert [it.problem for it in unfitness(machine, FIT | facts)] == problems

@@ -1,27 +1,15 @@
-"""Compiles the hot-path modules with mypyc if RAFTD_COMPILE is set (`make wheel`).
+"""The modules that a release has compiled by mypyc: those that every call passes through.
 
-Otherwise all configuration is in setup.cfg, and installing needs no compiler. Compiled modules must follow
-extra rules (tests/repository/project/test_compiled_modules.py).
+They must follow extra rules (tests/repository/project/test_compiled_modules.py).
 """
 
-import os
-import re
-import shutil
 import sys
-from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from collections.abc import Iterable
 from pathlib import Path
+from typing import Final
 
-from setuptools import setup
-from setuptools.command.build_ext import build_ext
-
-ROOT = Path(__file__).parent
-JOB_MEMORY_MIB = 250
-"""One gcc peaks at 234 MiB."""
-DECLARATIONS = '#include "__native_raftd.h"\n#include "__native_internal_raftd.h"\n'
-"""How mypyc begins the C file of each module."""
-COMPILED = (
+ROOT: Final = Path(__file__).parents[2]
+COMPILED: Final = (
     "proxyd/cluster",
     "proxyd/routing",
     "proxyd/services",
@@ -43,7 +31,7 @@ COMPILED = (
     "raftd/store",
     "raftd/watch",
 )
-INTERPRETED = {
+INTERPRETED: Final = {
     "proxyd/cluster/user_links.py": "native classes cannot inherit from Mapping",
     "proxyd/routing/unary_calls.py": "mypyc has no asynchronous generators",
     "raftd/core/messages.py": "msgspec reads the types of the fields",
@@ -63,7 +51,7 @@ INTERPRETED = {
     "raftd/store/tables/immutable_memtable.py": "compiled code holds the GIL: 0.2 s for a large sort",
     "raftd/store/tables/sorted_overlay.py": "compiled code holds the GIL during a large merge",
 }
-COLD = (
+COLD: Final = (
     "proxyd/cluster/dial.py",
     "proxyd/cluster/leader_link.py",
     "proxyd/cluster/succession.py",
@@ -144,7 +132,7 @@ def modules_in(names: Iterable[str]) -> list[Path]:
     """Return the named modules, and all modules in the named folders and their subfolders."""
     paths = [ROOT / name for name in names]
     if missing := [str(path) for path in paths if not path.exists()]:
-        sys.exit(f"setup.py names what does not exist: {', '.join(missing)}")
+        sys.exit(f"hot_modules.py names what does not exist: {', '.join(missing)}")
     return [module for path in paths for module in sorted(path.rglob("*.py")) or [path]]
 
 
@@ -156,61 +144,3 @@ def hot_modules() -> list[str]:
         for path in modules_in(COMPILED)
         if path not in excluded and path.stem != "__init__"
     ]
-
-
-def compile_jobs(meminfo: Path = Path("/proc/meminfo")) -> int:
-    """Return how many C compilers fit on the cores, and into the memory that mypyc has left."""
-    cores = os.cpu_count() or 1
-    available_kib = re.search(r"MemAvailable: *(\d+)", meminfo.read_text()) if meminfo.exists() else None
-    if available_kib is None:
-        return cores
-    return max(1, min(cores, int(available_kib[1]) // 1024 // JOB_MEMORY_MIB))
-
-
-def precompile_header(compile_c: Callable[..., list[str]], folder: Path) -> list[str]:
-    """Compile the declarations that all modules include, and return the flags for using the result. A
-    compiler that cannot use it reads the declarations again."""
-    header = folder / "declarations.c"  # setuptools passes no .h file to the compiler
-    header.write_text(DECLARATIONS)
-    (precompiled,) = compile_c([str(header)], extra_preargs=["-x", "c-header"])
-    shutil.move(precompiled, f"{header}.gch")
-    return ["-include", str(header)]
-
-
-class BuildOnAllCores(build_ext):
-    """Compiles the C files of one extension in parallel; setuptools would use a single core."""
-
-    def build_extensions(self) -> None:
-        compile_serially = self.compiler.compile
-
-        def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
-            compile_c = partial(compile_serially, **options)
-            modules = [
-                source for source in sources if Path(source).read_bytes().startswith(DECLARATIONS.encode())
-            ]
-            flags = precompile_header(compile_c, Path(modules[0]).parent) if modules else []
-
-            def compile_one(source: str) -> list[str]:
-                return compile_c([source], extra_preargs=flags if source in modules else [])
-
-            with ThreadPoolExecutor(compile_jobs()) as pool:
-                return [file for (file,) in pool.map(compile_one, sources)]
-
-        self.compiler.compile = compile_in_parallel
-        super().build_extensions()
-
-
-# pip runs this file twice just for the metadata; skip compiling then.
-if os.environ.get("RAFTD_COMPILE") and not {"dist_info", "egg_info"} & set(sys.argv):
-    from mypyc.build import mypycify
-
-    # CI sets level 0, at which gcc is two to five times as fast.
-    level = os.environ.get("MYPYC_OPT_LEVEL") or "2"
-    # gcc takes nearly twice as long for a single C file as for one file per module.
-    modules = mypycify(hot_modules(), opt_level=level, debug_level="0", multi_file=True, group_name="raftd")
-    for module in modules:
-        # Lets calls between the files bypass the procedure linkage table.
-        module.extra_compile_args = [*module.extra_compile_args, "-fvisibility=hidden"]
-    setup(ext_modules=modules, cmdclass={"build_ext": BuildOnAllCores})
-else:
-    setup()
