@@ -109,7 +109,7 @@ def test_a_spare_copy_of_the_settings_is_not_a_node(site):
 
 
 def test_an_older_copy_changes_nothing_even_while_another_delivery_runs(site):
-    site.laptop.shell(f"clientctl setup --admin alice && {DELIVER}")
+    site.laptop.shell(f"clientctl setup --admin alice && {DELIVER} --yes")
     site.laptop.shell("cp -aT certs ~/copy && clientctl setup --dir ~/copy && clientctl setup --remove alice")
     before = state(site)
     status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})

@@ -68,7 +68,7 @@ def test_an_etcds_data_moves_in_with_the_users_and_the_backup_in_force(site, tmp
         process.kill()
         process.wait()
     shutil.copyfile(tmp_path / "etcd.db", site.laptop.path("/checkout/etcd.db"))
-    site.laptop.shell("clientctl snapshot save own.db")
+    site.laptop.shell("clientctl snapshot save --dir certs own.db")
     assert "Authentication: stays on" in site.laptop.shell("clientctl restore etcd.db --yes 2>&1")
     check(site, "moved")
 
