@@ -9,12 +9,17 @@ Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it 
 messages.
 """
 
+import atexit
 import gc
 import os
 import sys
-from collections.abc import Sequence
+lazy import threading
+lazy from collections.abc import Sequence
+lazy from contextlib import suppress
+lazy from typing import NoReturn
 
-from clientctl.cli.output.streams import (
+lazy from clientctl.cli import application
+lazy from clientctl.cli.output.streams import (
     DONE,
     ETCDCTL_ERROR,
     INTERRUPTED,
@@ -26,11 +31,13 @@ from clientctl.cli.output.streams import (
     say,
     say_error,
 )
-from clientctl.cli.settings import ETCDCTL
-from clientctl.files.standard_streams import replace_standard_streams
-from raftd.shared.crashes import log_stacks_on_crash
+lazy from clientctl.cli.settings import ETCDCTL
+lazy from clientctl.files.standard_streams import replace_standard_streams
+lazy from raftd.shared.crashes import log_stacks_on_crash
 
 _OBJECTS_BEFORE_COLLECTING = 100_000
+_LAZY_IMPORTERS = sys.stdlib_module_names | {"clientctl", "raftd", "click", "google", "msgspec"}
+"""What a short command loads. Others, such as Trio and boto3, import as their authors have tested."""
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -39,8 +46,6 @@ def run(arguments: Sequence[str]) -> int:
     if as_etcdctl:
         arguments = _with_one_endpoints_flag(arguments[1:])
     try:
-        from clientctl.cli import application
-
         return application.run(arguments, as_etcdctl=as_etcdctl)
     except Interrupted as interrupted:
         if text := str(interrupted):
@@ -75,6 +80,17 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
     return [f"--endpoints={','.join(endpoints)}", *others] if endpoints else others
 
 
+def _import_lazily() -> None:
+    """Load a module only when it is used. Most of those that click and protobuf import never are."""
+
+    def is_lazy(importer: str | None, *_: object) -> bool:
+        # A command that needs Trio may run for months, and should not first load its modules in an outage.
+        return "trio" not in sys.modules and str(importer).partition(".")[0] in _LAZY_IMPORTERS
+
+    sys.set_lazy_imports_filter(is_lazy)
+    sys.set_lazy_imports("all")
+
+
 def _postpone_first_collection() -> None:
     """Importing makes no garbage, and a short command ends before it has made much."""
     usual = gc.get_threshold()
@@ -87,9 +103,31 @@ def _postpone_first_collection() -> None:
     gc.callbacks.append(resume)
 
 
+def _cause_of(error: Exception) -> str:
+    """For a bug, also print its traceback."""
+    if isinstance(error, MemoryError):
+        return "out of memory"
+    if isinstance(error, ModuleNotFoundError):
+        return f"the module {error.name} is missing, so install raftd again"
+    sys.excepthook(type(error), error, error.__traceback__)
+    return "this is a bug in clientctl"
+
+
+def _exit(status: int) -> NoReturn:
+    """Exit without freeing each module, unless a thread or a handler of `atexit` has yet to finish."""
+    if not atexit._ncallbacks() and threading.active_count() == 1:
+        with suppress(OSError):  # Python's own exit then reports it
+            for stream in filter(None, (sys.stdout, sys.stderr)):
+                stream.flush()
+            os._exit(status)
+    gc.freeze()  # Python would otherwise search all modules for garbage as it exits
+    sys.exit(status)
+
+
 def main() -> None:
     """Run the command line of this process, and exit with its status."""
     _postpone_first_collection()
+    _import_lazily()
     log_stacks_on_crash()
     replace_standard_streams()
     name = os.path.basename(sys.argv[0])
@@ -97,13 +135,9 @@ def main() -> None:
     try:
         status = run(arguments)
     except Exception as error:  # Python would exit with 1, which scripts take for an answer
-        if not isinstance(error, MemoryError):
-            sys.excepthook(*sys.exc_info())
-        cause = "out of memory" if isinstance(error, MemoryError) else "this is a bug in clientctl"
-        say_error(f"{cause}; the outcome is unknown")
+        say_error(f"{_cause_of(error)}; the outcome is unknown")
         status = ETCDCTL_ERROR if arguments[:1] == [ETCDCTL] else UNKNOWN
-    gc.freeze()  # Python would otherwise search all modules for garbage as it exits
-    sys.exit(status)
+    _exit(status)
 
 
 if __name__ == "__main__":

@@ -45,7 +45,7 @@ class LiveOptions(ServerOptions):
     cues: str
 
 
-class FaultChoice(click.Choice):  # type: ignore[type-arg]  # not generic in older versions of click
+class FaultChoice(click.Choice[str]):
     """Offers these faults and `all`. It also accepts the names that documents have for them."""
 
     def __init__(self, faults: tuple[str, ...]) -> None:

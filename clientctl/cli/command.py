@@ -72,17 +72,14 @@ def _has_notable_default(option: click.Option) -> bool:
     return isinstance(option.default, str | int | float) and option.default not in _UNSET
 
 
-def subgroup(
-    group: click.Group, name: str, about: str, modules: Mapping[str, str] | None = None
-) -> click.Group:
+def subgroup(group: click.Group, name: str, modules: Mapping[str, str] | None = None) -> click.Group:
     """Add a command group, such as `lease`, and return it. `modules` is as in `CommandGroup`."""
-    added = CommandGroup(name, help=about, epilog=_EPILOG, no_args_is_help=False, modules=modules)
+    added = CommandGroup(name, epilog=_EPILOG, no_args_is_help=False, modules=modules)
     added.params += (*global_options(is_root=False), directory_option(is_root=False))
     group.add_command(added)
     return added
 
 
-@spooled()
 def with_client[Value](
     settings: Settings,
     operate: Callable[[CommandClient], Awaitable[Value]],
@@ -95,11 +92,10 @@ def with_client[Value](
 
     Raises `Interrupted`, or click's UsageError if the settings conflict.
     """
-    with _explaining_interrupts(settings, writes=writes):
+    with spooled(), _explaining_interrupts(settings, writes=writes):
         return _run_on_trio(settings, operate, waits=waits)
 
 
-@spooled()
 def with_fast_start[Value](
     settings: Settings, operate: Callable[[FastStartClient], Awaitable[Value]], *, writes: bool = False
 ) -> Value:
@@ -119,7 +115,7 @@ def with_fast_start[Value](
         client.full = full
         return resume(steps)
 
-    with _explaining_interrupts(settings, writes=writes), closing(run().__await__()) as steps:
+    with spooled(), _explaining_interrupts(settings, writes=writes), closing(run().__await__()) as steps:
         try:
             with closing(client):
                 next(steps)

@@ -7,7 +7,6 @@ from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from raftd.shared.systems import pip_install
 
 PROGRAM = "clientctl"
 
@@ -16,15 +15,12 @@ PROGRAM = "clientctl"
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
 @click.option("--no-descriptions", is_flag=True, hidden=True, expose_value=False)
 def _completion(settings: Settings, shell: str) -> int:
-    """Print a completion script for SHELL. For bash add to ~/.bashrc: eval "$(clientctl completion bash)".
+    """For bash add to ~/.bashrc: eval "$(clientctl completion bash)".
 
     For PowerShell add to $PROFILE: clientctl completion powershell | Out-String | Invoke-Expression
     """
     found = get_completion_class(shell)
-    if found is None:
-        raise click.UsageError(
-            f"for {shell} click 8.5 or later is needed; update it: {pip_install('click >= 8.5')}"
-        )
+    assert found is not None
     context = click.get_current_context().find_root()
     program = context.info_name or PROGRAM
     # Not `complete.source()`, which checks the version of the first bash on the PATH. That may not be the

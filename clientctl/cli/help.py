@@ -12,7 +12,6 @@ from clientctl.cli.settings import Settings
 @subcommand(root, "help")
 @click.argument("words", metavar="[COMMAND]...", nargs=-1)
 def _help(settings: Settings, words: tuple[str, ...]) -> int:
-    """Show help for a command, or for the program."""
     context = click.get_current_context().find_root()
     for word in words:
         group = context.command
@@ -28,7 +27,7 @@ def _help(settings: Settings, words: tuple[str, ...]) -> int:
 @subcommand(root, "etcdctl", context_settings={"ignore_unknown_options": True})
 @click.argument("arguments", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def _etcdctl(settings: Settings, arguments: tuple[str, ...]) -> int:
-    """Run a command with etcdctl's exit statuses and messages. This must be the first argument."""
+    """This must be the first argument."""
     raise click.UsageError("this must come before all flags: clientctl etcdctl --endpoints …")
 
 
@@ -38,7 +37,6 @@ def _etcdctl(settings: Settings, arguments: tuple[str, ...]) -> int:
 @click.option("--transformer", expose_value=False)
 @click.option("--no-ttl", is_flag=True, expose_value=False)
 def _migrate(settings: Settings) -> int:
-    """Explain how to migrate data from etcd's v2 API."""
     raise click.UsageError(
         "API v2 data is not supported: migrate it with the etcdctl of etcd 3.4, and take a snapshot"
     )

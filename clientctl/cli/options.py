@@ -15,7 +15,7 @@ from clientctl.cli.parsing import follows_etcdctl
 from raftd.shared.settings.units import parse_duration, parse_size
 
 
-class WholeNumber(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
+class WholeNumber(click.ParamType[int]):
     """A number from `low` that fits into a signed integer of `bits`. Unlike click's ranges, it keeps that
     limit out of the help, and out of messages that do not concern it."""
 
@@ -38,7 +38,7 @@ PREFIX = click.option("--prefix", is_flag=True, help="All keys that start with K
 FROM_KEY = click.option("--from-key", is_flag=True, help="All keys from KEY on.")
 
 
-class Quantity(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
+class Quantity(click.ParamType[Any]):
     """A duration, or a size if `unit` is "B". A bare number, `bounds` and the result are in `unit`. An
     integer range rounds up."""
 

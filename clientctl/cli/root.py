@@ -4,56 +4,13 @@ import inspect
 
 import click
 
+from clientctl.cli.commands import COMMANDS, SUBJECTS
 from clientctl.cli.global_flags import directory_option, global_options
 from clientctl.cli.output.streams import write_line
-from clientctl.cli.parsing import CommandGroup, is_etcdctl, summary
+from clientctl.cli.parsing import CommandGroup, is_etcdctl
 lazy from raftd.shared.settings.installed_version import installed_version
 
 _PURPOSE = "Use, install and operate raftd, a replicated key-value store with etcd's API."
-_SUBJECTS = {
-    "Keys": ("get", "put", "del", "txn", "watch", "history", "undelete", "export", "import"),
-    "Leases and locks": ("lease", "lock", "elect"),
-    "Diagnosis": ("doctor", "endpoint", "top", "du", "check"),
-    "Maintenance": ("member", "move-leader", "alarm", "compaction", "defrag", "downgrade"),
-    "Backup": ("backup", "snapshot", "make-mirror"),
-    "Machines": ("setup", "deliver", "restore", "teardown"),
-    "Security": ("certs", "auth", "user", "role"),
-    "This program": ("help", "version", "completion", "etcdctl"),
-}
-"""The commands in the order of the help."""
-_MODULES = {
-    "alarm": "admin.alarm",
-    "backup": "admin.backup",
-    "check": "admin.check",
-    "defrag": "admin.defrag",
-    "deliver": "admin.deliver",
-    "doctor": "admin.doctor",
-    "downgrade": "admin.downgrade",
-    **dict.fromkeys(("endpoint", "version"), "admin.endpoint"),
-    "member": "admin.member",
-    "move-leader": "admin.move_leader",
-    "restore": "admin.restore",
-    "setup": "admin.setup",
-    "snapshot": "admin.snapshot",
-    "teardown": "admin.teardown",
-    **dict.fromkeys(("top", "du"), "admin.usage"),
-    "certs": "auth.certs",
-    "auth": "auth.enable",
-    "role": "auth.role",
-    "user": "auth.user",
-    "export": "bulk.export",
-    "import": "bulk.importing",
-    "completion": "completion",
-    **dict.fromkeys(("help", "etcdctl", "migrate"), "help"),
-    "history": "keys.history",
-    **dict.fromkeys(("put", "get", "del"), "keys.kv"),
-    "lease": "keys.lease",
-    **dict.fromkeys(("lock", "elect"), "keys.lock"),
-    "make-mirror": "keys.mirror",
-    "txn": "keys.txn",
-    "undelete": "keys.undelete",
-    **dict.fromkeys(("watch", "compaction"), "keys.watch"),
-}
 
 
 def _show_version(context: click.Context, parameter: click.Parameter, wanted: bool) -> None:
@@ -63,6 +20,10 @@ def _show_version(context: click.Context, parameter: click.Parameter, wanted: bo
 
 
 class _Root(CommandGroup):
+    def add_command(self, cmd: click.Command, name: str | None = None) -> None:
+        cmd.help = "\n\n".join(filter(None, (COMMANDS[str(cmd.name)].summary, cmd.help)))
+        super().add_command(cmd, name)
+
     def format_help(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """Put the examples and the commands before the flags and the details."""
         if is_etcdctl(context):
@@ -81,21 +42,16 @@ class _Root(CommandGroup):
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by subject. They stay in one indented section, as scripts that read the help
         expect."""
-        self.list_commands(context)
         rows = []
-        for subject, names in _SUBJECTS.items():
-            rows += [
-                ("", ""),
-                (f"[{subject}]", ""),
-                *((name, summary(self.commands[name])) for name in names),
-            ]
+        for subject, entries in SUBJECTS.items():
+            rows += [("", ""), (f"[{subject}]", ""), *((name, it.summary) for name, it in entries.items())]
         with formatter.section("Commands"):
-            formatter.write_dl(rows[1:], col_max=max(map(len, self.commands)))
+            formatter.write_dl(rows[1:], col_max=max(map(len, COMMANDS)))
 
 
 @click.group(
     cls=_Root,
-    modules=_MODULES,
+    modules={name: entry.module for name, entry in COMMANDS.items()},
     context_settings={"auto_envvar_prefix": "CLIENTCTL", "help_option_names": ["-h", "--help"]},
     no_args_is_help=False,
 )

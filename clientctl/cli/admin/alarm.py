@@ -10,7 +10,7 @@ lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.cli.output import replies
 lazy from raftd.shared.pb.rpc_pb2 import AlarmMember, AlarmResponse, AlarmType
 
-GROUP = subgroup(root, "alarm", "List or clear alarms, such as NOSPACE.")
+GROUP = subgroup(root, "alarm")
 
 
 @subcommand(GROUP, "list")

@@ -78,7 +78,7 @@ TO = click.option(
 )
 
 
-GROUP = subgroup(root, "backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore.")
+GROUP = subgroup(root, "backup")
 _PLACE = combined(click.argument("url"), S3_ENDPOINT)
 _DEFAULT = config.Policy()
 

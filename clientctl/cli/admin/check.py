@@ -47,7 +47,7 @@ _CPU_SATURATED = 0.9
 """Above this CPU utilization, the load generator itself may be the bottleneck."""
 
 
-GROUP = subgroup(root, "check", "Check a cluster's performance and memory use.")
+GROUP = subgroup(root, "check")
 
 
 def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:

@@ -18,9 +18,7 @@ lazy from clientctl.errors import KeyValueError
 @CLUSTER
 @click.option("--data-dir", hidden=True, default="")
 def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
-    """Release the disk space that deleted data left in the servers' databases.
-
-    Servers are defragmented one at a time, because etcd serves no requests meanwhile. --timeout applies to
+    """Servers are defragmented one at a time, because etcd serves no requests meanwhile. --timeout applies to
     each.
     """
     if data_dir:

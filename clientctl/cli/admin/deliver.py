@@ -71,9 +71,7 @@ def _deliver(
     new_cluster: bool,
     replace: tuple[str, ...],
 ) -> int:
-    """Install, change or upgrade the cluster of DIR/cluster.toml, over SSH.
-
-    This checks the machines, and shows its plan. It asks before it removes, revokes, stops or deletes
+    """This checks the machines, and shows its plan. It asks before it removes, revokes, stops or deletes
     anything for good, and before a user of an existing cluster gets more than its own prefix; without a
     terminal, such a plan needs --yes. It installs raftd where it is missing,
     adds and removes members one at a time, restarts nodes in turn, and gives each client and admin its user.

@@ -53,11 +53,10 @@ _OPERATORS_SETTINGS = "root/clientctl.toml"
     help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
 )
 def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
-    """Check the cluster, and print each problem with its remedy.
-
-    Exits with 0 if all is well, and with 1 otherwise. It needs no quorum and no user, and a proxy is enough
-    as an endpoint. Without endpoints and certificates, it takes the directory of `setup`, and checks the
-    machines over SSH too: their ports, clocks, services and renewal. Otherwise it checks only this machine.
+    """Exits with 0 if all is well, and with 1 otherwise. It needs no quorum and no user, and a proxy is
+    enough as an endpoint. Without endpoints and certificates, it takes the directory of `setup`, and checks
+    the machines over SSH too: their ports, clocks, services and renewal. Otherwise it checks only this
+    machine.
     """
     refuse_formats(settings, "table", "fields", "protobuf")
     context = click.get_current_context()

@@ -11,7 +11,7 @@ from clientctl.cli.settings import Settings
 lazy from clientctl.connection.link import MAINTENANCE
 lazy from raftd.shared.pb.rpc_pb2 import DowngradeRequest, DowngradeResponse
 
-GROUP = subgroup(root, "downgrade", "Prepare an etcd cluster for an older release.")
+GROUP = subgroup(root, "downgrade")
 _VERSION = click.argument("version", callback=parse_text)
 
 

@@ -45,7 +45,7 @@ CLUSTER = click.option(
 """The flag that `servers` takes."""
 
 
-GROUP = subgroup(root, "endpoint", "Inspect servers.", {"caught-up": "admin.caught_up"})
+GROUP = subgroup(root, "endpoint", {"caught-up": "admin.caught_up"})
 GROUP.params.append(
     click.Option(["--cluster"], is_flag=True, callback=_merge_cluster_flag, expose_value=False, hidden=True)
 )
@@ -210,7 +210,6 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
 
 @subcommand(root, "version")
 def _version(settings: Settings) -> int:
-    """Show the versions of clientctl and of its etcd API."""
     if settings.as_etcdctl:
         write(f"etcdctl version: {ETCDCTL_VERSION}.0\nAPI version: {ETCDCTL_VERSION}\n".encode())
         return DONE

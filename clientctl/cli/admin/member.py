@@ -37,9 +37,7 @@ _PEER_URLS = click.option(
 _MEMBER = click.argument("member", metavar="ID|NAME")
 
 
-GROUP = subgroup(
-    root, "member", "Show, add, remove or replace members of the cluster.", {"apply": "admin.member_apply"}
-)
+GROUP = subgroup(root, "member", {"apply": "admin.member_apply"})
 _CONSISTENCIES = click.Choice(["l", "s", "linearizable", "serializable"])
 
 

@@ -25,10 +25,7 @@ lazy from raftd.shared.pb.rpc_pb2 import (
 @subcommand(root, "move-leader")
 @click.argument("member", metavar="ID|NAME")
 def _move_leader(settings: Settings, member: str) -> int:
-    """Transfer leadership to another member.
-
-    The endpoints may be any servers of the cluster; the current leader is found automatically.
-    """
+    """The endpoints may be any servers of the cluster; the current leader is found automatically."""
     refuse_formats(settings, "table")
 
     async def move(client: Client) -> tuple[str, str, MoveLeaderResponse]:

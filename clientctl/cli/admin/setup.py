@@ -98,9 +98,7 @@ def _setup(
     days: float | None,
     **added: tuple[str, ...],
 ) -> int:
-    """Describe a cluster to install, and write its certificates and configuration.
-
-    The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
+    """The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
     left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
     """
     values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}

@@ -38,7 +38,7 @@ _IGNORED_FLAGS = (
 """etcdctl flags that are ignored here, because raftd takes them at startup."""
 
 
-GROUP = subgroup(root, "snapshot", "Save, inspect and restore snapshots of the database.")
+GROUP = subgroup(root, "snapshot")
 _FILE = click.argument("file", type=OutputPath())
 
 

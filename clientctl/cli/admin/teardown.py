@@ -27,9 +27,7 @@ LOCK_WAIT_S: Final = 120.0
 def _teardown(
     settings: Settings, given: Path | None, dry_run: bool, yes: bool, delete_data: bool, delete_backup: bool
 ) -> int:
-    """Stop the cluster of DIR/cluster.toml, and uninstall it from its machines.
-
-    This shows its plan, and asks. It removes the services, programs, keys and settings, keeps the data and
+    """This shows its plan, and asks. It removes the services, programs, keys and settings, keeps the data and
     the backup, and lists all that it leaves. While the data exists, `deliver` brings the cluster back. Exits
     with 3 if a machine failed; run it again to resume.
     """

@@ -42,10 +42,8 @@ _Answers = dict[str, "TopResponse | str"]
 @click.option("--limit", type=click.IntRange(1, 200), default=10, show_default=True, help="Rows per table.")
 @click.option("--once", is_flag=True, help="Print once, even on a terminal.")
 def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: bool) -> int:
-    """Show the clients and key prefixes with the most calls, bytes, watches, connections and refusals.
-
-    On a terminal the tables are refreshed until Ctrl-C. Rates cover the last 5 to 10 s. A node also shows the
-    clients of all proxies. Needs root, and an administrator's certificate.
+    """On a terminal the tables are refreshed until Ctrl-C. Rates cover the last 5 to 10 s. A node also shows
+    the clients of all proxies. Needs root, and an administrator's certificate.
     """
     refuse_formats(settings, "protobuf", "fields")
     is_live = not once and settings.write_out != "json" and sys.stdout is not None and sys.stdout.isatty()
@@ -194,10 +192,8 @@ def _json_value(value: Any) -> Any:
 @click.option("--separator", default="/", show_default=True, help="What ends each level of a key.")
 @click.option("--limit", type=click.IntRange(0), default=50, show_default=True, help="Rows to show; 0: all.")
 def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int) -> int:
-    """Show keys, live bytes and history bytes by key prefix (the column FOLDER), largest first.
-
-    History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the keys
-    that are directly under it. Needs permission to read all keys with PREFIX.
+    """History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the
+    keys that are directly under it. Needs permission to read all keys with PREFIX.
     """
     refuse_formats(settings, "protobuf", "fields")
     if not separator:

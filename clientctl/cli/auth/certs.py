@@ -30,7 +30,7 @@ _PASSWORD_BYTES = 12
 _DAYS = click.option("--days", type=DAYS, help="Lifetime.  Default: that of `setup --lifetime`, or 30d.")
 
 
-GROUP = subgroup(root, "certs", "Issue, renew and revoke the certificates of a cluster.")
+GROUP = subgroup(root, "certs")
 
 
 def _directory[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:

@@ -14,7 +14,7 @@ lazy from clientctl.errors import InvalidRequest
 lazy from clientctl.tools.remedies import Command
 lazy from raftd.shared import errors
 
-GROUP = subgroup(root, "auth", "Enable or disable authentication.")
+GROUP = subgroup(root, "auth")
 
 
 def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:

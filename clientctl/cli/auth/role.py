@@ -17,7 +17,7 @@ FIRST_KEY = b"\0"
 _OPEN_END = b"\0"
 
 
-GROUP = subgroup(root, "role", "Show, add, change or delete roles.")
+GROUP = subgroup(root, "role")
 _NAME = click.argument("role", callback=parse_text)
 _KINDS = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
 

@@ -30,7 +30,6 @@ _INTERACTIVE = click.option(
 GROUP = subgroup(
     root,
     "user",
-    "Show, add, change or delete users.",
     {"may": "auth.user_permissions", "declare": "auth.user_declaration"},
 )
 

@@ -31,9 +31,7 @@ _ATOMIC_WRITE_BYTES: Final = getattr(select, "PIPE_BUF", 4096)
     "--leased", is_flag=True, help="Include the keys that have a lease, with the time that is left."
 )
 def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
-    """Write the keys that start with PREFIX as JSON Lines, for `import`.
-
-    They are in order, and all of one revision. Bytes that are not UTF-8 are written as key_base64 or
+    """They are in order, and all of one revision. Bytes that are not UTF-8 are written as key_base64 or
     value_base64. The output of a failed export ends with a line that `import` refuses.
     """
     # The last line stays open until the end, so that even a killed export leaves nothing that can be

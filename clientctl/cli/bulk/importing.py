@@ -41,10 +41,8 @@ _TTL_AND_NUMBER: Final = Struct("qq")
 @click.option("--overwrite", is_flag=True, help="Replace the values that differ.")
 @click.option("--dry-run", is_flag=True, help="List the new and the different keys, and change nothing.")
 def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite: bool, dry_run: bool) -> int:
-    """Write the keys in FILE to the cluster; - is standard input.
-
-    All of them are checked before the first is written. No key is deleted, and an equal one is left alone. If
-    this is interrupted, run it again.
+    """All of them are checked before the first is written. No key is deleted, and an equal one is left alone.
+    If this is interrupted, run it again.
 
     With --dry-run, exits with 1 if a key is new or different.
     """

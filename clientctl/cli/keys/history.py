@@ -37,9 +37,7 @@ _RANGE = combined(
 def _history(
     settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int
 ) -> int:
-    """Show the changes to KEY, or to a range of keys, newest first.
-
-    The range is from KEY up to but excluding RANGE_END. Compacted changes are not available.
+    """The range is from KEY up to but excluding RANGE_END. Compacted changes are not available.
 
     Exits with 1 if there are no changes.
     """

@@ -53,7 +53,7 @@ _LIKE_SECONDS = r"[1-9]\d{0,6}"
 _ORDERS = ("ascend", "descend")
 
 
-class _ChoiceOrEmpty(click.Choice):  # type: ignore[type-arg]  # not generic in older versions of click
+class _ChoiceOrEmpty(click.Choice[str]):
     """As in etcdctl, an empty value means the default."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -194,10 +194,7 @@ _ADVICE = "a value that begins with a dash must follow two dashes: put KEY -- VA
 def _put(
     settings: Settings, value: bytes | None, ignore_value: bool, ttl: int | None, **parameters: Any
 ) -> int:
-    """Set KEY to VALUE, or to the bytes on standard input.
-
-    Give a value that begins with a dash after "--".
-    """
+    """Give a value that begins with a dash after "--"."""
     if value is None and not ignore_value:
         value = _read_value(settings)
     request = _put_request(value=value, ignore_value=ignore_value, **parameters)
@@ -240,9 +237,7 @@ def _read_value(settings: Settings) -> bytes:
 @subcommand(root, "get")
 @_GET
 def _get(settings: Settings, **parameters: Any) -> int:
-    """Show KEY, or a range of keys.
-
-    The range is from KEY up to but excluding RANGE_END.
+    """The range is from KEY up to but excluding RANGE_END.
 
     Exits with 1 if a single key is absent.
     """
@@ -303,7 +298,6 @@ async def _show_range(client: FastStartClient, request: RangeRequest, output: Ra
 @subcommand(root, "del")
 @_DEL
 def _del(settings: Settings, **parameters: Any) -> int:
-    """Delete KEY, or a range of keys, and show how many were deleted."""
     request = _del_request(**parameters)
     reply = with_fast_start(settings, lambda client: client.execute_delete(request), writes=True)
     _show_delete(settings, reply)

@@ -23,7 +23,7 @@ long."""
 _ID = click.argument("lease", callback=parse_lease_id)
 
 
-GROUP = subgroup(root, "lease", "Manage leases, which delete their keys when they end.")
+GROUP = subgroup(root, "lease")
 
 
 @subcommand(GROUP, "grant")

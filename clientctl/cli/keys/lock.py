@@ -43,9 +43,7 @@ _NAME = click.argument("name", callback=parse_bytes)
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
 def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> int:
-    """Hold the lock NAME until interrupted, or while a command runs.
-
-    Without a command, the holder's key is shown once the lock is held. A command receives the key and its
+    """Without a command, the holder's key is shown once the lock is held. A command receives the key and its
     revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status.
 
     Signals are passed on to the command and the programs that it has started, and the lock is held until they
@@ -97,10 +95,8 @@ async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:
 @click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
 @click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP)
 def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:
-    """Campaign in the election NAME, or show its leader.
-
-    Once elected, proclaim VALUE and lead until interrupted. With -l, show the leader's key and value, now and
-    after each change.
+    """Once elected, proclaim VALUE and lead until interrupted. With -l, show the leader's key and value, now
+    and after each change.
     """
     refuse_formats(settings, "table")
     if listen and value is not None:

@@ -73,11 +73,9 @@ def _make_mirror(
     max_txn_ops: int,
     **dest_settings: Any,
 ) -> int:
-    """Copy all keys to the cluster DESTINATION, and then replicate every change, until interrupted.
-
-    The number of mirrored keys is shown every 30 seconds. The mirror survives connection and server failures
-    without missing a change. The copy of a key with a lease ends with its original, or at most its TTL after
-    the mirror has stopped. Other keys at DESTINATION are left alone.
+    """The number of mirrored keys is shown every 30 seconds. The mirror survives connection and server
+    failures without missing a change. The copy of a key with a lease ends with its original, or at most its
+    TTL after the mirror has stopped. Other keys at DESTINATION are left alone.
     """
     if no_dest_prefix and dest_prefix:
         raise click.UsageError("--dest-prefix and --no-dest-prefix exclude each other")

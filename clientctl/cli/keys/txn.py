@@ -30,10 +30,8 @@ lazy from clientctl.requests import Operation, txn_request
 @subcommand(root, "txn")
 @click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
 def _txn(settings: Settings, interactive: bool) -> int:
-    """Run operations atomically, depending on conditions.
-
-    Standard input has three sections, each ended by an empty line: conditions such as value("k") = "v", the
-    operations to run if all of them hold (put, get and del, as on the command line), and those to run
+    """Standard input has three sections, each ended by an empty line: conditions such as value("k") = "v",
+    the operations to run if all of them hold (put, get and del, as on the command line), and those to run
     otherwise.
 
     Exits with 1 if a condition is false.

@@ -101,9 +101,7 @@ def _undelete(
     url: str | None,
     **flags: Any,
 ) -> int:
-    """Restore a deleted KEY, or the deleted keys of a range.
-
-    If several deletions could be meant, they are listed, and you choose one with --deletion. The planned
+    """If several deletions could be meant, they are listed, and you choose one with --deletion. The planned
     changes are shown first. Existing keys are left alone unless --exactly is given, and so are keys that had
     a lease, such as locks. More than 4,096 keys or 1 MiB are restored in several transactions; after an
     interruption, run the command again.

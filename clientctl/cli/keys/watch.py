@@ -106,9 +106,7 @@ _LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_
 @click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
 @_WATCH
 def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
-    """Show changes to KEY, or to a range of keys.
-
-    The range is from KEY up to but excluding RANGE_END. The watch runs until interrupted.
+    """The range is from KEY up to but excluding RANGE_END. The watch runs until interrupted.
 
     A command after "--" is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
     ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment. The watch resumes after a lost connection without
@@ -258,10 +256,7 @@ def _parse(text: str) -> tuple[WatchCreateRequest, Sequence[str]] | None:
 @click.argument("revision", type=INT64)
 @click.option("--physical", is_flag=True, help="With etcd, wait until it is erased; no effect on raftd.")
 def _compaction(settings: Settings, revision: int, physical: bool) -> int:
-    """Compact the history before REVISION.
-
-    Older revisions can no longer be read or watched.
-    """
+    """Older revisions can no longer be read or watched."""
     with_fast_start(settings, lambda client: client.compact(revision, physical=physical), writes=True)
     write(b"compacted revision %d\n" % revision)
     return DONE

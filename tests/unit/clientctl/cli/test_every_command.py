@@ -152,7 +152,7 @@ def calls_servers(found):
     """Judge by the command's source, so that the table is not compared with itself."""
     function = inspect.unwrap(found.callback)
     source = inspect.getsource(function)
-    return "settings" in source.partition('"""')[2] and "run_in_directory" not in source
+    return "settings" in source.partition("-> int:")[2] and "run_in_directory" not in source
 
 
 def test_a_command_that_calls_no_endpoint_refuses_the_flags_for_one(refusal):

@@ -67,8 +67,8 @@ def pairs(node: Node) -> list[KeyValue]:
 )
 def test_a_short_command_loads_neither_trio_nor_other_commands(node, line):
     program = (
-        "import sys; from clientctl.cli.fast_start import connection; from clientctl.main import run\n"
-        f"connection.FAST_START_CALL_S = {BOUND_S}\n"
+        "import sys; from clientctl.main import _import_lazily, run; _import_lazily()\n"
+        f"from clientctl.cli.fast_start import connection; connection.FAST_START_CALL_S = {BOUND_S}\n"
         "print(run(sys.argv[1:]), *sys.modules, file=sys.stderr)"
     )
     arguments = [sys.executable, "-c", program, f"--endpoints={node}", *PATIENT, *line.split()]

@@ -1,0 +1,98 @@
+"""The commands of `clientctl`. Its help lists them from here, without loading any.
+
+A summary is the first sentence of that command's own help, and its function's docstring is the rest.
+"""
+
+from typing import Final, NamedTuple
+
+
+class Entry(NamedTuple):
+    module: str
+    """The module of `clientctl.cli` that adds the command."""
+    summary: str
+
+
+SUBJECTS: Final = {
+    "Keys": {
+        "get": Entry("keys.kv", "Show KEY, or a range of keys."),
+        "put": Entry("keys.kv", "Set KEY to VALUE, or to the bytes on standard input."),
+        "del": Entry("keys.kv", "Delete KEY, or a range of keys, and show how many were deleted."),
+        "txn": Entry("keys.txn", "Run operations atomically, depending on conditions."),
+        "watch": Entry("keys.watch", "Show changes to KEY, or to a range of keys."),
+        "history": Entry("keys.history", "Show the changes to KEY, or to a range of keys, newest first."),
+        "undelete": Entry("keys.undelete", "Restore a deleted KEY, or the deleted keys of a range."),
+        "export": Entry("bulk.export", "Write the keys that start with PREFIX as JSON Lines, for `import`."),
+        "import": Entry("bulk.importing", "Write the keys in FILE to the cluster; - is standard input."),
+    },
+    "Leases and locks": {
+        "lease": Entry("keys.lease", "Manage leases, which delete their keys when they end."),
+        "lock": Entry("keys.lock", "Hold the lock NAME until interrupted, or while a command runs."),
+        "elect": Entry("keys.lock", "Campaign in the election NAME, or show its leader."),
+    },
+    "Diagnosis": {
+        "doctor": Entry("admin.doctor", "Check the cluster, and print each problem with its remedy."),
+        "endpoint": Entry("admin.endpoint", "Inspect servers."),
+        "top": Entry(
+            "admin.usage",
+            "Show the clients and key prefixes with the most calls, bytes, watches, "
+            "connections and refusals.",
+        ),
+        "du": Entry(
+            "admin.usage",
+            "Show keys, live bytes and history bytes by key prefix (the column FOLDER), largest first.",
+        ),
+        "check": Entry("admin.check", "Check a cluster's performance and memory use."),
+    },
+    "Maintenance": {
+        "member": Entry("admin.member", "Show, add, remove or replace members of the cluster."),
+        "move-leader": Entry("admin.move_leader", "Transfer leadership to another member."),
+        "alarm": Entry("admin.alarm", "List or clear alarms, such as NOSPACE."),
+        "compaction": Entry("keys.watch", "Compact the history before REVISION."),
+        "defrag": Entry(
+            "admin.defrag", "Release the disk space that deleted data left in the servers' databases."
+        ),
+        "downgrade": Entry("admin.downgrade", "Prepare an etcd cluster for an older release."),
+    },
+    "Backup": {
+        "backup": Entry(
+            "admin.backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore."
+        ),
+        "snapshot": Entry("admin.snapshot", "Save, inspect and restore snapshots of the database."),
+        "make-mirror": Entry(
+            "keys.mirror",
+            "Copy all keys to the cluster DESTINATION, and then replicate every change, until interrupted.",
+        ),
+    },
+    "Machines": {
+        "setup": Entry(
+            "admin.setup", "Describe a cluster to install, and write its certificates and configuration."
+        ),
+        "deliver": Entry(
+            "admin.deliver", "Install, change or upgrade the cluster of DIR/cluster.toml, over SSH."
+        ),
+        "restore": Entry(
+            "admin.restore",
+            "Roll the cluster of DIR/cluster.toml back to its backup, or to the snapshot in FILE.",
+        ),
+        "teardown": Entry(
+            "admin.teardown", "Stop the cluster of DIR/cluster.toml, and uninstall it from its machines."
+        ),
+    },
+    "Security": {
+        "certs": Entry("auth.certs", "Issue, renew and revoke the certificates of a cluster."),
+        "auth": Entry("auth.enable", "Enable or disable authentication."),
+        "user": Entry("auth.user", "Show, add, change or delete users."),
+        "role": Entry("auth.role", "Show, add, change or delete roles."),
+    },
+    "This program": {
+        "help": Entry("help", "Show help for a command, or for the program."),
+        "version": Entry("admin.endpoint", "Show the versions of clientctl and of its etcd API."),
+        "completion": Entry("completion", "Print a completion script for SHELL."),
+        "etcdctl": Entry("help", "Run a command with etcdctl's exit statuses and messages."),
+    },
+}
+"""In the order of the help."""
+COMMANDS: Final = {name: entry for entries in SUBJECTS.values() for name, entry in entries.items()} | {
+    "migrate": Entry("help", "Explain how to migrate data from etcd's v2 API.")
+}
+"""The help omits the last, which only etcdctl's scripts call."""
