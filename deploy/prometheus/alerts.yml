@@ -2,6 +2,15 @@
 groups:
   - name: raftd
     rules:
+      # The series of a target whose namesake has begun only after they ended, as when its label `cluster` has changed.
+      - record: target:superseded
+        expr: |
+          max_over_time((timestamp(up{job=~"raftd|proxyd"}) or timestamp(raftd_backup_complete_timestamp_seconds))[7d:15m])
+          < on (job, instance) group_left max by (job, instance) (
+            min_over_time((timestamp(up{job=~"raftd|proxyd"}) or timestamp(raftd_backup_complete_timestamp_seconds))[7d:15m])
+            or timestamp(up{job=~"raftd|proxyd"}) or timestamp(raftd_backup_complete_timestamp_seconds)
+          )
+          unless (up{job=~"raftd|proxyd"} or raftd_backup_complete_timestamp_seconds)
       - alert: RaftdDown
         expr: up{job="raftd"} == 0
         for: 1m
@@ -9,6 +18,21 @@ groups:
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#main-process-exited
           summary: "{{ $labels.instance }} cannot be scraped: the node or its machine is down."
+      # An agent dies with its machine, so its series just end. A node that the running ones no longer list has been removed.
+      - alert: RaftdSilent
+        expr: |
+          max by (cluster, job, instance) (max_over_time(up{job="raftd"}[7d])) == 1
+          unless on (cluster, job, instance) (up{job="raftd"} or target:superseded)
+          unless on (cluster, instance) (
+            label_replace(max by (cluster, peer) (last_over_time(raftd_peer_up[7d])), "instance", "$1", "peer", "(.*)")
+            and on (cluster) etcd_server_has_leader{job="raftd"} == 1
+            unless on (cluster, peer) raftd_peer_up
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#a-machine-is-silent
+          summary: "{{ $labels.instance }} reports nothing any more: its machine or its agent is down."
       - alert: RaftdNoLeader
         expr: max by (cluster) (etcd_server_has_leader{job="raftd"}) == 0
         for: 30s
@@ -137,7 +161,19 @@ groups:
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
           summary: "NGINX on {{ $labels.instance }} is down: no client gets in there."
-      # An agent dies with its machine, and then reports no target as down.
+      # Pods are left out, because each rollout gives them new names. Behind NGINX, an instance is MACHINE/UNIT.
+      - alert: ProxydSilent
+        expr: |
+          max by (cluster, machine) (label_replace(
+            max_over_time(up{job="proxyd", namespace=""}[1d]) == 1 unless on (cluster, job, instance) target:superseded,
+            "machine", "$1", "instance", "([^/]*).*"
+          ))
+          unless on (cluster, machine) label_replace(up{job="proxyd"}, "machine", "$1", "instance", "([^/]*).*")
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#a-machine-is-silent
+          summary: "The proxy on {{ $labels.machine }} reports nothing any more: its machine or its agent is down."
       - alert: ProxydAbsent
         expr: |
           count by (cluster) (up{job="raftd"})
@@ -166,14 +202,20 @@ groups:
   - name: backup
     rules:
       - alert: RaftdBackupOld
-        expr: time() - max without (instance) (max_over_time(raftd_backup_complete_timestamp_seconds[7d])) > 60
+        expr: |
+          time() - max without (instance) (
+            max_over_time(raftd_backup_complete_timestamp_seconds[7d]) unless on (cluster, job, instance) target:superseded
+          ) > 60
         for: 5m
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#the-backup-is-old-or-unverified
           summary: "The backup is {{ $value | humanizeDuration }} behind."
       - alert: RaftdBackupUnverified
-        expr: time() - max without (instance) (max_over_time(raftd_backup_verified_timestamp_seconds[7d])) > 3 * 3600
+        expr: |
+          time() - max without (instance) (
+            max_over_time(raftd_backup_verified_timestamp_seconds[7d]) unless on (cluster, job, instance) target:superseded
+          ) > 3 * 3600
         for: 30m
         labels: {severity: warning}
         annotations:

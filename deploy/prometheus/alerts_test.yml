@@ -1,7 +1,7 @@
 # promtool test rules alerts_test.yml
 rule_files:
   - alerts.yml
-evaluation_interval: 15s
+evaluation_interval: 30s
 tests:
   - interval: 15s
     input_series:
@@ -214,3 +214,48 @@ tests:
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
               summary: "No proxy reports any more: their machines may be down, and then no client gets in."
+  # Series that just end. The clusters have the same names for their machines.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="raftd", cluster="one lost", instance="n1"}', values: 1x60}
+      - {series: 'etcd_server_has_leader{job="raftd", cluster="one lost", instance="n1"}', values: 1x60}
+      - {series: 'up{job="raftd", cluster="one lost", instance="n3"}', values: 1x10}
+      - {series: 'raftd_peer_up{job="raftd", cluster="one lost", instance="n1", peer="n3"}', values: 1x10 0x49}
+      - {series: 'up{job="proxyd", cluster="one lost", instance="p1/proxyd@0"}', values: 1x60}
+      - {series: 'up{job="proxyd", cluster="one lost", instance="p1/proxyd@1"}', values: 1x10}
+      - {series: 'up{job="proxyd", cluster="one lost", instance="p2/proxyd@0"}', values: 1x10}
+      - {series: 'up{job="raftd", cluster="all lost", instance="n1"}', values: 1x10}
+      - {series: 'up{job="raftd", cluster="all lost", instance="n3"}', values: 1x10}
+      - {series: 'raftd_peer_up{job="raftd", cluster="all lost", instance="n1", peer="n3"}', values: 1x10}
+      - {series: 'raftd_backup_complete_timestamp_seconds{job="raftd-backup", cluster="all lost", instance="p1"}', values: 0+60x10}
+      - {series: 'up{job="raftd", cluster="shrunk", instance="n1"}', values: 1x60}
+      - {series: 'etcd_server_has_leader{job="raftd", cluster="shrunk", instance="n1"}', values: 1x60}
+      - {series: 'raftd_peer_up{job="raftd", cluster="shrunk", instance="n2", peer="n3"}', values: 1x10}
+      - {series: 'up{job="raftd", cluster="shrunk", instance="n3"}', values: 1x10}
+      - {series: 'raftd_peer_up{job="raftd", cluster="shrunk", instance="n1", peer="n3"}', values: 1x10}
+      - {series: 'raftd_backup_complete_timestamp_seconds{job="raftd-backup", cluster="shrunk", instance="p1"}', values: 0+60x60}
+      - {series: 'up{job="proxyd", cluster="shrunk", namespace="default", instance="pod-a"}', values: 1x10}
+      - {series: 'up{job="proxyd", cluster="shrunk", namespace="default", instance="pod-b"}', values: _x9 1x50}
+    promql_expr_test:
+      - {eval_time: 14m, expr: 'ALERTS{severity="critical", alertstate="firing"}', exp_samples: []}
+      - eval_time: 40m
+        expr: count by (alertname, cluster, instance, machine) (ALERTS{alertname!="RaftdPeerDown", alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="RaftdSilent", cluster="one lost", instance="n3"}', value: 1}
+          - {labels: '{alertname="ProxydSilent", cluster="one lost", machine="p2"}', value: 1}
+          - {labels: '{alertname="RaftdSilent", cluster="all lost", instance="n1"}', value: 1}
+          - {labels: '{alertname="RaftdSilent", cluster="all lost", instance="n3"}', value: 1}
+          - {labels: '{alertname="RaftdBackupOld", cluster="all lost"}', value: 1}
+  # The label `cluster` changes.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="raftd", cluster="before", instance="n1"}', values: 1x30}
+      - {series: 'up{job="raftd", cluster="after", instance="n1"}', values: _x31 1x300}
+      - {series: 'up{job="proxyd", cluster="before", instance="p1"}', values: 1x30}
+      - {series: 'up{job="proxyd", cluster="after", instance="p1"}', values: _x31 1x300}
+      - {series: 'raftd_backup_complete_timestamp_seconds{job="raftd-backup", cluster="before", instance="p1"}', values: 0+60x30}
+      - {series: 'raftd_backup_complete_timestamp_seconds{job="raftd-backup", cluster="after", instance="p1"}', values: _x31 1860+60x300}
+      - {series: 'raftd_backup_verified_timestamp_seconds{job="raftd-backup", cluster="before", instance="p1"}', values: 0+60x30}
+      - {series: 'raftd_backup_verified_timestamp_seconds{job="raftd-backup", cluster="after", instance="p1"}', values: _x31 1860+60x300}
+    promql_expr_test:
+      - {eval_time: 300m, expr: 'count_over_time(ALERTS{alertstate="firing"}[5h])', exp_samples: []}
