@@ -15,6 +15,7 @@ from bench import config
 from bench.live.observation import CUE
 from bench.signals import at_signal
 from bench.trials.faults import spoken
+from clientctl.cli.admin.plans import is_interactive
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.machines.describe.description import DescriptionFile
@@ -122,7 +123,10 @@ class _Run:
                 f"This will {verbs} the leader of {cluster}, {times} time{'s' * (times != 1)}. Every "
                 "client's writes will stall for a moment. Continue?"
             )
-            click.confirm(question, abort=True, err=True)
+            if not is_interactive():
+                raise Refused("nothing was done; confirm the faults in a terminal, or with --yes")
+            if not click.confirm(question, err=True):
+                raise Refused("nothing was done")
 
     def _until_spare_member(self, timeout_s: float = config.FAILOVER_STEADY_S) -> None:
         try:

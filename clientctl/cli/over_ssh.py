@@ -41,7 +41,7 @@ def operator_values(directory: str, *, only_nodes: bool) -> dict[str, Any]:
 def dialling(settings: Settings) -> Dial:
     """Log in to the servers, until the command ends. Raises UsageError."""
     with _folders(settings.directory) as folders:
-        return _logins(folders).dialling(settings.tls)
+        return _logins(folders).dialling(settings.tls, renews_logins=True)
 
 
 def backup_of(directory: str) -> tuple[str, str]:

@@ -3,6 +3,8 @@ ones."""
 
 from types import SimpleNamespace
 
+import pytest
+
 from bench.live import over_ssh
 from clientctl.tools.members.steps import Blocked
 
@@ -20,3 +22,11 @@ def test_the_report_is_kept_if_the_cluster_does_not_recover(tmp_path, monkeypatc
     order = over_ssh.Order(tmp_path, ["failover"], None, ["kill"], 1, True)
     assert over_ssh._Run(order, folders, logins).run() == {"lost": 1}
     assert "n1 is down; run `clientctl doctor`" in capsys.readouterr().err
+
+
+def test_without_a_terminal_the_faults_need_a_flag(tmp_path, monkeypatch):
+    monkeypatch.setattr(over_ssh._Run, "_until_spare_member", lambda *_: None)
+    folders = SimpleNamespace(description=SimpleNamespace(of=lambda _: [], cluster="c"))
+    order = over_ssh.Order(tmp_path, ["failover"], None, ["kill"], 1, False)
+    with pytest.raises(over_ssh.Refused, match="or with --yes"):
+        over_ssh._Run(order, folders, None)._confirm()

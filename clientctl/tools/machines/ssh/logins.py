@@ -1,9 +1,13 @@
 """The SSH connections of one run, and gRPC connections to the cluster through them."""
 
+import math
 import os
+import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -19,6 +23,10 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import CLIENT_OPTIONS
 
 PARALLEL_MACHINES: Final = 32
+PARALLEL_LOGINS: Final = 8
+"""By default, the sshd of a jump host drops connections at random while ten have not authenticated yet."""
+LOGIN_PAUSE_S: Final = 15.0
+"""Between two attempts to renew a login, because a server may ban an address that fails often."""
 
 
 class Logins:
@@ -32,9 +40,14 @@ class Logins:
         self._recognized: dict[str, str] = {}
         """The host keys of the machines that ssh knows by those only, by destination."""
         self._servers: list[Machine] = []
+        self._starting = threading.Semaphore(PARALLEL_LOGINS)
+        self._is_closed = False
+        self._renewing = threading.Lock()
+        self._renewals: dict[str, tuple[float, str]] = {}
+        """When a lost login was last renewed, and why that has failed, by destination."""
 
     def open(self, machines: Iterable[Machine]) -> None:
-        """Log in to all machines at once. Those for which ssh must ask the person follow one at a time."""
+        """Log in to the machines in parallel. Those for which ssh must ask follow one at a time."""
         with_ssh = [machine for machine in machines if machine.ssh]
         self._servers += [machine for machine in with_ssh if machine.role is not Role.CLIENT]
         tried = self._connections.keys() | self._failures.keys()
@@ -70,13 +83,14 @@ class Logins:
                 self.close()  # or the pool would wait for the machines
                 raise
 
-    def dialling(self, tls: Tls) -> Dial:
+    def dialling(self, tls: Tls, *, renews_logins: bool = False) -> Dial:
         """Return a dial function that reaches the cluster's ports from its own machines, or directly if no
-        server has SSH. Raises ValueError for invalid files."""
-        credentials = Credentials(tls).present
+        server has SSH. `renews_logins` suits a caller that keeps no state on the machines. Raises
+        ValueError for invalid files."""
+        credentials, tunnel = Credentials(tls).present, partial(self._tunnel, renews_logins)
 
         def dial(address: str) -> AbstractAsyncContextManager[Link]:
-            options = CLIENT_OPTIONS._replace(tunnel=self._tunnel if self._gateways() else None)
+            options = CLIENT_OPTIONS._replace(tunnel=tunnel if self._gateways() else None)
             return connect(address, credentials=credentials, options=options, isolated=True)
 
         return dial
@@ -91,6 +105,7 @@ class Logins:
         return self._failures[self._servers[0].ssh] if self._servers and not self._gateways() else ""
 
     def close(self) -> None:
+        self._is_closed = True
         for connection in list(self._connections.values()):
             connection.close()
 
@@ -107,23 +122,45 @@ class Logins:
     def _log_in(self, destination: str, *, may_prompt: bool = False) -> None:
         self._failures.pop(destination, None)
         try:
+            self._connect(destination, may_prompt=may_prompt)
+        except Refused as refused:
+            self._failures[destination] = str(refused)
+
+    def _connect(self, destination: str, *, may_prompt: bool = False) -> None:
+        """Raises Refused."""
+        with self._starting:
+            if self._is_closed:
+                raise Refused("the command has ended")
             connection = self._connections[destination] = Connection(
                 self.ssh, destination, may_prompt=may_prompt, host_keys=self._recognized.get(destination, "")
             )
             connection.log_in(self._progress)
-        except Refused as refused:
-            self._failures[destination] = str(refused)
-            return
         for line in list(connection.printed):
             if line.startswith("Warning: Permanently added"):
                 self._progress(line.strip())
 
+    def _renew(self, destination: str) -> None:
+        """Log in again if the connection has ended. Each new reason why that fails is reported."""
+        with self._renewing:
+            tried_at, told = self._renewals.get(destination, (-math.inf, ""))
+            if not self._connections[destination].failure or time.monotonic() < tried_at + LOGIN_PAUSE_S:
+                return
+            failure = ""
+            try:
+                self._connect(destination, may_prompt=_needs_prompt(told) and _has_terminal())
+            except Refused as refused:
+                if (failure := str(refused)) != told and not self._is_closed:
+                    self._progress(f"Warning: logging in to {destination} again has failed: {failure}")
+            self._renewals[destination] = time.monotonic(), failure
+
     def _gateways(self) -> list[Machine]:
         return [server for server in self._servers if server.ssh not in self._failures]
 
-    async def _tunnel(self, host: str, port: int) -> trio.SocketStream:
+    async def _tunnel(self, renews_logins: bool, host: str, port: int) -> trio.SocketStream:
         """Connect from the server itself if possible, so that no firewall is in the way."""
         gateway = min(self._gateways(), key=lambda server: canonical(server.hosts[0]) != canonical(host))
+        if renews_logins and self.to(gateway).failure:
+            await trio.to_thread.run_sync(self._renew, gateway.ssh, abandon_on_cancel=True)
         try:
             made = await trio.to_thread.run_sync(self.to(gateway).tunnel, host, port, abandon_on_cancel=True)
         except Refused as refused:

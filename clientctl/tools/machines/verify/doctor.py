@@ -29,7 +29,7 @@ from clientctl.tools.machines.system_python import inspection, renewer
 from clientctl.tools.machines.system_python.claim import EDITION_FILE, LAST_SEEN_PATH
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
-from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.members.survey import Problem, Survey
 from clientctl.tools.remedies import DELIVER, SETUP, Command
 from raftd.shared.tls.identity import Role
@@ -174,8 +174,8 @@ def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
             continue
         if found["last_words"]:
             yield Problem(name, f"{unit} has failed: {found['last_words']}", "correct that, and start it")
-        elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT)):
-            # NGINX hides that from the survey.
+        elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT, BACKUP_UNIT)):
+            # NGINX hides a proxy from the survey, and a backup takes minutes to look old.
             yield Problem(name, f"{unit} is not running", _DELIVER)
         if found["state"] and not found["is_enabled"]:
             yield Problem(name, f"{unit} is not enabled, so a reboot ends it", _DELIVER)

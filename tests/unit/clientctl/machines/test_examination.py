@@ -102,3 +102,9 @@ def test_only_the_packages_own_site_is_reported(tmp_path, monkeypatch, site, ser
         monkeypatch.setattr(inspection, "DEFAULT_SITE_PORT", port.getsockname()[1])
         monkeypatch.setattr(inspection, "run", lambda *_: shipped)
         assert inspection.default_site(systemd) == state
+
+
+@pytest.mark.parametrize("unit", ["raftd-backup", "raftd-nginx", "proxyd@5401"])
+def test_a_stopped_service_that_no_survey_shows_is_reported(unit):
+    (problem,) = _of_units("p1", {unit: {"state": "inactive", "is_enabled": True, "last_words": ""}})
+    assert problem.problem == f"{unit} is not running"

@@ -6,11 +6,14 @@ import shlex
 import shutil
 import socket
 import subprocess
+import threading
 from contextlib import closing
 from importlib import resources
+from unittest.mock import Mock
 
 import pytest
 
+from clientctl.tools.machines.ssh import logins
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
 from clientctl.tools.machines.system_python import claim, inspection, removal, session
@@ -136,3 +139,32 @@ def test_what_is_sent_to_the_systems_python_runs_on_3_9(directories, tmp_path):
         made.call(claim.record, edition="{}")
         assert made.call(claim.read, name="n1")["edition"] == "{}"
         assert "python3" in made.call(removal.leftovers, backup="")[-1]
+
+
+def test_fewer_logins_begin_at_once_than_a_jump_host_admits(monkeypatch):
+    under_way, counts, batch = [], [], threading.Barrier(logins.PARALLEL_LOGINS, timeout=BOUND_S)
+
+    def log_in(_):
+        under_way.append(1)
+        batch.wait()
+        counts.append(len(under_way))
+        under_way.pop()
+
+    monkeypatch.setattr(logins, "Connection", lambda *_, **__: Mock(log_in=log_in, printed=[]))
+    with logins.logins("", print) as made:
+        made.open(Mock(ssh=str(number)) for number in range(4 * logins.PARALLEL_LOGINS))
+    assert max(counts) < 10
+
+
+@pytest.mark.parametrize("renews", [True, False])
+async def test_a_lost_login_is_renewed_only_for_a_caller_without_state_there(directories, renews):
+    machine = Mock(ssh="machine", host_keys="", hosts=["127.0.0.1"])
+    with logins.logins("", print) as made, socket.create_server(("127.0.0.1", 0)) as server:
+        made.open([machine])
+        with pytest.raises(Refused, match="connection was lost"):
+            made.to(machine).call(session.run_program, argv=["sh", "-c", "kill -9 $PPID"], text="")
+        if renews:
+            await (await made._tunnel(renews, *server.getsockname())).aclose()
+        else:
+            with pytest.raises(OSError, match="connection was lost"):
+                await made._tunnel(renews, *server.getsockname())
