@@ -31,6 +31,7 @@ from raftd.shared.transport.options import RECEIVE_BYTES
 
 log = get_logger()
 
+_STANDING_ASIDE: Final = "standing aside: clients are refused while the other members are healthy"
 WATCH_HANDOVER_S: Final = SHUTDOWN_STEP_S / 4
 DRAIN_S: Final = 2 * SHUTDOWN_STEP_S
 """How long a node that closes its ports waits for watchers to be told where to resume, and then for unary
@@ -61,8 +62,9 @@ class ClientPorts:
                         await node.wait_change()
                     if not is_aside:
                         self._has_stood_aside = True
-                        log.warning("standing aside: clients are refused while the other members are healthy")
-                        await trio.sleep(config.SHUTDOWN_SETTLE_S)
+                        if not node.is_expected_elsewhere:
+                            log.warning(_STANDING_ASIDE)
+                            await trio.sleep(config.SHUTDOWN_SETTLE_S)
                         await self.hand_over_watches()
                         # Unlike a write, a read is better repeated elsewhere than drained.
                         node.reads.refuse_waiting(self._why_aside())
@@ -115,7 +117,7 @@ class ClientPorts:
         return STOPPING.status() if node.is_leaving or not self._has_stood_aside else self._why_aside()
 
     def _why_aside(self) -> Status:
-        return stands_aside(self._core.node.health.ailment or "was sick")
+        return stands_aside(self._core.node.why_aside)
 
     def _refuse(self, request: object, call: Call) -> None:
         raise self._why_aside().with_outcome(Outcome.NOT_DONE)

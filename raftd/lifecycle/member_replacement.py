@@ -14,14 +14,14 @@ import trio
 
 from raftd.lifecycle.repair import cluster_of
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Dial, address_of
+from raftd.peers.bootstrap import Dial, Introductions, address_of
 from raftd.peers.joining import ask_members, check_removal
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
-from raftd.store import Removed
+from raftd.store import Member, Removed
 from raftd.store.files.directory import FORMER_MEMBER_FILE, mark_directory
-from raftd.store.salvage import member_id_of, schedule_wipe
+from raftd.store.salvage import member_id_of, schedule_wipe, set_aside
 
 log = get_logger()
 
@@ -64,6 +64,10 @@ async def replaced(
         cluster_token=configuration.initial_cluster_token,
         cluster_id=own.cluster_id if own else 0,
     )
+    if own is None and member_id:
+        me = Member(member_id, configuration.name, configuration.peer_urls, configuration.client_urls)
+        asking = Introductions(configuration.initial_cluster_token, me, configuration.members, dial)
+        request.cluster_id = await asking.own_cluster()
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     try:
         while (reply := await ask_members(request, others, dial, EVENT)).id == member_id:
@@ -72,9 +76,21 @@ async def replaced(
             log.warning(EVENT, reason=advice)
             await trio.sleep(REQUEST_TIMEOUT_S)
         log.warning("this member restarts without its old data", member=f"{reply.id:x}")
+        if not request.cluster_id:  # so the leader could not tell whether a recovery has left this node out
+            await trio.to_thread.run_sync(_keep_data, directory, f"kept-{reply.id:x}")
     except Removed as removed:
         if not may_rejoin(configuration):
             raise
         check_removal(removed, own)
         log.warning(REJOINING)
     return await started_over(configuration, directory)
+
+
+def _keep_data(directory: Path, name: str) -> None:
+    mark_directory(directory, FORMER_MEMBER_FILE)  # first, or after a crash the node could found a cluster
+    if set_aside(directory, name):
+        log.warning(
+            "the old data may have writes that the cluster lacks, so they are kept in the data directory",
+            subdirectory=name,
+            advice="delete it once nothing is missing",
+        )

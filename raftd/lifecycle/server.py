@@ -15,6 +15,7 @@ from raftd.lifecycle.assembly.duties import build_duties
 from raftd.lifecycle.assembly.services import build_services
 from raftd.lifecycle.client_ports import ClientPorts
 from raftd.lifecycle.first_start import warn_if_members_unlisted
+from raftd.lifecycle.former_cluster import FormerCluster
 from raftd.lifecycle.open_port import require_users, urls_that_need_users
 from raftd.lifecycle.root_password import enable_authentication
 from raftd.monitoring.liveness import why_not_alive
@@ -55,6 +56,7 @@ class Server:
         self.duties = build_duties(self.core, security.dial)
         self.services = build_services(self.core, self.duties, security)
         self._ports = ClientPorts(self.core, self.services, security)
+        self._former_cluster = FormerCluster(self.core)
         self.node, self.membership, self.admission = self.core.node, self.core.membership, self.core.admission
         security.clients.has_users = lambda: self.node.policy.enabled
 
@@ -64,7 +66,9 @@ class Server:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self.core.store, self.node)
-            tasks = [part.run for part in (*self.duties, self.core.links, self.admission)]
+            tasks = [
+                part.run for part in (*self.duties, self.core.links, self.admission, self._former_cluster)
+            ]
             start_supervised(nursery, *tasks, *self.services.tasks, is_fatal=is_fatal_store_error)
             self._peer_service.parts = self.services.for_peers
             report_status = partial(self._report_status, daemon)
@@ -103,6 +107,7 @@ class Server:
         await self._serve_clients(serving, daemon, monitoring)
 
     async def _serve_clients(self, serving: trio.Nursery, daemon: Daemon, monitoring: Monitoring) -> None:
+        await self._former_cluster.listen()
         await serving.start(self._ports.run, monitoring)
         daemon.ready()
         start_supervised(serving, self._announce_readiness)

@@ -93,7 +93,8 @@ class NodeMonitoring:
 
     async def _not_standing_aside(self) -> str:
         node = self._node
-        return f"the member {node.health.ailment}" if node and node.is_standing_aside else ""
+        is_aside = node and (node.is_standing_aside or node.refuses_clients)
+        return f"the member {node.why_aside}" if node and is_aside else ""
 
     async def _not_stopping(self) -> str:
         return "the node is about to stop" if self._node and self._node.is_leaving else ""

@@ -91,6 +91,8 @@ class Node:
     is_leaving = False
     is_removed = False
     """True if this node was removed from the cluster."""
+    is_expected_elsewhere = False
+    """Set by `raftd.lifecycle.former_cluster`."""
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
     _wants_to_stand_aside = False
@@ -326,7 +328,14 @@ class Node:
     @property
     def refuses_clients(self) -> bool:
         """True while it stands aside, and cannot even pass its clients' calls on to the leader."""
-        return self._wants_to_refuse and not self.is_leader
+        return self.is_expected_elsewhere or (self._wants_to_refuse and not self.is_leader)
+
+    @property
+    def why_aside(self) -> str:
+        """The reason for standing aside, as words that follow "this member"."""
+        if self.is_expected_elsewhere:
+            return "has founded its own cluster at the address of another cluster's member"
+        return self.health.ailment or "was sick"
 
     @property
     def is_writer_hung(self) -> bool:

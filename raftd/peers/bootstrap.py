@@ -327,6 +327,13 @@ class Introductions:
                 nursery.start_soon(ask, member)
         return empty
 
+    async def own_cluster(self) -> int:
+        """Return the id of the cluster that has this node's member; 0 if no other member confirms one."""
+        with suppress(FormationRefused):
+            replies = await self._ask_all(name for name in self._initial_cluster if name != self._me.name)
+            return max((reply.cluster_id for reply in replies.values()), default=0)
+        return 0
+
     def _request(self) -> peer_pb2.IdentifyRequest:
         return peer_pb2.IdentifyRequest(
             cluster_token=self._token,

@@ -210,6 +210,8 @@ class PeerLinks:
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.on_vitals: Callable[[int, peer_pb2.Vitals], None] = lambda sender, vitals: None
+        self.on_other_cluster: Callable[[int], None] = lambda cluster_id: None
+        """Called when a member of another cluster dials this node."""
         self._process = token_hex(8)
         self.arrivals = 0
         """The number of times that a peer has connected."""
@@ -539,6 +541,7 @@ class PeerLinks:
                 raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
             raise self._refuse(removed_text(fields["sender"]), Reason.MEMBER_REMOVED)
         if fields["cluster"] != self._identity.cluster_id:
+            self.on_other_cluster(fields["cluster"])
             raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
         if fields["receiver"] != self._identity.node_id:
             raise self._refuse(

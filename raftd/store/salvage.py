@@ -1,5 +1,5 @@
-"""Reads what a closed, possibly damaged data directory still says about its member, and schedules the
-directory to be wiped."""
+"""Reads what a closed, possibly damaged data directory still says about its member, and sets its
+data aside or schedules them to be wiped."""
 
 from contextlib import closing, suppress
 from pathlib import Path
@@ -9,7 +9,14 @@ import lmdb
 
 from raftd.shared.presence import is_present
 from raftd.store.errors import StoreRefused
-from raftd.store.files.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
+from raftd.store.files.directory import (
+    DATA_FILE,
+    FIRST_START_FILE,
+    JOURNAL_FILE,
+    LOG_FILE,
+    refused_on_error,
+    sync_directory,
+)
 from raftd.store.files.environment import META, Environment
 from raftd.store.limits import MAP_SIZE_BYTES
 from raftd.store.meta.membership import ClusterIdentity
@@ -55,6 +62,19 @@ def _record(directory: Path, file: str, table: str, key: bytes) -> bytes | None:
             handle = environment.lmdb.open_db(table.encode(), txn=transaction, create=False)
             return transaction.get(key, db=handle)
     return None
+
+
+def set_aside(directory: Path, name: str) -> bool:
+    """Move the databases into a new subdirectory. Return False if there are none. Raises StoreRefused."""
+    with refused_on_error(directory):
+        files = [file for file in (DATA_FILE, LOG_FILE, JOURNAL_FILE) if is_present(directory / file)]
+        if files:
+            (directory / name).mkdir(mode=0o700, exist_ok=True)
+            for file in files:
+                (directory / file).rename(directory / name / file)
+            sync_directory(directory / name)
+            sync_directory(directory)
+    return bool(files)
 
 
 def schedule_wipe(directory: Path) -> None:
