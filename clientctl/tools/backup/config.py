@@ -37,7 +37,7 @@ LEASE_SEARCH_SEGMENTS: Final = 4
 UNKNOWN_TTL_S: Final = DAY_S
 """The least TTL of a restored lease whose own is not in the backup, unless that shows its end."""
 ENDED_TTL_MIN_S: Final = 60
-"""The least TTL of a restored lease that gets the time that it lived."""
+"""The least TTL of a restored lease that gets the time that it lived, or that only holds locks."""
 
 AUDIT_INTERVALS: Final = 6
 AUDIT_S_MAX: Final = 30.0
@@ -79,6 +79,8 @@ REPLAY_COPIES: Final = 3
 BLOCK_BYTES: Final = 4096
 LISTED_PER_AUDIT: Final = 10_000
 """The number of objects that adds one audit interval to the pause between checks of the size limit."""
+LIMIT_STEP_DIVISOR: Final = 16
+"""The size limit is also applied whenever this part of it has been uploaded."""
 RESTORE_ATTEMPTS: Final = 3
 """A restore starts over if the uploader has deleted objects meanwhile."""
 
@@ -88,6 +90,8 @@ MAINTENANCE_PAUSE_MAX_S: Final = 600.0
 """The longest pause before a failed snapshot or verification is repeated."""
 
 S3_ATTEMPTS: Final = 4
+S3_RETRY_S: Final = 60.0
+"""A command that reads a backup tries each object or listing again for this long after a transient error."""
 S3_CONNECT_TIMEOUT_S: Final = 5
 S3_READ_TIMEOUT_S: Final = 30
 S3_LIST_TIMEOUT_S: Final = 300
@@ -96,9 +100,6 @@ S3_PAGE_OBJECTS: Final = 1000
 S3_PARALLEL_READS: Final = 32
 READ_AHEAD_BYTES_MAX: Final = 16 << 20
 """The most compressed bytes that are fetched before their turn."""
-
-BUMP_MARGIN: Final = 1_000_000_000
-"""Added to the revision bump that is suggested for etcd, for writes that the backup has not seen."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,6 +35,8 @@ class Repository:
     def __init__(self, storage: Storage, progress: Progress = lambda label, done, total: None) -> None:
         self.storage = storage
         self.progress = progress
+        self.stored_bytes = 0
+        """The size of all that it has stored."""
 
     def timelines(self) -> list[Timeline]:
         """Return all timelines, oldest first."""
@@ -135,6 +137,7 @@ class Repository:
         entry = replace(entry, digest=digest, size_bytes=packed.tell())
         packed.seek(0)
         self.storage.write(entry.name, packed)
+        self.stored_bytes += entry.size_bytes
         try:
             self.check(entry)
         except Damaged as damaged:

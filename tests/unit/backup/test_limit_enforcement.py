@@ -2,6 +2,7 @@
 
 import io
 import math
+import os
 from dataclasses import replace
 from itertools import product
 from types import SimpleNamespace
@@ -9,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
+import trio.testing
 
 from clientctl.tools.backup.config import BLOCK_BYTES, Policy
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
@@ -146,3 +148,17 @@ async def test_the_reach_does_not_count_what_is_left_of_an_earlier_timeline(back
     await limit_of(backup, now_ms=12).apply(later)
     assert [it.snapshots[0].end_ms for it in backup.repository.timelines()] == [4, 11]
     assert backup.status.oldest_ms == 11
+
+
+async def test_uploads_do_not_outrun_the_limit_until_its_next_turn(backup, tmp_path, monkeypatch):
+    monkeypatch.setattr("clientctl.tools.backup.config.AUDIT_S_MAX", math.inf)
+    limit = limit_of(backup, Policy(interval_s=math.inf, max_size_bytes=41 * BLOCK_BYTES))
+    await limit.apply(OWN)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(limit.run)
+        await trio.testing.wait_all_tasks_blocked()
+        (path := tmp_path / "changes").write_bytes(os.urandom(3 * BLOCK_BYTES))
+        backup.repository.put_file(Entry(OWN, SEGMENT, 5, 5, 4, 5), path)
+        backup.status.succeeded("storing")
+        await until_reported(backup.status, lambda: len(backup.timeline().snapshots) == 3)
+        nursery.cancel_scope.cancel()

@@ -67,7 +67,7 @@ async def test_a_snapshot_replaces_changes_that_exceed_the_size_limit(
     for _ in range(10):
         cluster.compacted = cluster.put("key", value=os.urandom(10_000))
         await trio.sleep(SETTLED_S)
-    assert (len(cluster.times_of("save_snapshot")), len(model.snapshots())) == (2, 1)
+    assert (len(cluster.times_of("save_snapshot")), len(model.snapshots())) == (4, 1)
     assert model.pairs() == cluster.pairs()
 
 
@@ -181,3 +181,16 @@ async def test_a_snapshot_follows_one_of_its_revision_whatever_the_clock_says(au
     model.storage.objects[ahead.name] = model.storage.objects.pop(first.name)
     await model.record(cluster)
     assert [it.end_ms - ahead.end_ms for it in model.timeline().snapshots][:2] == [0, 1]
+
+
+@pytest.mark.parametrize("max_size_bytes", [1, None])
+async def test_unverified_snapshots_do_not_pile_up_above_the_limit(
+    autojump_clock, model, cluster, max_size_bytes
+):
+    async def fails(*_, **__):
+        cluster.put("key")
+        raise NotDone(errors.UNAVAILABLE, "the cluster is busy")
+
+    cluster.hash_kv = fails
+    await model.start(cluster, for_s=300, snapshot_interval_s=10, max_size_bytes=max_size_bytes)
+    assert (len(model.snapshots()) == 1) == bool(max_size_bytes)

@@ -1,5 +1,6 @@
 """Applies an uploader's size limit, and warns when its volume is short of space."""
 
+import math
 from collections.abc import Iterable
 from contextlib import suppress
 from operator import attrgetter
@@ -34,16 +35,28 @@ class SizeLimit:
         self._record = Record()
         self._is_outgrown = False
         self._objects = 0
+        self._due_at_bytes = math.inf
+        """The `Repository.stored_bytes` at which the limit is applied ahead of its time."""
+
+    @property
+    def is_outgrown(self) -> bool:
+        """True if what must be kept exceeded the limit when that was last applied."""
+        return self._is_outgrown
 
     def excess_in(self, entries: Iterable[Entry]) -> int:
         """Return what these objects count for if the backup has outgrown its limit, and otherwise 0."""
         return size_on_disk(entries, self._record.file_bytes_min) if self._is_outgrown else 0
 
     async def run(self) -> Never:
-        """Apply the limit regularly, and less often for a backup that takes long to list."""
+        """Apply the limit regularly, less often for a backup that takes long to list, and sooner for one that
+        grows fast."""
+        context = self._context
         while True:
             intervals = 1 + self._objects // config.LISTED_PER_AUDIT
-            await trio.sleep(intervals * self._context.policy.audit_interval_s)
+            with trio.move_on_after(intervals * context.policy.audit_interval_s):
+                await context.status.changed.wait()
+                while context.repository.stored_bytes < self._due_at_bytes:
+                    await context.status.changed.wait()
             if self._attachment.timeline:  # until then, the backup may be another cluster's
                 await self.apply(self._attachment.timeline)
 
@@ -68,12 +81,15 @@ class SizeLimit:
             return
         context, activity = self._context, "applying the size limit"
         async with self._lock:
+            stored_bytes, self._due_at_bytes = context.repository.stored_bytes, math.inf
             try:
                 plan, left = await in_thread(self._delete, own, context.clock.now_ms())
             except (StorageError, OSError) as error:
                 context.status.failed(activity, error)
                 return
             self._record, self._is_outgrown = plan.record, plan.has_outgrown_limit
+            if plan.limit_bytes:
+                self._due_at_bytes = stored_bytes + math.ceil(plan.limit_bytes / config.LIMIT_STEP_DIVISOR)
             self._objects = sum(len(timeline.entries) for timeline in left)
             # An earlier timeline keeps its end, but that does not bridge what has been deleted after it.
             reached = [timeline for timeline in left if timeline.last_ms >= plan.record.deleted_until_ms]

@@ -39,7 +39,8 @@ class Maintenance:
             try:
                 began = trio.current_time()
                 has_rested = began >= next_snapshot_at
-                if self._needs_snapshot() and (has_rested or self._would_snapshot_free_space()):
+                is_wanted = self._needs_snapshot() and (has_rested or self._would_snapshot_free_space())
+                if is_wanted and not await self._must_verify_first():
                     await self._take_snapshot()
                     took_s = trio.current_time() - began
                     next_snapshot_at = trio.current_time() + config.SNAPSHOT_REST_FACTOR * took_s
@@ -63,6 +64,15 @@ class Maintenance:
             >= max(config.SNAPSHOT_AFTER_BYTES, base.size_bytes)
             or self._would_snapshot_free_space(base.size_bytes)
         )
+
+    async def _must_verify_first(self) -> bool:
+        """True if another snapshot would only add to a backup that exceeds its limit. Nothing is deleted
+        after the last verified snapshot, so they would pile up for as long as verifications are cut short."""
+        chain = self._recorder.chain
+        if self._verified_ms or chain.has_failed or chain.base.auth != self._recorder.auth:
+            return False
+        await self._limit.apply(self._recorder.tip.timeline)
+        return self._limit.is_outgrown and not self._would_snapshot_free_space(chain.base.size_bytes)
 
     def _would_snapshot_free_space(self, changes_bytes: int = 0) -> bool:
         """True if only a new snapshot can bring the backup within its size limit, and the changes since the
