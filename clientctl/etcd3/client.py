@@ -403,11 +403,12 @@ class Etcd3Client:
             found: AlarmResponse = self._client.call_once(MAINTENANCE["Alarm"], request)
         return [Alarm(each.alarm, each.memberID) for each in found.alarms]
 
-    def snapshot(self, file_obj: BinaryIO) -> None:
-        """Write a snapshot of the database to a binary file object."""
+    def snapshot(self, file_obj: BinaryIO, *, serializable: bool = False) -> None:
+        """Write a snapshot of the database to a binary file object. A node without a quorum may lack
+        acknowledged writes, so that fails unless `serializable` is true."""
         with tempfile.TemporaryDirectory() as directory, translated():
             file = Path(directory) / "snapshot.db"
-            self._client.save_snapshot(file, consistency="serializable")
+            self._client.save_snapshot(file, consistency="serializable" if serializable else "linearizable")
             with file.open("rb") as whole:
                 shutil.copyfileobj(whole, file_obj)
 

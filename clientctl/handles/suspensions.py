@@ -1,5 +1,5 @@
 """Measures how long this machine was suspended or hibernated. Trio's clock stops meanwhile, except on
-Windows, but leases keep running out."""
+Windows, but leases keep running out. A paused virtual machine may count nothing."""
 
 import sys
 import time

@@ -15,6 +15,7 @@ from raftd.backup.snapshot_reader import (
     is_of_etcd,
     needed_bytes,
     restored_rows,
+    stored_digest,
 )
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.bolt.restore_space import GROWTH_MAX
@@ -27,6 +28,7 @@ from raftd.store.bulk_load import fill
 from raftd.store.files.directory import (
     FORMER_MEMBER_FILE,
     NO_DATA_FILE,
+    RESTORED_FROM_FILE,
     RESTORED_MEMBERS_FILE,
     refused_on_error,
     sync_directory,
@@ -47,11 +49,34 @@ _ETCD_DEFAULT_PEER_URL: Final = "http://localhost:2380"
 
 
 def restore(store: Store, path: Path, bump_revision: int | None = None) -> None:
-    """Fill the tables from the snapshot, unless this member has data already. Raises StoreRefused."""
-    if store.identity.cluster_id is not None:
-        log.warning("--restore has no effect: this member has data already", snapshot=str(path))
-    elif fill_from(store, path, bump_revision=bump_revision):
-        log.info("restored", snapshot=str(path))
+    """Fill the tables from the snapshot, unless this member's data stem from it. Raises StoreRefused, also if
+    it has other data."""
+    if store.identity.cluster_id is None:
+        if fill_from(store, path, bump_revision=bump_revision):
+            log.info("restored", snapshot=str(path))
+    elif not store.has_log or _was_restored(store, path, bump_revision):
+        log.warning("--restore has no effect: it was used at the first start", snapshot=str(path))
+    else:
+        raise StoreRefused(
+            f"data directory {store.directory} has data that do not stem from {path}: to restore that, move "
+            "the directory aside on every member; to keep the data, leave out --restore"
+        )
+
+
+def _was_restored(store: Store, path: Path, bump_revision: int | None) -> bool:
+    """The file may have been deleted since, and then only its path tells."""
+    with refused_on_error(store.directory):
+        file = store.files / RESTORED_FROM_FILE
+        known_digest, _, known_path = (file.read_bytes() if is_present(file) else b"").partition(b" ")
+    try:
+        digest = stored_digest(path)
+    except OSError:  # 0.3.0 has recorded no path
+        return known_path == bytes(path.absolute()) if known_path else bool(restored_from(store))
+    if known_digest == digest.hex().encode():
+        return True
+    with store.read() as reader:
+        present = reader.get(STATE, RESTORED_KEY)
+    return present in (bumped_digest(digest, bump) for bump in (bump_revision or 0, 0, BUMP_REVISION_AUTO))
 
 
 def import_etcd_restore(store: Store) -> None:
@@ -85,14 +110,17 @@ def record_members(store: Store, initial_cluster: str) -> None:
     """Record the members that a restore into this directory was given. The node will then found that
     cluster, even if the directory has belonged to another. Raises StoreRefused."""
     is_default = initial_cluster.partition("=")[2] == _ETCD_DEFAULT_PEER_URL
+    _write(store, RESTORED_MEMBERS_FILE, b"" if is_default else initial_cluster.encode())
+    unmark_directory(store.files, FORMER_MEMBER_FILE)
+
+
+def _write(store: Store, name: str, content: bytes) -> None:
     with refused_on_error(store.directory):
-        path = store.files / RESTORED_MEMBERS_FILE
-        with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
-            file.write(b"" if is_default else initial_cluster.encode())
+        with open(store.files / name, "wb", opener=partial(os.open, mode=0o600)) as file:
+            file.write(content)
             file.flush()
             sync_file(file.fileno())
         sync_directory(store.files)
-    unmark_directory(store.files, FORMER_MEMBER_FILE)
 
 
 def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int | None = None) -> bool:
@@ -105,6 +133,7 @@ def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revisio
 def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_revision: int | None) -> bool:
     try:
         digest = digest_of(path)
+        source = b"%b %b" % (digest.hex().encode(), bytes(path.absolute()))
         if bump_revision is None:  # a migration loses no revision, and is verified by its hash
             bump_revision = 0 if is_of_etcd(path) else BUMP_REVISION_AUTO
         digest = bumped_digest(digest, bump_revision)
@@ -123,6 +152,7 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)
         fill(store, restored_rows(path, digest, bump_revision, store.files))
+        _write(store, RESTORED_FROM_FILE, source)
     except NotRestorable as refused:
         raise StoreRefused(str(refused)) from None
     return True

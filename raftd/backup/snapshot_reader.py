@@ -52,6 +52,7 @@ from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bolt.restore_space import restore_bytes
 from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
 from raftd.shared.bulk import in_batches
+from raftd.shared.first_revision import REACHED_KEY
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.pb import kv_pb2, rpc_pb2
@@ -104,6 +105,13 @@ def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
     if is_stored and stored != digest.digest():
         raise NotRestorable(f"{path} is not a complete snapshot: its digest does not match; save it again")
     return digest.digest()
+
+
+def stored_digest(path: Path) -> bytes:
+    """Return the digest with which a snapshot ends, without checking it. Raises OSError."""
+    with path.open("rb") as file:
+        file.seek(max(0, path.stat().st_size - hashlib.sha256().digest_size))
+        return file.read()
 
 
 def content_digest(path: Path) -> bytes:
@@ -209,7 +217,8 @@ class _Restoration:
         if ancestors := ancestors_in(self._meta.get(SNAPSHOT_KEY, b""), self._saved_revision):
             yield {STATE: {ANCESTORS_KEY: ancestors_row(ancestors)}}
         if self._is_auto:
-            yield {STATE: {PROPOSAL_KEY: bumped(state.revision, BUMP_REVISION_AUTO)}}
+            reached = max(state.revision, int.from_bytes(self._meta.get(REACHED_KEY, b"")))
+            yield {STATE: {PROPOSAL_KEY: bumped(reached, BUMP_REVISION_AUTO)}}
         row = state.row_before_bump() if self._is_auto else state.row()
         yield {STATE: {STATE_KEY: row, RESTORED_KEY: digest}}
 

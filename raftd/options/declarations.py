@@ -201,7 +201,7 @@ class NodeOptions(TlsConfiguration):
     restore: Path | None = file_option(
         "restore",
         "A snapshot of raftd or etcd with which a new cluster begins; the same file for each member. "
-        "Used once, at the first start.",
+        "Used once, at the first start. A member that has other data refuses to start.",
     )
     bump_revision: int | None = option(
         "bump-revision",

@@ -21,6 +21,7 @@ from clientctl.cli.settings import Settings
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Mismatch
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
+from raftd.shared.first_revision import first_revision
 from raftd.shared.settings.hosts import checked_address
 from raftd.shared.settings.units import format_duration, format_size, parse_duration
 from raftd.shared.systems import refuse_on_windows
@@ -130,7 +131,7 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
                 stack.push(lambda kind, *_: None if kind else bar.update(_BAR_STEPS - bar.pos))
             bars[label].update(_BAR_STEPS * done // max(total, 1) - bars[label].pos)
 
-        yield Repository(open_storage(url, s3_endpoint), show)
+        yield Repository(open_storage(url, s3_endpoint, retry_s=config.S3_RETRY_S), show)
 
 
 @subcommand(GROUP, "run")
@@ -288,8 +289,9 @@ def _restore(
         for attempts_left in reversed(range(config.RESTORE_ATTEMPTS)):
             timelines = repository.timelines()
             chosen = choose_timeline(timelines, timeline, rev, to)
+            reached = max(timeline.reached for timeline in timelines)
             try:
-                restored = _write_moment(repository, chosen, rev, to, file)
+                restored = _write_moment(repository, chosen, rev, to, file, reached)
                 break
             except BackupError:
                 if not attempts_left or set(chosen.entries) <= set(repository.entries(chosen.id.folder)):
@@ -300,7 +302,7 @@ def _restore(
             f"{format_time(other.last_ms)}; if that is your cluster's, give --timeline {other.id.number}"
         )
     _warn(chosen, restored, to)
-    bump = max(timeline.reached for timeline in timelines) - restored.revision + config.BUMP_MARGIN
+    bump = first_revision(reached, now_ms() / 1000) - restored.revision
     name = shlex.quote(str(file))
     write_line(
         f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
@@ -314,7 +316,7 @@ def _restore(
 
 
 def _write_moment(
-    repository: Repository, timeline: Timeline, rev: int | None, to: int | None, file: Path
+    repository: Repository, timeline: Timeline, rev: int | None, to: int | None, file: Path, reached: int
 ) -> Restored:
     """A state that has failed its verification is restored only if it is asked for by its revision."""
     moment = find_moment(repository, timeline, rev, to)
@@ -324,7 +326,7 @@ def _write_moment(
         if rev is None:
             raise Mismatch(f"{error}, and --rev {moment.revision} takes this state nevertheless") from None
         say(str(error))
-    return restore(repository, timeline, moment, file)
+    return restore(repository, timeline, moment, file, reached)
 
 
 def warn_of_gap(timeline: Timeline, revision: int, to: int) -> None:

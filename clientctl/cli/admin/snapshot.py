@@ -23,6 +23,7 @@ lazy from clientctl.connection.administration import STALE_SNAPSHOT
 lazy from clientctl.errors import NotDone
 lazy from clientctl.files.output_file import names_standard_output
 lazy from clientctl.requests import Consistency
+lazy from clientctl.tools.machines.raftd_python.contents import checked_digest
 lazy from raftd.shared.bolt.reader import BoltFile, NotBolt
 lazy from raftd.shared.exits import describe_exit
 lazy from raftd.shared.settings.configuration import member_urls, revision_bump
@@ -40,6 +41,11 @@ _IGNORED_FLAGS = (
 
 GROUP = subgroup(root, "snapshot")
 _FILE = click.argument("file", type=OutputPath())
+_SKIP_HASH_CHECK = click.option(
+    "--skip-hash-check",
+    is_flag=True,
+    help="Accept a file without a digest, such as member/snap/db of a stopped etcd.",
+)
 
 
 def _revision_bump(value: str) -> int:
@@ -103,11 +109,7 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
         help="The members of the new cluster, whatever raftd's flags say later. Default: as those say.",
     ),
     *(click.option(flag, hidden=True, expose_value=False) for flag in _IGNORED_FLAGS),
-    click.option(
-        "--skip-hash-check",
-        is_flag=True,
-        help="Accept a file without a digest, such as member/snap/db of a stopped etcd.",
-    ),
+    _SKIP_HASH_CHECK,
     click.option(
         "--bump-revision",
         type=_revision_bump,
@@ -166,11 +168,14 @@ class _Summary:
 
 @subcommand(GROUP, "status")
 @_FILE
-def _status(settings: Settings, file: Path) -> int:
-    """Show checksum, revision, number of rows and size of the snapshot in FILE."""
+@_SKIP_HASH_CHECK
+def _status(settings: Settings, file: Path, skip_hash_check: bool) -> int:
+    """Check the snapshot in FILE, and show its checksum, revision, number of rows and size."""
     refuse_formats(settings, "protobuf")
     try:
         found = _summary(file)
+        if not (skip_hash_check or settings.as_etcdctl):
+            checked_digest(file)
     except (OSError, NotBolt) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         say_error(f"{file} is not a snapshot: {reason}")

@@ -26,13 +26,15 @@ from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of, shortened
 from raftd.shared.bolt.reader import NotBolt
 from raftd.shared.bolt.scratch_map import scratch_map
+from raftd.shared.etcd.lock_recipe import is_lock_key
+from raftd.shared.first_revision import REACHED_KEY
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 _ROWS_PER_PROGRESS: Final = 4096
-_ATTACHMENT: Final = Struct("qqq")
-"""A key's lease, its TTL or 0, and when the key was written."""
+_ATTACHMENT: Final = Struct("qqq?")
+"""A key's lease, its TTL or 0, when the key was written, and whether it is that of a lock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,8 +121,9 @@ class Replay:
         if revision != entry.revision:
             raise Damaged(entry.name, f"is misnamed: it ends at revision {revision}")
 
-    def write(self, path: Path) -> tuple[int, int | None, dict[int, int]]:
-        """Write the moment as a snapshot. Return `Restored.seen_ms`, `stale_auth_ms` and `guessed_ttls`."""
+    def write(self, path: Path, reached: int = 0) -> tuple[int, int | None, dict[int, int]]:
+        """Write the moment as a snapshot. Return `Restored.seen_ms`, `stale_auth_ms` and `guessed_ttls`.
+        `reached` is the highest revision in the whole backup."""
         guessed: dict[int, int] = {}
         attached = self._stack.enter_context(scratch_map())
 
@@ -130,7 +133,8 @@ class Replay:
                 pair = KeyValue.FromString(row[1])
                 if pair.lease and not is_tombstone(row[0]):
                     ttl_s = self._ttls.get(pair.lease, 0)
-                    attached.put(shortened(pair.key), _ATTACHMENT.pack(pair.lease, ttl_s, self._written_ms))
+                    packed = _ATTACHMENT.pack(pair.lease, ttl_s, self._written_ms, is_lock_key(pair))
+                    attached.put(shortened(pair.key), packed)
                     has_leases = True
                 elif has_leases:
                     attached.delete(shortened(pair.key))
@@ -143,16 +147,19 @@ class Replay:
             else:
                 found = self._repository.get_record(self._observation, Segment).leases
             first_keys: dict[int, tuple[int, bytes]] = {}
+            with_data = set[int]()
             for key, packed in attached.items():
-                lease, ttl_s, written_ms = _ATTACHMENT.unpack(packed)
+                lease, ttl_s, written_ms, is_lock = _ATTACHMENT.unpack(packed)
                 found[lease] = found.get(lease) or ttl_s
                 if not found[lease]:
                     first_keys[lease] = min(first_keys.get(lease, (written_ms, key)), (written_ms, key))
+                    with_data.update(() if is_lock else (lease,))
             found |= self._search_ttls({lease for lease, ttl_s in found.items() if not ttl_s})
             found |= self._lifetimes(
                 {lease: first for lease, first in first_keys.items() if not found[lease]}
             )
-            # A guess that is too short would delete keys.
+            found |= {lease: ENDED_TTL_MIN_S for lease in first_keys.keys() - with_data if not found[lease]}
+            # For any other key than a lock's, a guess that is too short would delete data.
             longest_s = max([UNKNOWN_TTL_S, *found.values()])
             guessed.update({lease: longest_s for lease, ttl_s in found.items() if not ttl_s})
             yield from snapshot_file.lease_rows(found | guessed)
@@ -162,17 +169,20 @@ class Replay:
         buckets: dict[bytes, Iterable[Row]] = {name: self._file.rows(name) for name in self._file.buckets()}
         buckets |= {name: auth_file.rows(name) for name in snapshot_file.AUTH_BUCKETS}
         buckets |= {snapshot_file.VERSIONS: versions(), snapshot_file.LEASES: leases()}
-        buckets[snapshot_file.META] = self._meta()
+        buckets[snapshot_file.META] = self._meta(reached)
         snapshot_file.write_snapshot(path, buckets)
         return self._seen_ms, None if auth else self.base.end_ms, guessed
 
-    def _meta(self) -> list[Row]:
+    def _meta(self, reached: int) -> list[Row]:
         """Return the base's bucket `meta`, from which a restored cluster learns where it has forked."""
         rows, lineage = dict(self._file.rows(snapshot_file.META)), self._file.lineage(self.base.revision)
         if lineage is None and self._timeline.origin:  # the servers were upgraded after the base was taken
             lineage = Lineage(self._timeline.id.cluster_id)
         if lineage:
             rows[SNAPSHOT_KEY] = lineage.encode(self._moment.revision)
+        # With etcd's mark, this would pass for the snapshot of a migration, which gets no bump.
+        rows.pop(b"consistent_index", None)
+        rows[REACHED_KEY] = max(reached, self._moment.revision).to_bytes(8)
         return sorted(rows.items())
 
     def _search_ttls(self, leases: set[int]) -> dict[int, int]:
@@ -261,12 +271,15 @@ def replayed[Value](
                 raise type(error)("; ".join(map(str, [*bypassed, error]))) from None
 
 
-def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Path) -> Restored:
-    """Write the moment to a new file, which appears only once it is complete."""
+def restore(
+    repository: Repository, timeline: Timeline, moment: Moment, path: Path, reached: int = 0
+) -> Restored:
+    """Write the moment to a new file, which appears only once it is complete. For `reached`, see
+    `Replay.write`."""
     with scratch_directory(path.parent) as directory:
         partial = Path(directory) / "restored"
         facts, bypassed = replayed(
-            repository, timeline, moment, lambda replay: replay.write(partial), partial.parent
+            repository, timeline, moment, lambda replay: replay.write(partial, reached), partial.parent
         )
         partial.chmod(0o600)
         sync(partial)

@@ -52,6 +52,11 @@ def is_claim(name: bytes, found: KeyValue) -> bool:
     return found.key == key_of(name, found.lease)
 
 
+def is_lock_key(found: KeyValue) -> bool:
+    """Return True if a key with a lease is a claim to any lock or election, or a lock of python-etcd3."""
+    return found.key.endswith(key_of(b"", found.lease)) or found.key.startswith(b"/locks/")
+
+
 def is_held(key: bytes, revision: int) -> Compare:
     """Return the condition that the key created at `revision` still exists."""
     return Compare(target=Compare.CREATE, key=key, create_revision=revision)

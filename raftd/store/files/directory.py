@@ -54,6 +54,9 @@ deliver` can tell without opening the databases."""
 RESTORED_MEMBERS_FILE = "RESTORED-MEMBERS"
 """The value of --initial-cluster that `snapshot restore` was given; empty if it had none. It outlasts the
 deletion of a member's data."""
+RESTORED_FROM_FILE = "RESTORED-FROM"
+"""The digest of the snapshot that was last restored here, in hexadecimal, a space and its path. It too
+outlasts that deletion."""
 RETENTION_FILE = "retention"
 RETENTION_PART_FILE = "retention.part"
 """The ages of revisions (`raftd.duties.retention_file`), and their next version while it is written."""
@@ -68,7 +71,7 @@ _OWN_FILES = (
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
     *(RETENTION_FILE, RETENTION_PART_FILE),
-    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE, RESTORED_MEMBERS_FILE),
+    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE, RESTORED_MEMBERS_FILE, RESTORED_FROM_FILE),
     *(
         file + suffix
         for file in (SNAPSHOT_PART_FILE, SNAPSHOT_FILE)
@@ -172,7 +175,7 @@ def empty(directory: Path) -> None:
 
 
 def _remove_all_but(directory: Path, *kept: str) -> None:
-    for name in set(_OWN_FILES) - {*kept, FORMER_MEMBER_FILE, RESTORED_MEMBERS_FILE}:
+    for name in set(_OWN_FILES) - {*kept, FORMER_MEMBER_FILE, RESTORED_MEMBERS_FILE, RESTORED_FROM_FILE}:
         (directory / name).unlink(missing_ok=True)
 
 

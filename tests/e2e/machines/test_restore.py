@@ -93,4 +93,5 @@ def test_doctor_reports_that_authentication_was_turned_off(site):
         machine.wait_for("clientctl doctor", "has lost its authentication")
     site.laptop.shell("clientctl restore own.db --yes")
     check(site, "hello")
-    assert "give --without-auth" in site.laptop.attempt("clientctl restore --undo --yes").stdout
+    site.laptop.shell("clientctl restore --undo --yes")
+    check(site, "moved")

@@ -40,7 +40,7 @@ from tests.full_stack.system.readiness import Epoll
 from tests.full_stack.system.world import World
 
 PACKAGES = ("raftd.", "proxyd.", "clientctl.")
-EPOCH_S = 1e9
+EPOCH_S = 1_846_720_000.0
 WORKER = "worker"
 """The name of the threads of `trio.to_thread`."""
 

@@ -4,13 +4,14 @@ import io
 import os
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
 
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
-from clientctl.tools.backup.storage import open_storage
+from clientctl.tools.backup.storage import open_storage, s3
 
 NAMES = ["0001-a/1", "0001-a/2", "0001-a/3", "0001-ab/1", "uploaders/1"]
 FOREIGN = {"ours": b"", "ours2/0001-a/1": b"theirs", "other/0001-a/1": b"theirs"}
@@ -145,3 +146,32 @@ def test_wrong_settings_are_named(server, monkeypatch):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     with pytest.raises(StorageError, match="there are no credentials"):
         list(open_storage("s3://bucket", server.url).list())
+
+
+@pytest.mark.parametrize("outage_s", [1, 50, 70])
+@pytest.mark.parametrize("fault", ["errors", "cut", "listing", "denied"])
+def test_a_reader_outlasts_a_transient_fault(server, monkeypatch, fault, outage_s):
+    now_s = [0.0]
+
+    def sleep(seconds):
+        now_s[0] += seconds
+        if now_s[0] >= outage_s:
+            server.errors, server.missing_bytes = [], 0
+
+    monkeypatch.setattr(s3, "time", SimpleNamespace(monotonic=lambda: now_s[0], sleep=sleep))
+    monkeypatch.setattr(config, "CHUNK_BYTES", 2)
+    bucket = open_storage("s3://bucket/ours", server.url, retry_s=config.S3_RETRY_S)
+    server.objects["ours/name"] = b"content"
+    if fault == "cut":
+        server.missing_bytes = 1
+    else:
+        server.errors = [(403, "AccessDenied") if fault == "denied" else (500, "InternalError")] * 1000
+    items = bucket.list() if fault == "listing" else bucket.read("name")
+    if fault == "denied" or outage_s > config.S3_RETRY_S:
+        with pytest.raises(StorageError):
+            list(items)
+        assert (now_s[0] == 0) == (fault == "denied")
+    elif fault == "listing":
+        assert list(items) == [("name", 7)]
+    else:
+        assert b"".join(items) == b"content"

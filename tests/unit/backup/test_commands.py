@@ -6,6 +6,7 @@ deletion of app/, and the key last at revision 6.
 
 import json
 import math
+import re
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -41,7 +42,8 @@ def test_the_backup_of_the_first_release_is_restored(clientctl):
     status, said = clientctl("backup restore b out.db")
     assert (status, said[:35]) == (0, "out.db has revision 6 of timeline 1")
     assert "raftd --restore out.db --bump-revision auto\n" in said
-    assert "etcdutl snapshot restore out.db --bump-revision 1000000000 --mark-compacted" in said
+    bump = re.search(r"etcdutl snapshot restore out.db --bump-revision (\d+) --mark-compacted", said)
+    assert 10**9 <= int(bump[1]) < 10**14
     with SnapshotFile(Path("out.db")) as file:
         assert (file.hash_kv(0), file.leases(), list(dict(file.rows(b"authUsers")))) == (
             HASH_KV,

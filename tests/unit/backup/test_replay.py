@@ -25,6 +25,7 @@ from clientctl.tools.backup.objects import (
 )
 from clientctl.tools.backup.snapshot_file import SnapshotFile
 from clientctl.tools.backup.verification import verify
+from raftd.backup.snapshot_reader import is_of_etcd
 from raftd.shared import errors
 from raftd.shared.lineage import Lineage
 from tests.support.backup.uploading import problems
@@ -357,3 +358,26 @@ async def test_a_verification_follows_compaction(autojump_clock, model, cluster)
     await model.record(cluster, *steps, verify_interval_s=4)
     assert (problems(model), model.timeline().of_kind(FAILED), model.snapshots()) == ([], [], [5])
     assert model.timeline().of_kind(VERIFIED)[-1].revision == cluster.revision
+
+
+@pytest.mark.parametrize(
+    ("keys", "wanted"),
+    [(["job/1a"], 60), (["/locks/job"], 60), (["job/1b"], DAY_S), (["job/1a", "data"], DAY_S)],
+)
+async def test_a_lock_that_was_held_at_the_end_is_soon_free(autojump_clock, model, cluster, keys, wanted):
+    await model.record(cluster, "before", lambda: cluster.put(*keys, lease=0x1A))
+    assert leases_at(model, cluster.revision) == ({0x1A: wanted}, {0x1A: DAY_S} if wanted == DAY_S else {})
+
+
+async def test_a_moment_of_an_etcds_backup_is_no_migration(autojump_clock, model, cluster, monkeypatch):
+    await model.record(cluster, "a", "b")
+    rows = SnapshotFile.rows
+    with monkeypatch.context() as patched:
+        mark = [(b"consistent_index", bytes(8))]
+        patched.setattr(
+            SnapshotFile,
+            "rows",
+            lambda file, name, *more: mark if name == b"meta" else rows(file, name, *more),
+        )
+        path, _ = model.restore(3)
+    assert not is_of_etcd(path)

@@ -38,14 +38,15 @@ class Storage(Protocol):
         """Delete an object, if it exists."""
 
 
-def open_storage(url: str, s3_endpoint: str | None = None) -> Storage:
-    """Return the storage for a directory or s3://BUCKET/PREFIX. Raises BackupError."""
+def open_storage(url: str, s3_endpoint: str | None = None, *, retry_s: float = 0.0) -> Storage:
+    """Return the storage for a directory or s3://BUCKET/PREFIX. Raises BackupError. A bucket retries reads
+    for `retry_s`; an uploader instead reports each failure at once, and retries by itself."""
     if url.startswith("s3://"):
         try:
             from clientctl.tools.backup.storage.s3 import Bucket
         except ImportError:
             raise BackupError(f"s3:// needs boto3: {pip_install('boto3')}") from None
-        return Bucket(url, s3_endpoint)
+        return Bucket(url, s3_endpoint, retry_s)
     if _REMOTE.match(url):
         raise BackupError(
             f"{url!r} is not a place for a backup: give a directory or s3://BUCKET/PREFIX "

@@ -2,7 +2,8 @@
 
 import os
 import re
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from http import HTTPStatus
 from typing import IO, Any, Final
@@ -12,13 +13,21 @@ import boto3
 from boto3.exceptions import Boto3Error
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError
+from botocore.exceptions import (
+    BotoCoreError,
+    ClientError,
+    HTTPClientError,
+    IncompleteReadError,
+    NoCredentialsError,
+)
+from botocore.exceptions import ConnectionError as NotConnected
 from urllib3.exceptions import HTTPError
 
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
 
 _AMAZON: Final = re.compile(r"\.amazonaws\.com(\.cn)?$")
+_NETWORK_ERRORS: Final = (NotConnected, HTTPClientError, IncompleteReadError, HTTPError)
 _CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")
 
 
@@ -26,7 +35,9 @@ class Bucket:
     parallel_reads = config.S3_PARALLEL_READS
     keeps_deleted = False
 
-    def __init__(self, url: str, endpoint: str | None) -> None:
+    def __init__(self, url: str, endpoint: str | None, retry_s: float = 0.0) -> None:
+        self._retry_s = retry_s
+        self._has_answered = False
         self._url = url
         self._bucket, _, prefix = url.removeprefix("s3://").partition("/")
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
@@ -47,16 +58,22 @@ class Bucket:
 
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         # StartAfter excludes the key itself, but a prefix of it sorts earlier.
-        skip = {"StartAfter": self._prefix + start[:-1]} if start else {}
-        with self._translated_errors():
+        after = self._prefix + start[:-1] if start else ""
+
+        def rest() -> Iterator[tuple[str, int]]:
+            nonlocal after
             for page in self._lister.get_paginator("list_objects_v2").paginate(
                 Bucket=self._bucket,
                 Prefix=f"{self._prefix}{folder}/" if folder else self._prefix,
                 PaginationConfig={"PageSize": config.S3_PAGE_OBJECTS},
-                **skip,
+                **({"StartAfter": after} if after else {}),
             ):
+                self._has_answered = True
                 for found in page.get("Contents", ()):
-                    yield found["Key"].removeprefix(self._prefix), found["Size"]
+                    after = found["Key"]
+                    yield after.removeprefix(self._prefix), found["Size"]
+
+        return self._resuming(rest)
 
     def exists(self, name: str) -> bool:
         with self._translated_errors(), _unless_absent():
@@ -65,13 +82,25 @@ class Bucket:
         return False  # type: ignore[unreachable]  # `_unless_absent` swallows the error
 
     def read(self, name: str) -> Iterator[bytes]:
-        with self._translated_errors():
+        read_bytes = 0
+
+        def rest() -> Iterator[bytes]:
+            nonlocal read_bytes
+            part = {"Range": f"bytes={read_bytes}-"} if read_bytes else {}
             try:
-                body = self._client.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"]
+                reply = self._client.get_object(Bucket=self._bucket, Key=self._prefix + name, **part)
             except self._client.exceptions.NoSuchKey:
                 raise Damaged(name, "is missing") from None
-            with closing(body):
-                yield from body.iter_chunks(config.CHUNK_BYTES)
+            self._has_answered = True
+            offset = read_bytes if "ContentRange" in reply else 0  # a server may ignore the range
+            with closing(reply["Body"]) as body:
+                for chunk in body.iter_chunks(config.CHUNK_BYTES):
+                    new, offset = chunk[read_bytes - offset :], offset + len(chunk)
+                    if new:
+                        read_bytes = offset
+                        yield new
+
+        return self._resuming(rest)
 
     def write(self, name: str, content: IO[bytes]) -> None:
         with self._translated_errors():
@@ -82,6 +111,31 @@ class Bucket:
         with self._translated_errors(), _unless_absent():  # unlike Amazon, Google reports an absent object
             reply = self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
             self.keeps_deleted = bool(reply.get("DeleteMarker"))
+
+    def _resuming[Item](self, rest: Callable[[], Iterator[Item]]) -> Iterator[Item]:
+        """Yield from `rest`, and call it again after a transient error. boto3's own retries end within a
+        second, and do not cover a body."""
+        failed_at: float | None = None
+        with self._translated_errors():
+            while True:
+                try:
+                    for item in rest():
+                        failed_at = None
+                        yield item
+                    return
+                except (ClientError, *_NETWORK_ERRORS) as error:
+                    failed_at = time.monotonic() if failed_at is None else failed_at
+                    waited_s = time.monotonic() - failed_at
+                    if waited_s >= self._retry_s or not self._is_transient(error):
+                        raise
+                time.sleep(min(max(waited_s, config.PAUSE_MIN_S), config.PAUSE_MAX_S))
+
+    def _is_transient(self, error: Exception) -> bool:
+        if not isinstance(error, ClientError):
+            return self._has_answered  # or else the endpoint is probably wrong
+        status = int(error.response["ResponseMetadata"]["HTTPStatusCode"])
+        is_busy = status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+        return is_busy or status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
     @contextmanager
     def _translated_errors(self) -> Iterator[None]:

@@ -41,6 +41,7 @@ class DataContents(TypedDict):
     written_ms: int
     has_auth: bool
     """This and the next fields are as of the last flush, which a node makes when it stops."""
+    revision: int
     auth_revision: int
     users: list[str]
 
@@ -94,12 +95,14 @@ def of_directories(paths: list[str]) -> dict[str, DataContents]:
             cluster = read(Path(path, "log.mdb"), b"meta", b"cluster")
             row = read(Path(path, "data.mdb"), b"state", b"policy")
             has_auth, revision, users = msgpack.unpackb(row[:-_CRC_BYTES])[1:4] if row else (False, 0, [])
+            state = read(Path(path, "data.mdb"), b"state", b"state")
             cluster_id = msgpack.unpackb(msgpack.unpackb(cluster)[1])[1] if cluster else 0
             found[path] = DataContents(
                 cluster_id=cluster_id if Path(path, "log.mdb").exists() else UNKNOWN,
                 written_ms=int(max(file.stat().st_mtime for file in Path(path).iterdir()) * 1000),
                 has_tables=Path(path, "data.mdb").exists(),
                 has_auth=has_auth,
+                revision=msgpack.unpackb(state[:-_CRC_BYTES])[1] if state else 0,
                 auth_revision=revision,
                 users=[user[0] for user in users],
             )

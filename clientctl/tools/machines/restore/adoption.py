@@ -1,6 +1,7 @@
 """The rules that make restored data fit the delivered cluster, and that say what changes with it: whose data
 it is, authentication, the users and the backup. They do no I/O."""
 
+import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -12,10 +13,12 @@ from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.plan.planning import Options
 from clientctl.tools.machines.raftd_python.contents import DataContents, HexBuckets, from_hex, in_hex
 from clientctl.tools.machines.restore.observation import Snapshot
+from clientctl.tools.machines.restore.planning import reached_revision
 from clientctl.tools.machines.system_python.restorer import earlier_data, present_data
 from clientctl.tools.users.changes import RECORD, ROOT, User
 from clientctl.tools.users.reconciliation import as_messages
 from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.first_revision import REACHED_KEY, first_revision
 from raftd.shared.lineage import ANCESTORS_MAX, SNAPSHOT_KEY, Fork, ancestors_in
 from raftd.shared.pb.auth_pb2 import StoredRole, StoredUser, UserAddOptions
 
@@ -52,6 +55,11 @@ def of_snapshot(seen: Observation, options: Options, snapshot: Snapshot) -> Adop
     # A file that names a cluster may well be ours, if we do not know our own lineage.
     auth = _adopt_auth(seen, options, snapshot, is_foreign=is_unrelated and bool(lineage or not ids))
     buckets = _adopt_lineage(snapshot, forks, lineage) if is_unrelated and lineage else {}
+    reached, now_s = reached_revision(seen), time.time()
+    if first_revision(reached, now_s) > first_revision(snapshot.revision, now_s):  # it is ahead of the clock
+        meta = from_hex(buckets["meta"]) if buckets else _rows(snapshot, "meta")
+        meta[REACHED_KEY] = max(meta.get(REACHED_KEY, b""), reached.to_bytes(8))
+        buckets = {"meta": in_hex(meta.items())}
     notes = [
         _data_note(snapshot, ids, lineage),
         *auth.notes,

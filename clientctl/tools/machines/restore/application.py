@@ -33,6 +33,7 @@ from clientctl.tools.members.reconciliation import until_healthy
 from clientctl.tools.members.steps import Blocked
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size
+from raftd.shared.tls.identity import Role
 
 PROGRESS_INTERVAL_S: Final = 5.0
 
@@ -106,6 +107,9 @@ class Restore(Delivery):
                 self._adoption = adoption.of_data(seen, self._options, copies, is_in_use=is_in_use)
                 if self._adoption.has_auth and ENABLE_AUTH not in delivery.steps:
                     delivery = replace(delivery, steps=[*delivery.steps, ENABLE_AUTH])
+            elif self._source.command == planning.UNDO:
+                self._snapshot = self._snapshot or self._read_earlier_data()
+                self._checked_snapshot()
             elif self._snapshot or not any(
                 reader.name in bare for reader in observation.readers_of_backup(seen)
             ):
@@ -140,6 +144,43 @@ class Restore(Delivery):
         self._record["title"] = snapshot.title
         self._adoption = adoption.of_snapshot(self._seen, self._options, snapshot)
         return snapshot, self._adoption
+
+    def _read_earlier_data(self) -> observation.Snapshot:
+        """Take the copy with the newest log, as an election would. Raises InvalidSetup."""
+        seen, copies = self._seen, planning.earlier_copies(self._seen, self._record)
+        nodes = [node for node in self._nodes() if node.name in copies]
+        found: dict[str, tuple[list[int], observation.Snapshot]] = {}
+        failures: list[str] = []
+
+        def read(node: Machine) -> None:
+            name, title = node.name, self._record["title"]
+            try:
+                found[name] = observation.of_earlier_data(
+                    self._logins.to(node), name, copies[name], title, self._progress_of(node)
+                )
+            except Refused as refused:
+                failures.append(f"on {name}, {refused}")
+
+        self._logins.each(read, nodes)
+        if not found:
+            raise InvalidSetup("; ".join(sorted(failures)))
+        newest, volumes = max(sorted(found), key=lambda name: found[name][0]), dict(seen.volumes)
+        for node in nodes:
+            with suppress(Refused):  # the next step there reports a lost connection
+                if node.name != newest:
+                    self._logins.to(node).call(
+                        restorer.drop_extracted, path=restorer.earlier_snapshot(node.name)
+                    )
+                volumes[node.name] = self._call(restorer.volume, node)
+        self._seen, warnings = replace(seen, volumes=volumes), sorted(failures)
+        if len(found) <= len(seen.description.of(Role.NODE)) // 2:
+            warnings.append(
+                f"the earlier data is only on {', '.join(sorted(found))}, and may lack the last writes"
+            )
+        written_ms = max(
+            (seen.data[path]["written_ms"] for path in copies[newest] if path in seen.data), default=0
+        )
+        return found[newest][1]._replace(warnings=warnings, time_ms=written_ms)
 
     def _read_backup(self) -> observation.Snapshot:
         """Raises InvalidSetup."""
@@ -232,7 +273,7 @@ class Restore(Delivery):
 
     def _start(self, machines: Sequence[Machine]) -> None:
         self._lineage_began_at = time.monotonic()
-        if self._source.command == planning.UNDO:
+        if planning.puts_back(self._record):
             self._note_done()  # the earlier cluster may have been unable to serve
         self._progress("starting the nodes")
         super()._start(machines)

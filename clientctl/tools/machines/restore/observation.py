@@ -133,14 +133,36 @@ def of_backup(
     check_exit(ended, f"reading the backup in {url}")
     if not (found := re.search(r" has (revision \d+ .* (\S+Z))", ended["output"])):
         raise Refused("its `backup restore` names no revision; run `clientctl deliver --upgrade`")
-    return Snapshot(
-        title=found[1],
-        size_bytes=reader.call(restorer.extracted_bytes),
-        read_chunk=lambda offset: str(reader.call(restorer.read_extracted, offset=offset)),
+    return _extracted(reader, restorer.EXTRACTED, found[1])._replace(
         warnings=ended["errors"].splitlines(),
         time_ms=int(datetime.fromisoformat(found[2]).timestamp() * 1000),
         is_newest=not flags,
-        **call_installed(reader, contents.of_snapshot, restorer.EXTRACTED),
+    )
+
+
+def of_earlier_data(
+    node: Connection, name: str, directories: Sequence[str], title: str, progress: Callable[[str], None]
+) -> tuple[list[int], Snapshot]:
+    """Have a node make a temporary snapshot of data that it has set aside. Also return the term and index at
+    which its log ends. Raises Refused."""
+    path, module = restorer.earlier_snapshot(name), "raftd.lifecycle.offline_snapshot"
+    argv = [remote.PYTHON, "-I", "-m", module, *directories]
+    ended = node.call(
+        restorer.extract, timeout_s=DATABASE_TIMEOUT_S, progress=progress, argv=argv, variables={}, path=path
+    )
+    if f"No module named {module}" in ended["errors"]:
+        raise Refused("its release is too old for this; run `clientctl deliver --upgrade`")
+    check_exit(ended, f"reading {directories[0]}")
+    position = [int(number) for number in ended["output"].splitlines()[-1].split()]
+    return position, _extracted(node, path, title)
+
+
+def _extracted(machine: Connection, path: str, title: str) -> Snapshot:
+    return Snapshot(
+        title=title,
+        size_bytes=machine.call(restorer.extracted_bytes, path=path),
+        read_chunk=lambda offset: str(machine.call(restorer.read_extracted, path=path, offset=offset)),
+        **call_installed(machine, contents.of_snapshot, path),
     )
 
 

@@ -11,8 +11,9 @@ Either can be interrupted anywhere, so each node keeps a `Record` of the stage t
 | SWITCHED | ready to start       | `earlier_data`        | `present_data`       |
 | DONE     | serving              | `earlier_data`        | `present_data`       |
 
-No node is started until all have switched. An undoing goes through the same stages, with the `earlier_data`
-of the restore as its new data.
+No node is started until all have switched. An undoing goes through the same stages. If the restored cluster
+may have served, it restores a snapshot of the `earlier_data`, so that the revision does not go back.
+Otherwise it just *puts back* that data.
 """
 
 from collections import defaultdict
@@ -44,6 +45,8 @@ from raftd.shared.settings.units import format_size
 from raftd.shared.tls.identity import Role
 
 UNDO: Final = "--undo"
+_OF_EARLIER_DATA: Final = "earlier data"
+"""The `Record.digest` of an undoing that restores a snapshot."""
 
 
 class Keep:
@@ -85,27 +88,35 @@ def choose_nodes(seen: Observation, delivery: Plan) -> list[str]:
 def choose_record(seen: Observation, nodes: list[str], command: str, digest: str, now_s: int) -> Record:
     """Return the unfinished restore that this command resumes, or else a new one. Raises InvalidSetup."""
     last, unfinished = seen.last_restore, seen.unfinished_restore
-    if unfinished and unfinished["command"] == UNDO:
-        if command != UNDO:
+    number = max(
+        [now_s, *(record["id"] + 1 for volume in seen.volumes.values() for record in volume["records"])]
+    )
+    is_half_undone = unfinished is not None and unfinished["command"] == UNDO
+    if unfinished and is_half_undone:
+        if command == UNDO and puts_back(unfinished):
+            return {**unfinished, "nodes": nodes}
+        if command == UNDO:
+            digest = _OF_EARLIER_DATA
+        elif puts_back(unfinished) or earlier_copies(seen, {**unfinished, "id": number, "nodes": nodes}):
             raise InvalidSetup(
                 f"a restore is half undone; first finish that with {seen.mention('restore', UNDO)}"
             )
-        return {**unfinished, "nodes": nodes}
     if unfinished and (unfinished["digest"] or unfinished["command"]) == (digest or command):
         ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
         if set(unfinished["nodes"]) <= set(ready):
             return unfinished
         _refuse_if_serving(seen, unfinished, ready)
-    number = max(
-        [now_s, *(record["id"] + 1 for volume in seen.volumes.values() for record in volume["records"])]
-    )
     returns_to, title = unfinished["returns_to"] if unfinished else number, ""
-    if command == UNDO:
+    if unfinished and is_half_undone:
+        title = unfinished["title"]
+    elif command == UNDO:
         if last is None or last["command"] == UNDO:
             raise InvalidSetup(
                 "the last restore is undone already" if last else "there is no restore to undo"
             )
         returns_to, title = _undoing_of(seen, last)
+        if not unfinished or _may_have_served(seen, last["id"], last["nodes"]):
+            digest = _OF_EARLIER_DATA
     new = Record(
         id=number,
         command=command,
@@ -116,7 +127,7 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
         stage=STAGED,
         incoming="",
     )
-    if command == UNDO and not unfinished and not _with_earlier_data(seen, new):
+    if digest == _OF_EARLIER_DATA and not earlier_copies(seen, new):
         raise InvalidSetup(
             "no node has data from before the last restore; choose another restore point instead"
         )
@@ -178,7 +189,7 @@ def _refuse_if_serving(seen: Observation, unfinished: Record, ready: list[str]) 
 
 def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | ReplaceWith:
     """Decide what a restore, or an undoing, does with the data of a node."""
-    if record["command"] != UNDO:
+    if not puts_back(record):
         return ReplaceWith(staged_data(name, record["id"]))
     if begun := _record_on(seen, name, record["id"]):
         if not begun["incoming"]:
@@ -191,7 +202,8 @@ def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | R
     undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
     has_ended = any(known["stage"] == DONE for known in undone)
     # A node that was left behind in the middle of that move may have got other data since.
-    is_torn = has_ended and any(own["stage"] == EMPTYING for own in _undone_by(record, seen.volumes[name]))
+    restores = (own for own in _undone_by(record, seen.volumes[name]) if own["command"] != UNDO)
+    is_torn = has_ended and any(own["stage"] == EMPTYING for own in restores)
     if (number := _first_move(seen.volumes[name], record)) and not is_torn:
         return ReplaceWith(earlier_data(name, number))
     if not has_ended or _has_stayed_out(seen, record, name):
@@ -255,11 +267,11 @@ def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Sn
         *((name, remedy + seen.mention("deliver", "--replace", name)) for name in left_out),
     ]
     warnings = [*delivery.warnings, *(snapshot.warnings if snapshot else ())]
-    if needs_snapshot(record) and (unfinished := seen.unfinished_restore):
+    if needs_snapshot(record) and record["command"] != UNDO and (unfinished := seen.unfinished_restore):
         warnings.append(f"this starts over, in place of the unfinished restore of {unfinished['title']}")
-    if record["command"] == UNDO:
-        warnings.append("the revision goes back, so restart any stock clients that watch directly at a node")
-        having = _with_earlier_data(seen, record)
+    if puts_back(record):
+        by_cluster, unknown = _by_earlier_cluster(seen, record)
+        having = sorted([*unknown, *max(by_cluster.values(), key=len, default=[])])
         if len(having) <= len(seen.description.of(Role.NODE)) // 2:
             where = f"only on {', '.join(having)}" if having else "on none of these nodes"
             warnings.append(f"the earlier data is {where}, so there will be no quorum")
@@ -268,7 +280,35 @@ def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Sn
 
 
 def needs_snapshot(record: Record) -> bool:
-    return record["command"] != UNDO and record["stage"] == STAGED
+    return not puts_back(record) and record["stage"] == STAGED
+
+
+def puts_back(record: Record) -> bool:
+    """True for an undoing that returns the earlier files to their place."""
+    return record["command"] == UNDO and not record["digest"]
+
+
+def earlier_copies(seen: Observation, undoing: Record) -> dict[str, list[str]]:
+    """Return the directories with the data that an undoing makes its snapshot from, by node."""
+    as_files: Record = {**undoing, "digest": ""}
+    by_cluster, unknown = _by_earlier_cluster(seen, as_files)
+    paths = {name: _sources(seen, as_files, name) for name in undoing["nodes"]}
+
+    def rank(cluster_id: int) -> tuple[bool, bool, int]:
+        """A node that a recovery has left out has the data of an older cluster, at a lower revision."""
+        names = by_cluster[cluster_id]
+        revision = max(
+            seen.data[path]["revision"] for name in names for path in paths[name] if path in seen.data
+        )
+        return cluster_id != UNFOUNDED, 2 * len(names) > len(seen.description.of(Role.NODE)), revision
+
+    return {name: paths[name] for name in (by_cluster[max(by_cluster, key=rank)] if by_cluster else unknown)}
+
+
+def reached_revision(seen: Observation) -> int:
+    """Return the highest revision that a server reports, or that any data on the nodes has."""
+    reported = (report.table.revision for _, report in seen.cluster.servers())
+    return max([0, *reported, *(copy["revision"] for copy in seen.data.values())])
 
 
 def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Iterator[Step]:
@@ -285,7 +325,7 @@ def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot
         text = f"replace its data, and keep the present data in {earlier_data(name, record['id'])}"
         is_kept = isinstance(_change_of(seen, record, name), Keep)
         yield Step(Phase.SWITCH_DATA, name, "keep its data" if is_kept else text)
-    if record["command"] == UNDO:
+    if puts_back(record):
         for name in record["nodes"]:
             yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster, if it was no member then")
     else:
@@ -344,8 +384,8 @@ def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
     )
 
 
-def _with_earlier_data(seen: Observation, undoing: Record) -> list[str]:
-    """Return the most nodes that will have the data of one cluster."""
+def _by_earlier_cluster(seen: Observation, undoing: Record) -> tuple[dict[int, list[str]], list[str]]:
+    """Return the nodes that have earlier data, by its cluster id, and those whose data cannot be read."""
     by_cluster: defaultdict[int, list[str]] = defaultdict(list)
     unknown = []
     for name in undoing["nodes"]:
@@ -358,7 +398,7 @@ def _with_earlier_data(seen: Observation, undoing: Record) -> list[str]:
             unknown.append(name)
         elif cluster_id is not UNKNOWN and any(copy["has_tables"] for copy in copies):
             by_cluster[cluster_id].append(name)
-    return sorted([*unknown, *max(by_cluster.values(), key=len, default=[])])
+    return by_cluster, unknown
 
 
 def _sources(seen: Observation, record: Record, name: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Runs on a machine, as root: makes a snapshot of the backup, or gives a node other data.
+"""Runs on a machine, as root: makes a snapshot of the backup or of earlier data, or gives a node other data.
 
 Each restore, and each undoing, keeps a record on each node, so that any step can be repeated after a crash.
 `clientctl/FORMATS.md` describes the files. Functions may raise Refused or OSError.
@@ -43,7 +43,8 @@ class Record(TypedDict):
     command: str
     """What finishes it, after `clientctl restore`."""
     digest: str
-    """That of the operator's file, if one is restored."""
+    """That of the operator's file, if one is restored. An undoing has some text here if it restores a
+    snapshot."""
     title: str
     """What is restored, in words."""
     nodes: list[str]
@@ -90,6 +91,10 @@ def received_snapshot(name: str, number: int) -> str:
     return f"/var/lib/raftd/{name}.restore-{number}/{_SNAPSHOT}"
 
 
+def earlier_snapshot(name: str) -> str:
+    return f"/var/lib/raftd/{name}.undo/{_SNAPSHOT}"
+
+
 def volume(name: str) -> Volume:
     data, records = _data(name), _records(name)
     parent = next(path for path in data.parents if path.exists())
@@ -109,12 +114,13 @@ def volume(name: str) -> Volume:
     )
 
 
-# The backup's machine
+# The machine that makes the snapshot
 
 
-def extract(argv: list[str], variables: dict[str, str]) -> Exit:
-    """Run `backup restore` with a new file as its last argument. The file lasts as long as the connection."""
-    scratch = _extracted().parent
+def extract(argv: list[str], variables: dict[str, str], path: str = EXTRACTED) -> Exit:
+    """Run a program with the new file `path` as its last argument. The file lasts as long as the
+    connection."""
+    scratch = Path(root() + path).parent
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(mode=0o700, parents=True)
     at_hangup(lambda: shutil.rmtree(scratch, ignore_errors=True))
@@ -124,24 +130,29 @@ def extract(argv: list[str], variables: dict[str, str]) -> Exit:
     def check_space() -> None:  # a backup is compressed, so the need is not known in advance
         if shutil.disk_usage(scratch).free < spare_bytes:
             raise Refused(
-                f"reading the backup needs more than the {(free_bytes - spare_bytes) >> 20} MiB that "
-                "/var/cache can spare; free twice the size of the database there, or name a snapshot file"
+                f"making the snapshot needs more than the {(free_bytes - spare_bytes) >> 20} MiB that "
+                f"{Path(path).parents[1]} can spare; free twice the size of the database there, or name a "
+                "snapshot file"
             )
 
-    progress("reading the backup")
+    progress("reading the backup" if path == EXTRACTED else "reading its earlier data")
     try:
-        return _run([*argv, str(_extracted())], {"TMPDIR": str(scratch), **variables}, check_space)
+        return _run([*argv, root() + path], {"TMPDIR": str(scratch), **variables}, check_space)
     except Refused:
         shutil.rmtree(scratch)
         raise
 
 
-def extracted_bytes() -> int:
-    return _extracted().stat().st_size
+def extracted_bytes(path: str) -> int:
+    return Path(root() + path).stat().st_size
 
 
-def read_extracted(offset: int) -> str:
-    return read_chunk(_extracted(), offset)
+def read_extracted(path: str, offset: int) -> str:
+    return read_chunk(Path(root() + path), offset)
+
+
+def drop_extracted(path: str) -> None:
+    shutil.rmtree(Path(root() + path).parent, ignore_errors=True)
 
 
 def read_chunk(path: Path, offset: int) -> str:
@@ -225,10 +236,6 @@ def finish(name: str, number: int) -> None:
 
 def _data(name: str) -> Path:
     return Path(root() + present_data(name))
-
-
-def _extracted() -> Path:
-    return Path(root() + EXTRACTED)
 
 
 def _workspace(name: str, number: int) -> Path:

@@ -1,8 +1,11 @@
 """What a node that restarts alone after a crash of all nodes admits, and what it saves."""
 
+import io
+
 import pytest
 import trio
 
+from clientctl import etcd3
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection.link import KV, REQUIRE_LEADER, WATCH
@@ -214,6 +217,7 @@ async def test_a_snapshot_without_a_quorum_is_saved_only_on_request(tmp_path, mo
                 await client.save_snapshot(tmp_path / "whole.db")
             assert (tmp_path / "whole.db").read_bytes() == whole
             assert await client.save_snapshot(tmp_path / "stale.db", consistency="serializable") >= 5
+            await trio.to_thread.run_sync(check_etcd3_snapshots, first.address)
             save = ["--endpoints", client.endpoints[0], "snapshot", "save", str(tmp_path / "stale.db")]
             for arguments, status in ((save, 3), ([*save, "--consistency=s"], 0), (["etcdctl", *save], 0)):
                 assert await trio.to_thread.run_sync(run, arguments) == status
@@ -290,3 +294,11 @@ async def test_a_quiet_watch_can_resume_after_its_proxy_has_stopped(tmp_path):
 
         resumes_at, compacted = await watch_quietly(only, address, stop)
         assert resumes_at > compacted
+
+
+def check_etcd3_snapshots(address_without_quorum):
+    host, port = address_without_quorum.rsplit(":", 1)
+    with etcd3.client(host, int(port), timeout=BOUND_S) as client:
+        with pytest.raises(etcd3.Etcd3Exception, match="no quorum"):
+            client.snapshot(io.BytesIO())
+        client.snapshot(io.BytesIO(), serializable=True)

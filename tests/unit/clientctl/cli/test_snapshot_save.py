@@ -131,3 +131,13 @@ async def test_an_incomplete_download_keeps_the_old_backup(
     with pytest.raises(NotDone):
         await client.save_snapshot(tmp_path / "backup.db")
     assert contents(tmp_path) == [b"old"]
+
+
+@pytest.mark.parametrize("harm", [lambda it: it.replace(b"balance=1", b"balance=9"), lambda it: it[:-32]])
+def test_status_fails_where_a_restore_would(endpoints: str, tmp_path: Path, harm) -> None:
+    path = tmp_path / "backup.db"
+    assert run(["--endpoints", endpoints, "put", "account", "balance=1"]) == 0
+    assert run(["--endpoints", endpoints, "snapshot", "save", str(path)]) == 0
+    path.write_bytes(harm(path.read_bytes()))
+    assert run(["snapshot", "status", str(path)]) != 0
+    assert run(["snapshot", "status", str(path), "--skip-hash-check"]) == 0

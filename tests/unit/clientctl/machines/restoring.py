@@ -64,6 +64,8 @@ class Nodes:
             data[f"/{directory.relative_to(self.root)}"] = {
                 "cluster_id": cluster_id,
                 "has_tables": tables.exists(),
+                "revision": cluster_id or 0,
+                "written_ms": 0,
             }
         return replace(seen, data=data)
 
@@ -82,7 +84,7 @@ class Nodes:
     def plan(self, seen, command, snapshot=SNAPSHOT, now_s=1):
         delivery = plan(seen, restores=True)
         record = planning.choose_record(seen, planning.choose_nodes(seen, delivery), command, "", now_s)
-        if planning.needs_snapshot(record):
+        if planning.needs_snapshot(record) and command != planning.UNDO:
             record["title"] = snapshot.title
         return record, planning.plan_restore(seen, delivery, record, snapshot)
 
@@ -90,6 +92,8 @@ class Nodes:
         own = {
             name: record | {"incoming": planning.incoming_of(seen, record, name)} for name in record["nodes"]
         }
+        if planning.needs_snapshot(record) and record["command"] == planning.UNDO:
+            text = self.snapshot_of(planning.earlier_copies(seen, record), record)
         for name in made.names_in(Phase.STAGE_DATA):
             restorer.discard(name)
             self.fill(own[name]["incoming"], text)
@@ -98,6 +102,12 @@ class Nodes:
             restorer.stop(name, own[name])
         for name in made.names_in(Phase.SWITCH_DATA):
             restorer.switch(name, record["id"])
+
+    def snapshot_of(self, copies, record):
+        """Return the text of the data that an undoing makes from the earlier data."""
+        files = [Path(f"{self.root}{path}/{FILES[0]}") for paths in copies.values() for path in paths]
+        (text,) = {file.read_text() for file in files if file.exists()}
+        return text
 
     def finish(self, record):
         for name in record["nodes"]:

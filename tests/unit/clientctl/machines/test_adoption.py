@@ -2,6 +2,7 @@
 
 import os
 import time
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -18,11 +19,14 @@ from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.users.changes import Accounts
 from raftd.backup.__main__ import main as fill_directory
 from raftd.backup.auth_buckets import buckets_of, policy_in
+from raftd.backup.revision_bump import proposed_revision
+from raftd.kv import TABLES
 from raftd.kv.auth.policy import Access, Permission, Policy, User
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.identity import Role
+from raftd.store import Store
 from tests.support.programs import TESTS
 from tests.unit.clientctl.machines.observations import NODES, observed, plan, survey
 
@@ -202,3 +206,13 @@ def test_an_admins_namesake_in_foreign_data_gains_nothing(file):
     contents.replace_buckets(str(file), adopted.buckets)
     with SnapshotFile(file) as rewritten:
         assert policy_in(rewritten.rows).users["ann"] == ann
+
+
+@pytest.mark.parametrize("reached", [10, 5 * 10**13, 10**17])
+def test_a_cluster_that_is_ahead_of_the_clock_goes_on_from_there(file, tmp_path, reached):
+    seen = protected()
+    seen.cluster.leader.table.revision = reached
+    contents.replace_buckets(str(file), adopt(file, seen, cluster_id=OURS).buckets)
+    fill_directory(file, tmp_path / "data")
+    with closing(Store.open(tmp_path / "data", tables=TABLES)) as store:
+        assert reached < proposed_revision(store) < max(10**14, 2 * reached)

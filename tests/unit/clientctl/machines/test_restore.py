@@ -23,6 +23,8 @@ from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import Place
+from raftd.backup.__main__ import main as fill_directory
+from raftd.lifecycle import offline_snapshot
 from raftd.shared.pb.kv_pb2 import Event
 from tests.support.archives import unpack
 from tests.support.programs import TESTS
@@ -143,7 +145,7 @@ def test_only_a_dead_minority_is_left_out(nodes):
     assert (made.names_in(Phase.START), made.names_in(Phase.CHANGE_MEMBERS)) == (["n1", "n2"], [])
     nodes.fill("/var/lib/raftd/n3", "joined later")
     nodes.restore("--undo")
-    assert (nodes.data("n1", "n2"), nodes.seen().claims["n3"]["has_data"]) == ({"old"}, False)
+    assert nodes.data() == {"old"}
 
 
 def test_an_undoing_keeps_the_data_of_a_node_that_has_stayed_out(nodes):
@@ -161,8 +163,8 @@ def test_the_cluster_id_of_its_data_decides_whether_a_node_has_stayed_out(nodes,
     nodes.restore("", "written", dead=["n3"])
     nodes.fill("/var/lib/raftd/n3", data)
     nodes.members = members
-    nodes.restore("--undo")
-    assert nodes.seen().claims["n3"]["has_data"] == (data == "old")
+    seen = nodes.seen()
+    assert ("n3" in planning.earlier_copies(seen, nodes.plan(seen, "--undo")[0])) == (data == "old")
 
 
 @pytest.mark.parametrize("fits", [True, False])
@@ -180,7 +182,7 @@ def test_reading_the_backup_does_not_fill_the_disk(nodes, monkeypatch, fits):
     else:
         with pytest.raises(Refused, match="/var/cache can spare"):
             restorer.extract([sys.executable, "-c", f"{program}; signal.alarm(30); signal.pause()"], {})
-    assert restorer._extracted().exists() is fits
+    assert Path(f"{nodes.root}{restorer.EXTRACTED}").exists() is fits
 
 
 def test_an_undoing_needs_earlier_data(nodes):
@@ -281,6 +283,11 @@ def test_the_restores_of_an_earlier_release_are_finished_and_undone(nodes, is_fi
         before = seen()
         record = planning.choose_record(before, ["n1"], command, digest, 1)
         made = planning.plan_restore(before, plan(before, restores=True), record, None)
+        if planning.needs_snapshot(record):
+            (path,) = planning.earlier_copies(before, record)["n1"]
+            offline_snapshot.save([Path(f"{nodes.root}{path}")], file := nodes.root / "earlier.db")
+            nodes.snapshot_of = lambda *_: ""
+            nodes.fill = lambda directory, _: fill_directory(file, Path(f"{nodes.root}{directory}"))
         nodes.apply(before, record, made, "")
         nodes.finish(record)
         assert not seen().unfinished_restore
@@ -315,7 +322,7 @@ def test_a_node_that_cannot_take_part_is_named_before_anything_stops(nodes):
 
 
 def test_an_undo_warns_if_only_a_minority_has_its_earlier_data(nodes):
-    nodes.restore("", "restored")
+    nodes.restore("", "never founded", finishes=False)
     for name, warns in (("n1", False), ("n2", True)):
         shutil.rmtree(nodes.root / f"var/lib/raftd/{name}.before-1")
         _, made = nodes.plan(nodes.seen(), "--undo")

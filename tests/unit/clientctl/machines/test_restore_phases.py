@@ -82,7 +82,7 @@ class LocalLogins:
             raise Blocked("there is no leader")
 
 
-def apply(nodes, monkeypatch, failing=None, seen=None):
+def apply(nodes, monkeypatch, failing=None, seen=None, command=""):
     """Run the real `Restore`, with stand-ins for the directory, the machines and the cluster."""
     seen, logins = seen or nodes.seen(), LocalLogins(failing)
     (file := nodes.root / "snapshot").write_text("restored")
@@ -108,11 +108,14 @@ def apply(nodes, monkeypatch, failing=None, seen=None):
     }.items():
         for name, stand_in in stand_ins.items():
             monkeypatch.setattr(module, name, stand_in)
-    options, source = application.Options(enables_auth=True), application.Source("", file)
+    options, source = (
+        application.Options(enables_auth=True),
+        application.Source(command, None if command else file),
+    )
     restore = application.Restore(folders, logins, 0, Mock(), options, source)
     restore.apply()
     failure = "".join(restore.outcomes.by_name[CLUSTER].failures)
-    return SimpleNamespace(is_done=restore.is_done, blocked=failure, steps=logins.steps)
+    return SimpleNamespace(is_done=restore.is_done, blocked=failure, steps=logins.steps, plan=restore.plan)
 
 
 def test_each_step_is_done_on_all_nodes_before_the_next_begins(nodes, monkeypatch):
@@ -190,3 +193,24 @@ def test_a_damaged_record_is_not_taken_for_none(nodes):
     (nodes.root / "var/lib/raftd/n1.restore-1/record.json").write_text("{")
     with pytest.raises(Refused, match="is damaged"):
         restorer.discard("n1")
+
+
+@pytest.mark.parametrize("unreadable", [(), ("n2",), ("n2", "n3")])
+def test_an_undoing_restores_the_earlier_data_with_the_newest_log(nodes, monkeypatch, unreadable):
+    def of_earlier_data(_, name, directories, title, progress):
+        assert directories == [f"/var/lib/raftd/{name}.before-1"]
+        if name in unreadable:
+            raise Refused("it is damaged")
+        (file := nodes.root / f"{name}.db").write_text(name)
+        snapshot = SNAPSHOT._replace(title=title, size_bytes=2, read_chunk=partial(restorer.read_chunk, file))
+        return {"n1": [2, 90], "n2": [3, 11], "n3": [3, 10]}[name], snapshot
+
+    nodes.restore("", "written")
+    monkeypatch.setattr(observation, "of_earlier_data", of_earlier_data)
+    monkeypatch.setattr(
+        application.adoption, "with_evidence_of_auth", lambda it: replace(it, data=nodes.seen().data)
+    )
+    result = apply(nodes, monkeypatch, command="--undo")
+    assert (result.is_done, nodes.data()) == (True, {["n2", "n3", "n1"][len(unreadable)]})
+    assert (nodes.data("n1.before-1"), nodes.data("n1.before-2")) == ({"old"}, {"written"})
+    assert ("may lack the last writes" in str(result.plan.warnings)) == (len(unreadable) == 2)

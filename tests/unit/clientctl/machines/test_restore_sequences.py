@@ -86,6 +86,15 @@ class Cluster(Nodes):
     def cluster_id(self, text):
         return self.lineages[text].id * self.lineages[text].is_founded
 
+    def snapshot_of(self, copies, record):
+        title = f"{super().snapshot_of(copies, record)}|{record['id']}"
+        self.lineages[title] = Lineage(record["id"], set(record["nodes"]))
+        return title
+
+    def serves(self, *titles):
+        """True if one of these lineages serves, or what an undoing has made of it, or none."""
+        return not (title := self.serving()) or not {title, title.rpartition("|")[0]}.isdisjoint(titles)
+
     def seen(self):
         serving, found, leader = self.serving(), Survey(), 0
         for name, title in self.running().items():
@@ -159,13 +168,13 @@ class Cluster(Nodes):
         if command != "--undo" and not self.lineages[named].is_founded:
             self.before[named] = self.last_served
         expected = self.before[named] if "from before" in promise else named
-        assert served == expected or served not in self.written or "is lost" in promise
+        assert self.serves(expected) or served not in self.written or "is lost" in promise
         with suppress(Crash):
             self.run(seen, record, made, named, dict([interruption]))
-            assert self.serving() in (expected, None), promise
+            assert self.serves(expected), promise
             assert self.serving() or "no quorum" in str(made.warnings), promise
         self.changes_left = -1
-        assert self.serving() in (served, expected, None), promise
+        assert self.serves(served, expected), promise
         return ""
 
     def run(self, seen, record, made, title, changes_left):
@@ -196,6 +205,9 @@ def test_the_data_is_what_the_plan_named_and_the_remedies_end_in_a_working_clust
     @settings(max_examples=examples, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
     @example([("restore", "a.db", ("finish", 0)), ("restore", "b.db"), ("restore", "--undo")])
     @example([("restore", "a.db", ("start", 1)), ("restore", "b.db", ("switch", 10)), ("restore", "--undo")])
+    @example(
+        [("kill", "n1"), ("restore", "a.db"), ("kill", "n2"), ("restore", "b.db"), ("restore", "--undo")]
+    )
     @given(SEQUENCES)
     def check(steps):
         with pytest.MonkeyPatch.context() as patch:

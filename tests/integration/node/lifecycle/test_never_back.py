@@ -1,0 +1,110 @@
+"""A recovery happens or fails, takes no revision back, and deletes no last copy."""
+
+import shutil
+from dataclasses import replace
+
+import pytest
+import trio
+
+from clientctl.client import Client
+from clientctl.errors import NotDone
+from raftd.lifecycle import former_cluster, offline_snapshot
+from tests.integration.node.lifecycle.recoveries import crash, force, restore, save, start
+from tests.support.nodes.growing import add
+from tests.support.nodes.serving import serving
+from tests.support.waiting import until
+
+
+async def is_refused(members, member, **options):
+    member.configuration, member.may_be_refused = replace(member.configuration, **options), True
+    members.start(member)
+    await until(lambda: member.ended.is_set() or member.process.is_ready.is_set())
+    if member.ended.is_set():
+        return "do not stem from" in member.refusal.text
+    await crash(member)
+    return False
+
+
+async def test_a_member_with_data_accepts_only_the_restore_that_made_them(tmp_path):
+    async with serving(tmp_path, 1) as members:
+        (only,) = members.all
+        used = await save(members)
+        await only.put(b"key", b"value")
+        other, absent = await save(members, "other.db"), tmp_path / "absent.db"
+        await crash(only)
+        assert [await is_refused(members, only, restore=it) for it in (used, absent)] == [True, True]
+        await restore(members, used, bumps=True)
+        await crash(only)
+        copy = used.copy(tmp_path / "copy.db")
+        refusals = [await is_refused(members, only, restore=it) for it in (used, copy, other, absent)]
+        assert refusals == [False, False, True, True]
+        used.unlink()
+        assert not await is_refused(members, only, restore=used)
+        other.copy(used)
+        assert await is_refused(members, only, restore=used)
+        (only.configuration.directory / "RESTORED-FROM").unlink()  # as after a restore by 0.3.0
+        refusals = [await is_refused(members, only, restore=it) for it in (copy, absent, other)]
+        assert refusals == [False, False, True]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_lone_founder_stands_aside_for_its_former_cluster_unless_restored_from_it(
+    tmp_path, monkeypatch, is_restored
+):
+    monkeypatch.setattr(former_cluster, "_has_network_address", lambda _: True)
+    monkeypatch.setattr(former_cluster, "LISTEN_S", 0 if is_restored else float("inf"))
+    async with serving(tmp_path, 3) as members:
+        first, *others = members.all
+        await first.put(b"key", b"value")
+        snapshot = await save(members) if is_restored else None
+        await crash(first)
+        shutil.rmtree(first.configuration.directory)
+        await start(members, first, initial_cluster=first.configuration.initial_cluster[:1], restore=snapshot)
+        await until(lambda: first.server.core.links.counters["peer_streams_refused"])
+        assert first.node.refuses_clients != is_restored
+        if not is_restored:
+            async with Client([first.address], timeout=0.5) as client:
+                with pytest.raises(NotDone):
+                    await client.put("key", "lost")
+            monkeypatch.setattr(former_cluster, "SILENCE_S", 0.1)
+        await crash(*others)
+        await until(lambda: not first.node.refuses_clients)
+
+
+@pytest.mark.parametrize("is_left_out", [False, True])
+async def test_a_node_without_its_log_deletes_its_tables_only_if_it_is_still_a_member(tmp_path, is_left_out):
+    async with serving(tmp_path, 3) as members:
+        survivor, damaged, _ = members.all
+        if is_left_out:
+            await survivor.put(b"key", b"shared")
+            await crash(survivor)
+        await damaged.put(b"key", b"only here")
+        await damaged.get(b"key")
+        await crash(damaged)
+        directory = damaged.configuration.directory
+        (directory / "log.mdb").unlink()
+        if is_left_out:
+            await force(members, survivor)
+            await add(survivor, damaged)
+        members.start(damaged)
+        await until(lambda: (directory / "FORMER-MEMBER").exists() and (directory / "log.mdb").exists())
+        kept = [b"only here" in path.read_bytes() for path in directory.glob("kept-*/data.mdb")]
+        assert kept == [True] * is_left_out
+        await crash(*members.all)
+
+
+async def test_a_snapshot_of_a_stopped_member_has_its_whole_log(tmp_path):
+    async with serving(tmp_path / "nodes", 1) as members:
+        (only,) = members.all
+        directory, positions, file = only.configuration.directory, [], tmp_path / "offline.db"
+        for value in (b"first", b"second"):
+            revision = (await only.put(b"key", value)).header.revision
+            image = directory.copy(tmp_path / value.decode())  # as after a power cut, before any flush
+            files = {path: path.read_bytes() for path in image.iterdir()}
+            positions.append(await trio.to_thread.run_sync(offline_snapshot.save, [image], file))
+            assert files == {path: path.read_bytes() for path in image.iterdir()}
+        assert positions[0] < positions[1]
+        parent = only.server.core.lineage.id
+        await restore(members, file, bumps=True)
+        assert await only.get(b"key") == b"second"
+        assert only.server.core.lineage.ancestors == ((parent, revision),)
