@@ -11,6 +11,7 @@ from clientctl.errors import InvalidRequest, NotDone
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import StorageError
 from clientctl.tools.backup.objects import FAILED, VERIFIED, Check
+from clientctl.tools.backup.size_limit import size_on_disk
 from clientctl.tools.backup.snapshot_file import SnapshotFile
 from raftd.shared import errors
 from tests.unit.backup.model import SETTLED_S
@@ -59,15 +60,16 @@ async def test_changes_as_large_as_a_snapshot_cause_one(
     assert model.snapshots() == snapshots
 
 
-async def test_a_snapshot_replaces_changes_that_exceed_the_size_limit(
+async def test_a_snapshot_replaces_changes_before_they_exceed_the_size_limit(
     autojump_clock, model, cluster, monkeypatch
 ):
     monkeypatch.setattr(config, "EARLY_SNAPSHOT_BYTES_MIN", 1)
-    await model.start(cluster, max_size_bytes=50_000)
-    for _ in range(10):
+    await model.start(cluster, max_size_bytes=100_000)
+    for _ in range(20):
         cluster.compacted = cluster.put("key", value=os.urandom(10_000))
         await trio.sleep(SETTLED_S)
-    assert (len(cluster.times_of("save_snapshot")), len(model.snapshots())) == (4, 1)
+        assert size_on_disk(model.timeline().entries) <= 100_000
+    assert len(cluster.times_of("save_snapshot")) < 10
     assert model.pairs() == cluster.pairs()
 
 

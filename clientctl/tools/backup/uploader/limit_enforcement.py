@@ -47,6 +47,10 @@ class SizeLimit:
         """Return what these objects count for if the backup has outgrown its limit, and otherwise 0."""
         return size_on_disk(entries, self._record.file_bytes_min) if self._is_outgrown else 0
 
+    def is_half_taken_by(self, entries: Iterable[Entry]) -> bool:
+        limit_bytes = self._context.status.space.limit_bytes
+        return 0 < limit_bytes < 2 * size_on_disk(entries, self._record.file_bytes_min)
+
     async def run(self) -> Never:
         """Apply the limit regularly, less often for a backup that takes long to list, and sooner for one that
         grows fast."""

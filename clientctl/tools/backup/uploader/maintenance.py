@@ -76,9 +76,13 @@ class Maintenance:
 
     def _would_snapshot_free_space(self, changes_bytes: int = 0) -> bool:
         """True if only a new snapshot can bring the backup within its size limit, and the changes since the
-        last one take more than this."""
-        least_bytes = max(changes_bytes, config.EARLY_SNAPSHOT_BYTES_MIN)
-        return self._limit.excess_in(self._recorder.chain.segments) > least_bytes
+        last one take more than this; or if it soon will be so."""
+        chain, least_bytes = self._recorder.chain, config.EARLY_SNAPSHOT_BYTES_MIN
+        # The chain can be deleted only once its successor is stored and verified, so both must fit.
+        is_long = sum(it.size_bytes for it in chain.segments) > max(chain.base.size_bytes, least_bytes)
+        if is_long and self._limit.is_half_taken_by([chain.base, *chain.segments]):
+            return True
+        return self._limit.excess_in(chain.segments) > max(changes_bytes, least_bytes)
 
     async def _take_snapshot(self) -> None:
         recorder = self._recorder
