@@ -45,7 +45,7 @@ from raftd.shared.settings.units import format_size
 from raftd.shared.tls.identity import Role
 
 UNDO: Final = "--undo"
-_OF_EARLIER_DATA: Final = "earlier data"
+_OF_EARLIER_DATA: Final = "earlier-data"
 """The `Record.digest` of an undoing that restores a snapshot."""
 
 
