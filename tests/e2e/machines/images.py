@@ -31,6 +31,8 @@ LAST_VERSION = "0.3.0"
 PYTHON = Path("/usr/bin/python3")
 """Earlier releases run on the machines' own Python, and the host has the same."""
 CONDA = os.environ.get("CONDA_CHANNEL_ALIAS") or "https://conda.anaconda.org"
+OF_A_RELEASE = [f"--platform=manylinux{it}_{platform.machine()}" for it in ("2014", "_2_17", "_2_28")]
+"""pip would otherwise take the wheels for the host's newer glibc."""
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
@@ -100,7 +102,7 @@ class Images:
             with TemporaryDirectory(dir=self._cache) as scratch:
                 last = unpack_release(LAST, Path(scratch), ("deploy",)) / "deploy/requirements.txt"
                 for file in (*lists, last):
-                    _download(file, "3.15", layer / "srv/wheels")
+                    _download(file, "3.15", layer / "srv/wheels", *OF_A_RELEASE)
             _configure_pip(layer)
             subdir = "conda-forge/linux-" + platform.machine().replace("x86_", "")
             (folder := layer / "srv/conda" / subdir).mkdir(parents=True)
@@ -220,9 +222,9 @@ class Images:
         return layer
 
 
-def _download(requirements, python, directory):
+def _download(requirements, python, directory, *more):
     flags = ("--no-deps", "--only-binary=:all:", f"--python-version={python}", "--dest", directory)
-    call(sys.executable, "-m", "pip", "download", *flags, "--requirement", requirements)
+    call(sys.executable, "-m", "pip", "download", *flags, *more, "--requirement", requirements)
 
 
 def _configure_pip(layer):
