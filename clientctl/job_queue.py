@@ -43,7 +43,7 @@ class Job:
     def __init__(self, job_id: str, job: KeyValue, claim: KeyValue, lease: Lease, recorded: int = 0) -> None:
         self.id = job_id
         self.value = job.value
-        # Workers of the development versions do not record their attempts, but rewrite the job.
+        # Workers from before 0.1.0 did not record their attempts, but rewrote the job.
         self.attempts = recorded + job.version - 1
         # The rest is for the queue.
         self.key = job.key

@@ -6,6 +6,7 @@ itself, because requests could then loop.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import trio
 
@@ -13,7 +14,6 @@ from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.leader_watch import LeaderWatch
 from proxyd.cluster.node_link import NodeLink
-from proxyd.cluster.node_view import NodeView
 from proxyd.siblings.directory import Siblings
 from raftd.serving.admission.admission import client_of
 from raftd.serving.admission.shares import has_share, limit_reached
@@ -93,20 +93,16 @@ class TableService(TableFrontend):
         reply = await self.own_report(request, call)
         deadline = trio.current_time() + ATTEMPT_S + request.probes_paths * PROBE_S
 
-        async def ask(link: NodeLink, view: NodeView) -> None:
-            try:
+        async def ask(link: NodeLink) -> None:
+            with suppress(Status):  # the caller sees which members are missing
                 reply.MergeFromString(await link.unary(_REPORT, request.SerializeToString(), deadline, None))
-            except Status as failed:
-                if failed.code in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):  # an earlier release
-                    table = TableUpdate(member_id=view.member_id, term=view.term, leader=view.leader)
-                    reply.servers.add(table=table)
 
         links = {} if self._nodes is None else self._nodes.links
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._add_siblings, reply)
             for view in self._table.live_nodes():
                 if view.address in links and not view.is_path_broken:
-                    nursery.start_soon(ask, links[view.address], view)
+                    nursery.start_soon(ask, links[view.address])
             if request.probes_paths and self._nodes is not None:
                 paths = await self._nodes.broken_paths()
                 reply.servers[0].broken_paths.extend(paths)

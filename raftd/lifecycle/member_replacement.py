@@ -16,7 +16,6 @@ from raftd.lifecycle.repair import cluster_of
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, Introductions, address_of
 from raftd.peers.joining import ask_members, check_removal
-from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.store import Member, Removed
@@ -70,11 +69,7 @@ async def replaced(
         request.cluster_id = await asking.own_cluster()
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     try:
-        while (reply := await ask_members(request, others, dial, EVENT)).id == member_id:
-            # A leader of an earlier release mistakes the request for a URL update.
-            advice = f"run `clientctl member replace {configuration.name}`, or upgrade the leader"
-            log.warning(EVENT, reason=advice)
-            await trio.sleep(REQUEST_TIMEOUT_S)
+        reply = await ask_members(request, others, dial, EVENT)
         log.warning("this member restarts without its old data", member=f"{reply.id:x}")
         if not request.cluster_id:  # so the leader could not tell whether a recovery has left this node out
             await trio.to_thread.run_sync(_keep_data, directory, f"kept-{reply.id:x}")

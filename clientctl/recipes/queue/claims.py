@@ -3,7 +3,7 @@
 Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import trio
@@ -21,8 +21,7 @@ from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 
 class JobClaims:
-    """`on_trouble` is called whenever a step of `claim` has failed and will be retried. `is_undisputed` may
-    spare a new claim a read, if it knows that no worker of a development version can overwrite it."""
+    """`on_trouble` is called whenever a step of `claim` has failed and will be retried."""
 
     def __init__(
         self,
@@ -30,13 +29,11 @@ class JobClaims:
         keys: JobKeys,
         limits: LeaseLimits,
         on_trouble: Callable[[KeyValueError], None],
-        is_undisputed: Callable[[Claim], Awaitable[bool]],
     ) -> None:
         self._client = client
         self._keys = keys
         self._limits = limits
         self._on_trouble = on_trouble
-        self._is_undisputed = is_undisputed
 
     async def claim(self, free: FreeJob, lease: Lease) -> Claim | None:
         """Claim a job, and read it. Return None if a rival was first. Raises `InvalidRequest`."""
@@ -63,28 +60,19 @@ class JobClaims:
         counted = free.attempts._replace(begun=free.attempts.begun + 1)
         if reply.succeeded:
             pair = KeyValue(key=self._keys.claims + free.position, mod_revision=reply.header.revision)
-            claim = Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, pair)
-            if await self._is_undisputed(claim):
-                return claim
-        elif not is_uncertain:
+            return Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, pair)
+        if not is_uncertain:
             return None
-        is_uncertain = True  # from here on, giving up would leave the claim behind
-        while True:
-            reply = await transact(self._keys.inspection(free.position))
-            jobs, claims, workers = (response.response_range.kvs for response in reply.responses)
-            if not (claims and claims[0].lease == lease.id):
-                return None
-            is_fenced = bool(jobs) and jobs[0].mod_revision != free.revision
-            attempts = free.attempts if is_fenced else counted
-            claim = Claim(free.position, jobs[0] if jobs else KeyValue(), attempts, claims[0])
-            if not jobs:  # somebody has just deleted it
-                await transact(self._keys.release(claim, None))
-                return None
-            # A worker of a development version that saw the job free would overwrite the claim. It has a key
-            # in the line from before it looks until it claims, so without such a key, nobody will do that.
-            if is_fenced or not any(worker.lease for worker in workers):
-                return claim
-            await transact(self._keys.fence(claim))
+        # An unanswered attempt may have made the claim.
+        reply = await transact(self._keys.inspection(free.position))
+        jobs, claims = (response.response_range.kvs for response in reply.responses)
+        if not (claims and claims[0].lease == lease.id):
+            return None
+        claim = Claim(free.position, jobs[0] if jobs else KeyValue(), counted, claims[0])
+        if not jobs:  # somebody has just deleted it
+            await transact(self._keys.release(claim, None))
+            return None
+        return claim
 
     async def finish(self, claim: Claim, lease: Lease, operations: Sequence[Operation], job_id: str) -> None:
         """Remove the job and run the operations. Raises `LeaseLost` if the claim has ended, `OutcomeUnknown`

@@ -69,7 +69,7 @@ class JobDispatcher:
     def __init__(
         self, client: RecipeClient, keys: JobKeys, ttl: int, limits: LeaseLimits, nursery: trio.Nursery
     ) -> None:
-        self.claims = JobClaims(client, keys, limits, self._on_trouble, self._is_undisputed)
+        self.claims = JobClaims(client, keys, limits, self._on_trouble)
         self.cluster_id = 0
         self._client = client
         self._keys = keys
@@ -79,8 +79,6 @@ class JobDispatcher:
         self._waiters: dict[_Waiter, None] = {}
         self._in_hand: set[bytes] = set()
         self._index = JobIndex(keys, self._in_hand)
-        self._has_advanced = trio.Event()
-        """It is set and replaced whenever the index has followed events."""
         self._isolation = Isolation()
         self._claims_in_flight = self._loads = 0
         self._is_running = False
@@ -219,23 +217,12 @@ class JobDispatcher:
     def _note_changes(self, responses: list[WatchResponse]) -> None:
         for response in responses:
             self._index.follow(response.events)
-        self._has_advanced.set()
-        self._has_advanced = trio.Event()
-
-    async def _is_undisputed(self, claim: Claim) -> bool:
-        """Ask the index, once it has seen the claim. Compared to a read for each claim, that saves the
-        cluster a third of its work, and the client a quarter."""
-        with trio.move_on_after(config.JOBS_WATCH_LAG_S):
-            while self._index.revision < claim.pair.mod_revision:
-                await self._has_advanced.wait()
-        return self._index.is_undisputed(claim)
 
     async def _load(self, lease: Lease) -> None:
         """Replace the index by a current one."""
         index = JobIndex(self._keys, self._in_hand)
         self.cluster_id = await reads.load(self._client, self._keys, index, lease)
         self._index = index
-        self._note_changes([])
 
     # Claims.
 

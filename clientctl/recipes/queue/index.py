@@ -15,7 +15,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from clientctl.config import JOBS_FIRST_PAGE, JOBS_KNOWN_MAX, JOBS_LOOKAHEAD_S, JOBS_SPREAD_MAX
-from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys
+from clientctl.recipes.queue.keys import Attempts, FreeJob, JobKeys
 from clientctl.recipes.queue.positions import DELAYED_END, DELAYED_START, first_due_at, ready_at_ms
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
@@ -53,8 +53,6 @@ class JobIndex:
         self._recent_leases: deque[int] = deque(maxlen=JOBS_SPREAD_MAX)
         """The lease of each of the latest claims."""
         self._records: dict[bytes, KeyValue] = {}
-        self._in_line: set[bytes] = set()
-        """The keys of waiting workers of the development versions."""
         self._postponed = SortedList()
         """The due time and the position of each unclaimed job that is delayed only by its record: a large
         one that has failed, or one of an earlier release. These jobs are in no lane's `unclaimed`."""
@@ -161,11 +159,6 @@ class JobIndex:
         claim, attempts = self._claims.get(position), self._attempts_of(position)
         return FreeJob(position, self._jobs.get(position, 0), claim.mod_revision if claim else 0, attempts)
 
-    def is_undisputed(self, claim: Claim) -> bool:
-        """True if a claim has lasted until `revision`, and no worker was in line then."""
-        found = self._claims.get(claim.position)
-        return not self._in_line and found is not None and found.mod_revision == claim.pair.mod_revision
-
     def _due_counts(self) -> tuple[int, int]:
         """Return how many of the delayed jobs and of the postponed ones are due."""
         later_ms = self._now_ms + 1
@@ -212,8 +205,6 @@ class JobIndex:
         if (parts := self._keys.pattern.fullmatch(key)) is None:
             if key.startswith(self._keys.jobs):
                 (self.strangers.add if pair.version else self.strangers.discard)(key)
-            elif key.startswith(self._keys.workers):
-                (self._in_line.add if pair.lease else self._in_line.discard)(key)
             return
         kind, position = parts.groups()
         if pair.version and kind != b"claims" and not self._is_known(position):

@@ -88,16 +88,15 @@ class JobKeys:
 
     def __init__(self, name: bytes) -> None:
         self.name = name
-        self.attempts, self.claims, self.jobs, self.names, self.workers = (
-            name + part for part in (b"/attempts/", b"/claims/", b"/jobs/", b"/names/", b"/workers/")
+        self.added, self.attempts, self.claims, self.jobs, self.names = (
+            name + part for part in (b"/added/", b"/attempts/", b"/claims/", b"/jobs/", b"/names/")
         )
-        self.added = name + b"/added/"
         self.pattern = re.compile(rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), positions.PATTERN))
         """Splits a key of a job into its kind and its position."""
 
     def changes(self, start_revision: int) -> WatchCreateRequest:
         """Return a watch on the keys that workers need."""
-        return watch_request(self.attempts, prefix_end(self.workers), start_revision=start_revision)
+        return watch_request(self.attempts, prefix_end(self.jobs), start_revision=start_revision)
 
     def refusal_of(self, key: bytes) -> InvalidRequest:
         """Return the error for a key among the jobs that no producer has put. Taking it would delete it."""
@@ -152,24 +151,8 @@ class JobKeys:
         return request
 
     def inspection(self, position: bytes) -> TxnRequest:
-        """Return a read of a job, its claim, and the waiting workers of the development versions."""
-        workers = range_request(self.workers, prefix=True, keys_only=True)
-        return txn_request(
-            [], [range_request(self.jobs + position), range_request(self.claims + position), workers]
-        )
-
-    def fence(self, claim: Claim) -> TxnRequest:
-        """Return a transaction that gives a claimed job a new version, once. Workers of the development
-        versions notice a rival's claim only by that. Versions count as attempts, so the record has one less.
-        """
-        job, counted = claim.job, claim.attempts.running(claim.attempts.begun - 1)
-        return txn_request(
-            [claim.held, compare(job.key, "mod", "=", job.mod_revision)],
-            [
-                put_request(job.key, ignore_value=True),
-                put_request(self.attempts + claim.position, counted),
-            ],
-        )
+        """Return a read of a job and its claim."""
+        return txn_request([], [range_request(self.jobs + position), range_request(self.claims + position)])
 
     def release(self, claim: Claim, attempts: Attempts | None) -> TxnRequest:
         """Return a transaction that frees a job in its place, with a new record if one is given."""
@@ -216,8 +199,7 @@ class JobKeys:
         return request
 
     def clean_up(self, position: bytes, attempts: Attempts) -> TxnRequest:
-        """Return a transaction that deletes the record and the name of a job that is gone, because somebody
-        has deleted it or a worker of a development version has finished it."""
+        """Return a transaction that deletes the record and the name of a job that somebody has deleted."""
         writes: list[Operation] = [delete_request(self.attempts + position)]
         if attempts.name:
             name = self.names + attempts.name

@@ -14,12 +14,10 @@ from clientctl.requests import prefix_end, range_request
 
 
 async def load(client: RecipeClient, keys: JobKeys, index: JobIndex, lease: Lease) -> int:
-    """Read the claims and the line into a new index, but no jobs yet. Return the id of the cluster."""
-    for prefix in (keys.claims, keys.workers):
-        request = range_request(prefix, prefix=True, revision=index.revision)
-        async for page in client.execute_range_pages(request):
-            index.revision = index.revision or page.header.revision
-            index.add_all(page.kvs)
+    """Read the claims into a new index, but no jobs yet. Return the id of the cluster."""
+    async for page in client.execute_range_pages(range_request(keys.claims, prefix=True)):
+        index.revision = index.revision or page.header.revision
+        index.add_all(page.kvs)
     beyond_the_lanes = range_request(
         keys.jobs + DELAYED_END, prefix_end(keys.jobs), limit=1, keys_only=True, revision=index.revision
     )

@@ -226,8 +226,7 @@ class _Applier:
         try:
             reply = await self.client.call_once(CLUSTER["MemberUpdate"], request, endpoint=state.endpoint)
         except KeyValueError as error:
-            # A node of an earlier release takes the request for an update without URLs.
-            if error.code in _PERMANENT_CODES and not errors.MEMBER_BAD_URLS.matches(error):
+            if error.code in _PERMANENT_CODES:
                 raise Blocked(f"cannot declare the members: {error}") from None
             return f"cannot declare the members: {error}"
         if dict(reply.declaration.members) != self.declared:

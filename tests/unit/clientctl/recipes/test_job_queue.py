@@ -11,7 +11,7 @@ from clientctl import Client, aio, config
 from clientctl.errors import InvalidRequest, LeaseLost, OutcomeUnknown, WaitTimeout
 from clientctl.recipes.queue import dispatcher as job_dispatcher
 from clientctl.recipes.queue import index as job_index
-from clientctl.requests import compare, delete_request, is_read_only, put_request
+from clientctl.requests import is_read_only, put_request
 from tests.support.waiting import BOUND_S, until
 from tests.unit.clientctl.recipes.workers import drain, fail
 from tests.unit.clientctl.three_clients import block, done, each_client, together
@@ -337,38 +337,6 @@ async def test_several_clients_take_each_job_once(cluster):
             await until(lambda: len(taken) >= 60)
             tasks.cancel_scope.cancel()
     assert sorted(taken) == [(number, 1) for number in range(60)]
-
-
-@pytest.mark.parametrize("joins_late", [False, True])
-@pytest.mark.parametrize("moment", range(4), ids=["claim", "read", "fence", "after all"])
-async def test_a_worker_that_waits_in_line_never_shares_a_job(on_trio, monkeypatch, moment, joins_late):
-    """A worker of the development versions has seen the job free, and claims it before one of our steps."""
-    queue, lease, execute = on_trio.queue("q", ttl=600), await on_trio.lease_grant(600), on_trio.execute_txn
-    position = await queue.put("job")
-    key, steps, outcomes = f"q/jobs/{position}", [], []
-    is_unchanged = compare(key, "mod", "=", (await on_trio.get(key)).kvs[0].mod_revision)
-    writes = [put_request(key, ignore_value=True), put_request(f"q/claims/{position}", lease=lease)]
-
-    async def rival_claims():
-        outcomes.append(
-            (await on_trio.txn([is_unchanged], [*writes, delete_request("q/workers/a")])).succeeded
-        )
-
-    async def interleaved(request, **options):
-        steps.append(request)
-        if joins_late and len(steps) == 1:
-            await on_trio.put("q/workers/a", lease=lease)
-        if len(steps) == moment + 1:
-            await rival_claims()
-        return await execute(request, **options)
-
-    if not joins_late:
-        await on_trio.put("q/workers/a", lease=lease)
-    monkeypatch.setattr(on_trio, "execute_txn", interleaved)
-    taken = await drain(queue)
-    assert (outcomes, taken) == (([True], []) if moment < 3 else ([False], [(b"job", 1)]))
-    await on_trio.lease_revoke(lease)
-    assert len(await drain(queue)) == (moment < 3)
 
 
 @pytest.mark.parametrize("key", ["q/jobs/42", "q/jobs/jobs/" + "0" * 20 + "-" + "a" * 16])
