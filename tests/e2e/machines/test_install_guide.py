@@ -143,7 +143,7 @@ def test_a_laptop_that_cannot_build_changes_no_machine(site):
 
 
 def test_a_release_that_is_half_sent_changes_no_machine(site):
-    status, shown = site.in_terminal(DELIVER.command, {r": sent ": "\x03"})
+    status, shown = site.in_terminal(DELIVER.command, {"n1: sent 16 ": "\x03"})
     assert (status, "compiling" in shown, "Traceback" in shown) == (130, True, False), shown
     for name in FIVE:
         site[name].wait_for("pgrep --count --full 'python3 -[I]'", "0")
