@@ -8,6 +8,16 @@ from raftd.shared.systems import refuse_on_windows
 lazy from clientctl.config import ClientLimits
 
 
+class AdvertisedUrl(str):
+    """A member's client URL, with the ids of the server to which it must lead. `Administration` takes it
+    wherever it takes an endpoint."""
+
+    __slots__ = ("cluster_id", "is_member_itself", "member_id")
+    cluster_id: int
+    member_id: int
+    is_member_itself: bool
+
+
 def parse_endpoint(text: str) -> str:
     """Return the address to dial, HOST:PORT, for an endpoint as users write it, with or without a scheme.
 

@@ -8,8 +8,8 @@ import os
 import stat
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
-from typing import Any, Final, cast
+from contextlib import contextmanager
+from typing import Any, Final
 lazy import signal
 
 import click
@@ -22,7 +22,6 @@ from clientctl.cli.settings import Settings
 from clientctl.cli.target import decide_target
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
 lazy from clientctl.cli.connecting import CommandClient
-lazy from clientctl.cli.fast_start.client import FastStartClient, resume
 lazy from clientctl.cli.own_permissions import explain_denial
 lazy from clientctl.errors import InvalidRequest, NotDone, OutcomeUnknown
 lazy from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
@@ -92,51 +91,11 @@ def with_client[Value](
 
     Raises `Interrupted`, or click's UsageError if the settings conflict.
     """
-    with spooled(), _explaining_interrupts(settings, writes=writes):
-        return _run_on_trio(settings, operate, waits=waits)
+    with spooled(), explaining_interrupts(settings, writes=writes):
+        return run_on_trio(settings, operate, waits=waits)
 
 
-def with_fast_start[Value](
-    settings: Settings, operate: Callable[[FastStartClient], Awaitable[Value]], *, writes: bool = False
-) -> Value:
-    """Like `with_client`, for a function that awaits nothing but its client. Trio is imported only if that
-    hands over."""
-    client = FastStartClient(settings)
-
-    async def run() -> Value:
-        try:
-            return await operate(client)
-        except NotDone as error:
-            if _wants_explanation(error, settings):
-                await client.hand_over()
-            raise
-
-    def take_over(full: CommandClient) -> Awaitable[Value]:
-        client.full = full
-        return resume(steps)
-
-    with spooled(), _explaining_interrupts(settings, writes=writes), closing(run().__await__()) as steps:
-        try:
-            with closing(client):
-                next(steps)
-        except StopIteration as finished:
-            return cast(Value, finished.value)
-        first, *others = settings.endpoints
-        # A server that greets, but leaves the sign-in unanswered, would win the race again.
-        client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
-        moved = settings._replace(endpoints=client.endpoints)
-        try:
-            return _run_on_trio(moved, take_over, session=client.session_in_doubt)
-        except NotDone as error:
-            if client.full is None:  # the sign-in has failed, and only the command knows how far it has come
-                try:
-                    steps.throw(error)
-                except StopIteration as finished:
-                    return cast(Value, finished.value)
-            raise
-
-
-def _run_on_trio[Value](
+def run_on_trio[Value](
     settings: Settings,
     operate: Callable[[CommandClient], Awaitable[Value]],
     *,
@@ -160,7 +119,7 @@ def _run_on_trio[Value](
             try:
                 return await operate(client)
             except NotDone as error:
-                if _wants_explanation(error, settings):
+                if wants_explanation(error, settings):
                     await explain_denial(error, client, settings)
                 raise
 
@@ -169,13 +128,15 @@ def _run_on_trio[Value](
     return trio.run(run, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
-def _wants_explanation(error: NotDone, settings: Settings) -> bool:
+def wants_explanation(error: NotDone, settings: Settings) -> bool:
+    """True if the user's own permissions should be added to this error."""
     # A refused watch has etcd's text, but not its code.
     return root_cause(error.as_status()).text == PERMISSION_DENIED_ERROR.text and not settings.as_etcdctl
 
 
 @contextmanager
-def _explaining_interrupts(settings: Settings, *, writes: bool) -> Iterator[None]:
+def explaining_interrupts(settings: Settings, *, writes: bool) -> Iterator[None]:
+    """Turn Ctrl-C into `Interrupted`, with what is known about the outcome."""
     try:
         yield
     except BaseException as error:

@@ -4,21 +4,11 @@ carries a call only after the server there has shown that it belongs to the clus
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
-from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.arguments.endpoints import AdvertisedUrl, parse_endpoint
 from clientctl.connection.link import Dial, Link, unwrapped
 from clientctl.errors import NotDone
 from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.transport.client.channel import Channel
-
-
-class AdvertisedUrl(str):
-    """A member's client URL, with the ids of the server to which it must lead. `Administration` takes it
-    wherever it takes an endpoint."""
-
-    __slots__ = ("cluster_id", "is_member_itself", "member_id")
-    cluster_id: int
-    member_id: int
-    is_member_itself: bool
 
 
 class ForeignServer(NotDone):

@@ -1,6 +1,7 @@
 """The `alarm` commands, which list and clear the cluster's alarms."""
 
-from clientctl.cli.command import subcommand, subgroup, with_fast_start
+from clientctl.cli.command import subcommand, subgroup
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, say
 from clientctl.cli.output.tables import printable

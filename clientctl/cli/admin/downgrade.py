@@ -2,7 +2,8 @@
 
 import click
 
-from clientctl.cli.command import subcommand, subgroup, with_fast_start
+from clientctl.cli.command import subcommand, subgroup
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE

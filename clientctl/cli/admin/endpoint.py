@@ -10,7 +10,8 @@ lazy from importlib.metadata import version as installed_version
 
 import click
 
-from clientctl.cli.command import subcommand, subgroup, with_fast_start
+from clientctl.cli.command import subcommand, subgroup
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import INT64
 from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats, write_rows

@@ -8,7 +8,8 @@ import click
 
 from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.admin.remedies import place_of
-from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
+from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE

@@ -1,10 +1,10 @@
-"""The `auth` commands (enable, disable, status), and helpers for calling the Auth service."""
+"""The `auth` commands (enable, disable, status)."""
 
-from collections.abc import Callable, Iterable
 from typing import Any
 
-from clientctl.cli.command import subcommand, subgroup, with_fast_start
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.auth.calls import show
+from clientctl.cli.command import subcommand, subgroup
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -15,26 +15,6 @@ lazy from clientctl.tools.remedies import Command
 lazy from raftd.shared import errors
 
 GROUP = subgroup(root, "auth")
-
-
-def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:
-    """Run a read-only auth command. `simple` formats the reply."""
-    refuse_formats(settings, "table")
-    reply = with_fast_start(settings, lambda client: client.call_auth(method, **fields))
-    write_reply(settings, reply, lambda: simple(reply))
-    return DONE
-
-
-def change(settings: Settings, method: str, done: str, **fields: object) -> int:
-    """Run an auth command that makes one change, and print `done`."""
-    refuse_formats(settings, "table")
-    reply = with_fast_start(settings, lambda client: client.call_auth(method, **fields), writes=True)
-    write_reply(settings, reply, lambda: f"{done}\n".encode("utf-8", "surrogateescape"))
-    return DONE
-
-
-def one_per_line(names: Iterable[str]) -> bytes:
-    return "".join(f"{name}\n" for name in names).encode()
 
 
 @subcommand(GROUP, "enable")

@@ -3,9 +3,10 @@
 import click
 
 from clientctl.cli import passwords
-from clientctl.cli.auth.enable import change, one_per_line, show
+from clientctl.cli.auth.calls import change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
-from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
+from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, NOT_DONE, say_error, write

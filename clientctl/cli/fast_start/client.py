@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 lazy import trio
 
 from clientctl.arguments.durations import Duration
+from clientctl.arguments.endpoints import AdvertisedUrl
 from clientctl.cli.fast_start.connection import BlockingConnection, CallFailed
 from clientctl.cli.passwords import password_of
 from clientctl.cli.settings import Settings
@@ -42,8 +43,9 @@ class _Trouble(Exception):
 
 
 class FastStartClient(ClusterCalls, StoreCalls):
-    """Its methods suspend only to hand over. Whoever drives them must then set `full`, and resume them under
-    Trio. Until then, all calls have the settings' timeout."""
+    """The client of a command that runs by `with_fast_start`. Such a command must await nothing but this
+    client's methods, because there is no event loop until one of them hands over. Until then, all calls have
+    the settings' timeout."""
 
     def __init__(self, settings: Settings) -> None:
         self.endpoints = settings.endpoints
@@ -82,16 +84,15 @@ class FastStartClient(ClusterCalls, StoreCalls):
                     nursery.start_soon(read, item)
 
     async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
-        with suppress(_Trouble):
-            return self._table((endpoint,))
-        return await (await self.hand_over()).leader_table(endpoint, timeout=timeout)
+        return await self._try_or_hand_over(
+            lambda: self._table((endpoint,)), lambda full: full.leader_table(endpoint, timeout=timeout)
+        )
 
     async def lease_keep_alive(self, lease_id: int) -> LeaseKeepAliveResponse:
-        with suppress(_Trouble):
-            method, request = links.LEASE["LeaseKeepAlive"], LeaseKeepAliveRequest(ID=lease_id)
-            reply: LeaseKeepAliveResponse = self._try(self.endpoints, method, request)
-            return reply
-        return await (await self.hand_over()).lease_keep_alive(lease_id)
+        method, request = links.LEASE["LeaseKeepAlive"], LeaseKeepAliveRequest(ID=lease_id)
+        return await self._try_or_hand_over(
+            lambda: self._try(self.endpoints, method, request), lambda full: full.lease_keep_alive(lease_id)
+        )
 
     async def call_once(
         self,
@@ -101,12 +102,17 @@ class FastStartClient(ClusterCalls, StoreCalls):
         endpoint: str | None = None,
         timeout: Duration | None = None,
     ) -> Any:
-        endpoints = self.endpoints if endpoint is None else (endpoint,)
-        # Once it is sent, the call cannot move to another server. So this one must first show a leader.
-        with suppress(_Trouble, NotDone):
-            if (table := self._table(endpoints)) is None or table.leader:
-                return self._call_to_its_end(endpoints, method, request)
-        return await (await self.hand_over()).call_once(method, request, endpoint=endpoint, timeout=timeout)
+        def attempt() -> Any:
+            endpoints = self.endpoints if endpoint is None else (endpoint,)
+            # Once it is sent, the call cannot move to another server. So this one must first show a leader.
+            with suppress(NotDone):
+                if (table := self._table(endpoints)) is None or table.leader:
+                    return self._call_to_its_end(endpoints, method, request)
+            raise _Trouble
+
+        return await self._try_or_hand_over(
+            attempt, lambda full: full.call_once(method, request, endpoint=endpoint, timeout=timeout)
+        )
 
     async def _alarm(self, request: AlarmRequest, timeout: Duration | None) -> AlarmResponse:
         if request.action != AlarmRequest.GET:  # only the first reply names an alarm that was cleared
@@ -116,16 +122,18 @@ class FastStartClient(ClusterCalls, StoreCalls):
     async def _call(
         self, endpoint: str, method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
-        with suppress(_Trouble):
-            return self._try((endpoint,), method, request, errors.PERMISSION_DENIED, errors.UNIMPLEMENTED)
-        return await (await self.hand_over())._call(endpoint, method, request, timeout)
+        return await self._try_or_hand_over(
+            lambda: self._try((endpoint,), method, request, errors.PERMISSION_DENIED, errors.UNIMPLEMENTED),
+            lambda full: full._call(endpoint, method, request, timeout),
+        )
 
     async def _call_any(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
-        with suppress(_Trouble):
-            return self._try(endpoints, method, request)
-        return await (await self.hand_over())._call_any(endpoints, method, request, timeout)
+        return await self._try_or_hand_over(
+            lambda: self._try(endpoints, method, request),
+            lambda full: full._call_any(endpoints, method, request, timeout),
+        )
 
     async def _live_endpoints(self) -> Sequence[str]:
         return (
@@ -135,13 +143,16 @@ class FastStartClient(ClusterCalls, StoreCalls):
     async def _write[Reply: Message](
         self, kind: Kind, request: Message, reply: Reply, timeout: Duration | None
     ) -> Reply:
-        if (write := OneWrite(kind, request)).is_repeatable:
-            try:
-                reply.ParseFromString(write.execute(self._connection(self.endpoints)))
-                return reply
-            except OSError, _Trouble:
-                self.session_in_doubt = write.session_in_doubt
-        return await (await self.hand_over())._write(kind, request, reply, timeout)
+        def attempt() -> Reply:
+            if (write := OneWrite(kind, request)).is_repeatable:
+                try:
+                    reply.ParseFromString(write.execute(self._connection(self.endpoints)))
+                    return reply
+                except OSError, _Trouble:
+                    self.session_in_doubt = write.session_in_doubt
+            raise _Trouble
+
+        return await self._try_or_hand_over(attempt, lambda full: full._write(kind, request, reply, timeout))
 
     async def _read[Reply: Message](
         self,
@@ -150,16 +161,28 @@ class FastStartClient(ClusterCalls, StoreCalls):
         timeout: Duration | None,
         min_revision: int = 0,
     ) -> Reply:
-        with suppress(_Trouble):
+        def attempt() -> Reply:
             answer = self._try(self.endpoints, links.METHOD_OF[type(request)], request)
-            if answer.header.revision >= min_revision:
-                return cast(Reply, answer)
-        return await (await self.hand_over())._read(request, reply, timeout, min_revision)
+            if answer.header.revision < min_revision:
+                raise _Trouble
+            return cast(Reply, answer)
+
+        return await self._try_or_hand_over(
+            attempt, lambda full: full._read(request, reply, timeout, min_revision)
+        )
 
     async def _ask[Reply: Message](self, request: Message, reply: Reply, timeout: Duration | None) -> Reply:
+        return await self._try_or_hand_over(
+            lambda: self._try(self.endpoints, links.METHOD_OF[type(request)], request),
+            lambda full: full._ask(request, reply, timeout),
+        )
+
+    async def _try_or_hand_over[Value](
+        self, attempt: Callable[[], Value], otherwise: Callable[[Client], Awaitable[Value]]
+    ) -> Value:
         with suppress(_Trouble):
-            return cast(Reply, self._try(self.endpoints, links.METHOD_OF[type(request)], request))
-        return await (await self.hand_over())._ask(request, reply, timeout)
+            return attempt()
+        return await otherwise(await self.hand_over())
 
     def _table(self, endpoints: Sequence[str]) -> TableUpdate | None:
         with suppress(NotDone):
@@ -194,8 +217,8 @@ class FastStartClient(ClusterCalls, StoreCalls):
 
     def _connection(self, endpoints: Sequence[str]) -> BlockingConnection:
         """Return a connection, as the settings' user. Raises `_Trouble`."""
-        # An advertised URL is a subclass of str, and the full client checks where it leads.
-        if self.full is not None or any(type(endpoint) is not str for endpoint in endpoints):
+        # Only the full client checks where an advertised URL leads.
+        if self.full is not None or any(isinstance(endpoint, AdvertisedUrl) for endpoint in endpoints):
             raise _Trouble
         if (key := tuple(endpoints)) not in self._connections:
             password = password_of(self._settings)
@@ -226,9 +249,3 @@ def _metadata(endpoints: Sequence[str], request: Message) -> dict[str, str]:
 @types.coroutine
 def _suspend() -> Generator[None]:
     yield
-
-
-@types.coroutine
-def resume[Item](steps: Generator[Any, Any, Item]) -> Generator[Any, Any, Item]:
-    """Await the rest of a coroutine that has handed over."""
-    return (yield from steps)

@@ -9,7 +9,8 @@ from typing import Any
 
 import click
 
-from clientctl.cli.command import subcommand, with_fast_start
+from clientctl.cli.command import subcommand
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.input_lines import read_input
 from clientctl.cli.limits import VALUE_BYTES_MAX
 from clientctl.cli.options import (

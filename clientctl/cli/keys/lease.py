@@ -5,7 +5,8 @@ from typing import Any
 import click
 lazy import trio
 
-from clientctl.cli.command import subcommand, subgroup, with_client, with_fast_start
+from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import Quantity, WholeNumber, parse_lease_id
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write

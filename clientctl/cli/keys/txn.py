@@ -4,7 +4,8 @@ import sys
 
 import click
 
-from clientctl.cli.command import subcommand, with_fast_start
+from clientctl.cli.command import subcommand
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.limits import TXN_SCRIPT_BYTES_MAX

@@ -8,7 +8,8 @@ from typing import Any
 import click
 lazy import trio
 
-from clientctl.cli.command import subcommand, until_stdout_closes, with_client, with_fast_start
+from clientctl.cli.command import subcommand, until_stdout_closes, with_client
+from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.limits import WATCH_LINE_BYTES_MAX
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes

@@ -80,7 +80,7 @@ def test_a_short_command_loads_neither_trio_nor_other_commands(node, line):
 
 def test_a_large_reply_is_fetched_once(monkeypatch, capfdbinary):
     monkeypatch.setattr(connection, "FAST_START_CALL_S", BOUND_S)
-    monkeypatch.delattr("clientctl.cli.command._run_on_trio")
+    monkeypatch.delattr("clientctl.cli.fast_start.driver.run_on_trio")
     with Cluster() as cluster:
         for number in range(8):
             cluster.client().put(f"k{number}", bytes(1 << 20))

@@ -120,7 +120,7 @@ def test_the_fast_start_dials_only_a_healthy_first_endpoint(working, monkeypatch
 
 
 async def test_the_fast_start_writes_at_any_member_behind_silent_ones(endpoints, tmp_path, monkeypatch):
-    monkeypatch.delattr("clientctl.cli.command._run_on_trio")
+    monkeypatch.delattr("clientctl.cli.fast_start.driver.run_on_trio")
     async with serving(tmp_path, 3) as members:
         for version, member in enumerate([await members.leader(), *await members.followers()], 1):
             async with Client([member.address], timeout=BOUND_S) as client:

@@ -1,0 +1,59 @@
+"""Runs a command's coroutine without an event loop, and its rest under Trio if it hands over."""
+
+import types
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import closing
+from typing import Any, cast
+
+from clientctl.cli.command import explaining_interrupts, run_on_trio, wants_explanation
+from clientctl.cli.output.streams import spooled
+from clientctl.cli.settings import Settings
+lazy from clientctl.cli.connecting import CommandClient
+lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.errors import NotDone
+
+
+def with_fast_start[Value](
+    settings: Settings, operate: Callable[[FastStartClient], Awaitable[Value]], *, writes: bool = False
+) -> Value:
+    """Like `with_client`, for a function that awaits nothing but its client. Trio is imported only if that
+    hands over."""
+    client = FastStartClient(settings)
+
+    async def run() -> Value:
+        try:
+            return await operate(client)
+        except NotDone as error:
+            if wants_explanation(error, settings):
+                await client.hand_over()
+            raise
+
+    def take_over(full: CommandClient) -> Awaitable[Value]:
+        client.full = full
+        return _resume(steps)
+
+    with spooled(), explaining_interrupts(settings, writes=writes), closing(run().__await__()) as steps:
+        try:
+            with closing(client):
+                next(steps)
+        except StopIteration as finished:
+            return cast(Value, finished.value)
+        first, *others = settings.endpoints
+        # A server that greets, but leaves the sign-in unanswered, would win the race again.
+        client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
+        moved = settings._replace(endpoints=client.endpoints)
+        try:
+            return run_on_trio(moved, take_over, session=client.session_in_doubt)
+        except NotDone as error:
+            if client.full is None:  # the sign-in has failed, and only the command knows how far it has come
+                try:
+                    steps.throw(error)
+                except StopIteration as finished:
+                    return cast(Value, finished.value)
+            raise
+
+
+@types.coroutine
+def _resume[Item](steps: Generator[Any, Any, Item]) -> Generator[Any, Any, Item]:
+    """Await the rest of a coroutine that has handed over."""
+    return (yield from steps)
