@@ -167,7 +167,7 @@ def _log_start(program: str, configuration: Configuration) -> None:
         structlog.get_logger().warning(
             "the fast event loop is off, because it was not tested with this Trio: calls are slower",
             trio=version,
-            remedy=pip_install(f"trio=={event_loop.TESTED_TRIO_VERSIONS[-1]}"),
+            remedy=pip_install(f"trio=={event_loop.TESTED_TRIO_VERSION}"),
         )
 
 

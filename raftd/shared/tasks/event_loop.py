@@ -5,7 +5,7 @@ One call wakes client, leader and follower up to seven times in all. Resuming a 
 blocking get or put 10 to 20 % slower. The daemons and `TrioThread` run this way; a program that calls
 `trio.run` itself does not.
 
-This reads three private attributes of Trio, so it is used only with `TESTED_TRIO_VERSIONS`.
+This reads three private attributes of Trio, so it is used only with `TESTED_TRIO_VERSION`.
 """
 
 import math
@@ -25,7 +25,7 @@ from raftd.shared.tasks.priority import LoopPriority
 
 CallFromThread = Callable[[Callable[[], object]], None]
 
-TESTED_TRIO_VERSIONS: Final = ("0.30.0", "0.35.0")
+TESTED_TRIO_VERSION: Final = "0.35.0"
 """The fast path reads private attributes of Trio, whose meaning may change with any other version."""
 ROUNDS_PER_TURN: Final = 8
 """After this many rounds of callbacks Trio gets a turn, so that busy sockets cannot starve its own."""
@@ -154,7 +154,7 @@ class _PollingClock(trio.abc.Clock):
 
 def untested_trio() -> str:
     """Return the installed version of Trio if it rules out the fast path, and otherwise an empty string."""
-    return "" if trio.__version__ in TESTED_TRIO_VERSIONS else trio.__version__
+    return "" if trio.__version__ == TESTED_TRIO_VERSION else trio.__version__
 
 
 def run[T](main: Callable[..., Awaitable[T]], *arguments: object) -> T:

@@ -24,7 +24,7 @@ from tests.support.waiting import BOUND_S
 def has_fast_path(request, monkeypatch):
     if request.param == "untested Trio":
         monkeypatch.setattr(trio, "__version__", "0.999.0")
-    return trio.__version__ in event_loop.TESTED_TRIO_VERSIONS
+    return trio.__version__ == event_loop.TESTED_TRIO_VERSION
 
 
 def on_event_loop(test):
@@ -111,7 +111,7 @@ async def test_a_socket_that_is_always_readable_starves_nothing():
 def test_deployments_pin_a_tested_trio():
     """Before you list a new version, read its run loop. These tests then cover its fast path."""
     pins = (Path(__file__).parents[3] / "deploy/requirements.txt").read_text()
-    assert re.search(r"^trio==(\S+)", pins, re.MULTILINE)[1] in event_loop.TESTED_TRIO_VERSIONS
+    assert re.search(r"^trio==(\S+)", pins, re.MULTILINE)[1] == event_loop.TESTED_TRIO_VERSION
 
 
 @pytest.mark.sample(first=1)
