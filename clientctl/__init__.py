@@ -2,6 +2,15 @@
 
 `Client` runs on Trio. `clientctl.sync` and `clientctl.aio` offer the same API to blocking and asyncio
 programs.
+
+    client, sync, aio, etcd3     the clients; the other modules at this level are their handles and values
+    recipes, handles, threads    their parts: locks and queues, their lifetimes, the client's thread
+    connection                   calls, retries and watches over a failover
+    arguments, files             durations, endpoints and settings; output files and standard streams
+    tools                        the operator's work: machines, certificates, members, users, backup, doctor
+    cli, main                    the commands, in a folder for each subject of the help
+
+The library imports neither `tools` nor `cli`.
 """
 
 import _thread

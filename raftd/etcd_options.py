@@ -2,7 +2,7 @@
 
 Most have the same name and meaning in raftd (`raftd.options`). The rest are listed here. An option without
 effect is logged; one that would change who may connect, or which cluster a member joins, is refused. The
-same goes for the variables that Bitnami's image adds.
+same goes for the variables that Bitnami's image adds. The class `Foreign` explains each field.
 """
 
 from typing import Final

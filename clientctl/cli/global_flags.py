@@ -18,9 +18,20 @@ from clientctl.arguments.flags_and_toml import (
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 lazy from clientctl.cli.over_ssh import operator_values
 
-_GIVEN = "clientctl.given"
-_VARIABLES = "clientctl.variables"
-_DIRECTORY = "clientctl.directory"
+
+class _Sources:
+    """Where a command line's settings come from. A typed flag overrides its variable, and both override a
+    configuration file. --dir replaces the variables and the machine's file."""
+
+    def __init__(self) -> None:
+        self.typed: dict[str, Any] = {}
+        self.variables: dict[str, Any] = {}
+        self.directory = ""
+
+
+def _sources(context: click.Context) -> _Sources:
+    sources: _Sources = context.meta.setdefault(__name__, _Sources())  # all nested contexts share `meta`
+    return sources
 
 
 @cache
@@ -67,7 +78,7 @@ def _store_directory(context: click.Context, parameter: click.Parameter, value: 
     if value == "":
         raise click.BadParameter("names no directory", context, parameter)
     if value is not None:
-        context.meta[_DIRECTORY] = value
+        _sources(context).directory = value
 
 
 def directory_of(context: click.Context) -> str:
@@ -76,17 +87,17 @@ def directory_of(context: click.Context) -> str:
         is_typed = context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
         if "--dir" in option.opts and option.expose_value and is_typed:
             return str(context.params[str(option.name)])
-    return str(context.meta.get(_DIRECTORY, ""))
+    return _sources(context).directory
 
 
 def forget_directory(context: click.Context) -> None:
     """Keep --dir out of the settings, for a command that has its own."""
-    context.meta.pop(_DIRECTORY, None)
+    _sources(context).directory = ""
 
 
 def typed_flags(context: click.Context) -> dict[str, object]:
     """Return the values of the global flags on the command line, by their names in `FLAGS`."""
-    return dict(context.meta.get(_GIVEN, {}))
+    return dict(_sources(context).typed)
 
 
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
@@ -98,19 +109,19 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
         parsed = FLAGS[name].parse(value)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
-    meta = context.find_root().meta
+    sources = _sources(context)
     is_variable = context.get_parameter_source(f"_{name}") is ParameterSource.ENVIRONMENT
-    meta.setdefault(_VARIABLES if is_variable else _GIVEN, {})[name] = parsed
+    (sources.variables if is_variable else sources.typed)[name] = parsed
     if name == "user" and not is_variable and (other := parameter.value_from_envvar(context)):
-        meta.setdefault(_VARIABLES, {})[name] = other  # another variable may hold that user's password
+        sources.variables[name] = other  # another variable may hold that user's password
 
 
 def settings_of(context: click.Context, default_file: str = "", *, only_nodes: bool = False) -> Settings:
     """Return the effective settings for a command. `default_file` is read if it names no cluster. With
     `only_nodes`, --dir selects no proxy."""
-    root = context.find_root()
-    variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
-    if directory := root.meta.get(_DIRECTORY):
+    root, sources = context.find_root(), _sources(context)
+    variables, given = dict(sources.variables), dict(sources.typed)
+    if directory := sources.directory:
         # The variables and the machine's file are about another cluster.
         shown = {name: variables[name] for name in ("write_out", "hex", "debug") if name in variables}
         defaults = operator_values(directory, only_nodes=only_nodes)
@@ -127,9 +138,9 @@ def settings_of(context: click.Context, default_file: str = "", *, only_nodes: b
 
 def names_cluster(context: click.Context) -> bool:
     """True if a flag or a variable gives endpoints, certificates or another file than the machine's own."""
-    meta = context.find_root().meta
-    names = set(meta.get(_VARIABLES, ()))
+    sources = _sources(context)
+    names = set(sources.variables)
     if os.environ.get("CLIENTCTL_CONFIG_FILE") == INSTALLED_FILE:  # a delivery sets it for all login shells
         names.discard("config_file")
-    names.update(meta.get(_GIVEN, ()))
-    return _DIRECTORY in meta or not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))
+    names.update(sources.typed)
+    return bool(sources.directory) or not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))

@@ -48,7 +48,8 @@ INTERPRETED: Final = {
     "raftd/shared/transport/client/channel.py": "mypyc has no asynchronous generators",
     "raftd/serving/transport/http1.py": "h11 gives bytearrays that it calls bytes",
     "raftd/serving/transport/listener.py": "native classes cannot inherit from OSError",
-    "raftd/store/tables/immutable_memtable.py": "compiled code holds the GIL: 0.2 s for a large sort",
+    "raftd/store/tables/immutable_memtable.py": "compiled code holds the GIL for a whole flush",
+    "raftd/store/tables/stepwise_sort.py": "compiled code holds the GIL: 0.2 s for a large sort",
     "raftd/store/tables/sorted_overlay.py": "compiled code holds the GIL during a large merge",
 }
 COLD: Final = (

@@ -26,8 +26,9 @@ from raftd.store.errors import CorruptRecord
 from raftd.store.files.environment import CHANGE_BUFFER, Environment
 from raftd.store.limits import BUFFER_LIMITS, MAX_CACHED_RECORD_BYTES, ROWS_PER_CALL, SHARED_PAGE_BYTES
 from raftd.store.tables.buffered_rows import CREATED, DELETED, REPLACED, BufferedRows, value_of
-from raftd.store.tables.immutable_memtable import ImmutableMemtable, in_order
+from raftd.store.tables.immutable_memtable import ImmutableMemtable
 from raftd.store.tables.row_encoding import columns, decode_row, encode_rows
+from raftd.store.tables.stepwise_sort import in_order
 
 Pause = Callable[[], None]
 WriteInPlace = Callable[[str, ImmutableMemtable, Pause], None]

@@ -5,23 +5,20 @@ the GIL. So rows are sorted, then encoded and written in batches. `raftd.store.t
 objects.
 """
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice, pairwise, repeat
-from math import isqrt
-from operator import itemgetter
+from itertools import islice, repeat
 from typing import Any, Final
 
 lazy import lmdb
 
 from raftd.shared.bulk import in_batches
-from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL, SORT_CHUNK_KEYS
+from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL
 from raftd.store.tables.checksum import TableChecksum
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.row_encoding import columns, crcs_of, encode_rows
+from raftd.store.tables.stepwise_sort import in_order
 from raftd.store.tables.untracked import untracked
 
-_key_of: Final[Callable[[tuple[bytes, Any]], bytes]] = itemgetter(0)
 _NOT_READ: Final = -1
 """A placeholder for a CRC that has not been read yet."""
 CACHED_BATCH_ROWS_MAX: Final = MAX_CACHED_RECORDS // 2
@@ -52,23 +49,7 @@ class ImmutableMemtable:
         """Write all rows through a cursor on the table. Update the table's checksum and, for a counted table,
         its blocks. `pause` is called before each chunk of rows."""
         self._insert(cursor, checksum, blocks, pause)
-        # Encode in insertion order, which is the objects' order in memory, and sort afterwards.
-        rows: list[tuple[bytes, bytes]] = untracked([])
-        new: list[tuple[bytes, None]] = untracked([])
-        deleted: list[tuple[bytes, None]] = untracked([])
-        key_iterator, value_iterator = iter(self.changed), iter(self.changed.values())
-        while keys := list(islice(key_iterator, ROWS_PER_CALL)):
-            pause()
-            values = list(islice(value_iterator, ROWS_PER_CALL))
-            if not all(values):  # a value of 0 also gets here, harmlessly
-                deleted += [(key, None) for key, value in zip(keys, values, strict=True) if value is None]
-                keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
-                values = [value for value in values if value is not None]
-            before = self._crcs_before(cursor, checksum, keys)
-            if not all(before):
-                new += [(key, None) for key, crc in zip(keys, before, strict=True) if crc is None]
-            checksum.hash -= sum(filter(None, before))
-            rows += self._encode(checksum, keys, values)
+        rows, new, deleted = self._encode_changes(cursor, checksum, pause)
         if not self._caches_crcs or len(checksum.crcs) > MAX_CACHED_RECORDS:
             checksum.crcs.clear()
         for ordered in _chunks(in_order(rows), pause):
@@ -106,6 +87,31 @@ class ImmutableMemtable:
             if blocks is not None:
                 blocks.add(keys, 1)
         checksum.keys += len(rows)
+
+    def _encode_changes(
+        self, cursor: lmdb.Cursor, checksum: TableChecksum, pause: Callable[[], None]
+    ) -> tuple[list[tuple[bytes, bytes]], list[tuple[bytes, None]], list[tuple[bytes, None]]]:
+        """Return the records to write, the keys among them that LMDB lacks, and the keys to delete. The
+        records replace the stored ones in the checksum's hash."""
+        # Encode in insertion order, which is the objects' order in memory, and sort afterwards.
+        rows: list[tuple[bytes, bytes]] = untracked([])
+        new: list[tuple[bytes, None]] = untracked([])
+        deleted: list[tuple[bytes, None]] = untracked([])
+        key_iterator, value_iterator = iter(self.changed), iter(self.changed.values())
+        while keys := list(islice(key_iterator, ROWS_PER_CALL)):
+            pause()
+            values = list(islice(value_iterator, ROWS_PER_CALL))
+            # Most chunks have no None, which `all` shows at the speed of C. A 0 only costs the closer look.
+            if not all(values):
+                deleted += [(key, None) for key, value in zip(keys, values, strict=True) if value is None]
+                keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
+                values = [value for value in values if value is not None]
+            before = self._crcs_before(cursor, checksum, keys)
+            if not all(before):
+                new += [(key, None) for key, crc in zip(keys, before, strict=True) if crc is None]
+            checksum.hash -= sum(filter(None, before))
+            rows += self._encode(checksum, keys, values)
+        return rows, new, deleted
 
     def _crcs_before(
         self, cursor: lmdb.Cursor, checksum: TableChecksum, keys: Sequence[bytes]
@@ -148,34 +154,6 @@ class ImmutableMemtable:
 
 TableChanges = Mapping[str, ImmutableMemtable]
 """Immutable memtables by table name."""
-
-
-def in_order[T](rows: Iterable[tuple[bytes, T]]) -> Iterator[tuple[bytes, T]]:
-    """Sort rows by key, in steps that hold the GIL only briefly. The keys must be distinct."""
-    unsorted = iter(rows)
-    parts = list(iter(lambda: untracked(sorted(islice(unsorted, SORT_CHUNK_KEYS), key=_key_of)), []))
-    if all(part[-1][0] < following[0][0] for part, following in pairwise(parts)):
-        return chain.from_iterable(parts)
-    # A sample sort: between two split points, a part has at most `step` rows for each of its samples.
-    step = isqrt(SORT_CHUNK_KEYS)
-    sample = sorted(key for part in parts for key, _ in part[::step])
-    cuts = []
-    for part in parts:
-        positions = [bisect_left(part, split_point, key=_key_of) for split_point in sample[step::step]]
-        cuts.append(pairwise([0, *positions, len(part)]))
-    return _merge_parts(parts, zip(*cuts, strict=True))
-
-
-def _merge_parts[T](
-    parts: Sequence[Sequence[tuple[bytes, T]]], cuts: Iterable[Sequence[tuple[int, int]]]
-) -> Iterator[tuple[bytes, T]]:
-    """Merge sorted parts, given each part's slice between every two adjacent split points."""
-    for pieces in cuts:
-        # Each piece is already sorted, which `sorted` exploits.
-        yield from sorted(
-            chain.from_iterable([part[low:high] for part, (low, high) in zip(parts, pieces, strict=True)]),
-            key=_key_of,
-        )
 
 
 def _chunks[T](items: Iterable[T], pause: Callable[[], None]) -> Iterator[list[T]]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from raftd.shared.bulk import in_batches
 from raftd.store.limits import SORT_CHUNK_KEYS
-from raftd.store.tables.immutable_memtable import in_order
+from raftd.store.tables.stepwise_sort import in_order
 from raftd.store.tables.untracked import untracked
 
 ImmutableRows = tuple[dict[bytes, Any], dict[bytes, Any]]

@@ -1,5 +1,5 @@
 """The release's files, and its Debian package on a machine with a real systemd, no compiler and no network:
-installation, upgrade, rollback and removal. The tests share their machines and depend on their order."""
+installation, upgrade, rollback and removal."""
 
 import platform
 import re
@@ -31,27 +31,29 @@ with ssl.create_default_context().wrap_socket(ours, server_hostname="own"):
 """
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def machine(fleet, images):
-    made = fleet.create("host", "10.0.1.1", images.packaged())
-    made.boot()
-    return made
+    """It has just installed the package."""
+    (made := fleet.create("host", "10.0.1.1", images.packaged())).boot()
+    made.shell(f"umask 077; {INSTALL}")
+    yield made
+    made.halt()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def upgradable(fleet, images):
     """A machine that runs the examples, and has the next package at hand. Building that takes a minute."""
-    made = fleet.create("upgradable", "10.0.1.3", images.packaged(), images.next_package())
-    made.boot()
+    (made := fleet.create("upgradable", "10.0.1.3", images.packaged(), images.next_package())).boot()
     made.shell(INSTALL)
     start_the_examples(made)
-    made.shell(f"{CLIENTCTL} put greeting hello")
-    return made
+    yield made
+    made.halt()
 
 
 def start_the_examples(machine):
     machine.shell(f"cp {SHARE}/node.toml /etc/raftd/n1.toml && cp {SHARE}/proxyd.toml /etc/raftd")
     machine.run("systemctl", "enable", "--now", *UNITS)
+    assert machine.shell(f"{CLIENTCTL} put greeting hello") == "OK\n"
 
 
 def invocations(machine):
@@ -99,7 +101,6 @@ def test_the_charts_archive_is_whole(images):
 
 def test_installing_starts_nothing(machine, images):
     assert machine.attempt("command -v cc gcc").stdout == ""
-    machine.shell(f"umask 077; {INSTALL}")
     assert machine.shell("systemctl list-units --plain --no-legend 'raftd*' 'proxyd*'") == ""
     assert machine.shown("raftd-renewal.timer", "UnitFileState") == "disabled"
     assert "python" not in machine.shell("dpkg-query --show --showformat '${Depends}' raftd")
@@ -143,7 +144,6 @@ def test_every_library_comes_with_its_licence(machine):
 
 def test_the_examples_run(machine):
     start_the_examples(machine)
-    assert machine.shell(f"{CLIENTCTL} put greeting hello") == "OK\n"
     assert machine.shell("dpkg --verify raftd") == ""
 
 
@@ -167,6 +167,7 @@ def test_a_backup_volume_that_is_missing_does_not_fail_the_package(machine):
 
 
 def test_removing_and_purging_keep_the_data(machine):
+    start_the_examples(machine)
     machine.shell("apt-get remove --yes raftd")
     assert machine.shell("systemctl list-units --plain --no-legend 'raftd*' 'proxyd*'") == ""
     assert machine.shell("find /etc/systemd /usr/bin/raftd* -xtype l 2>/dev/null; :") == ""
@@ -191,12 +192,12 @@ def test_an_upgrade_leaves_the_running_services_and_their_files_alone(upgradable
 
 
 def test_a_rollback_keeps_a_unit_of_the_administrator(upgradable):
+    upgradable.shell(f"{UPGRADE} && {SHARE}/rolling-restart.sh")
     own = "/etc/systemd/system/proxyd.service"
     upgradable.shell(f"cp /usr/lib/systemd/system/proxyd.service {own}")
     upgradable.shell(f"{INSTALL} --allow-downgrades && {SHARE}/rolling-restart.sh")
     assert running_release(upgradable).startswith(f"/opt/raftd/releases/{VERSION}-")
     assert upgradable.shown("proxyd", "FragmentPath") == own
-    upgradable.shell(f"rm {own} && systemctl daemon-reload")
 
 
 def test_the_package_takes_over_from_the_installer(fleet, images):

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -26,9 +27,9 @@ etcdctl = ["etcdctl", f"--endpoints={flags['-endpoints']}", f"--user={flags['-us
 subprocess.run([*etcdctl, "put", "key", "value"], check=True, capture_output=True)
 denied = subprocess.run([*etcdctl, "put", "zone", "value"], capture_output=True, text=True)
 assert "permission denied" in denied.stderr, denied
-endpoints = len(flags["-endpoints"].split(","))
-rate = float(flags.get("-rate", 1))
-print(json.dumps({"ops": endpoints, "ops_per_s": rate, "p50_ms": int(flags["-size"])}))
+with open(f"{sys.argv[0]}.calls", "a") as calls:
+    print(len(flags["-endpoints"].split(",")), flags.get("-rate", "unpaced"), flags["-size"], file=calls)
+print(json.dumps({"ops": 7, "ops_per_s": 70, "p50_ms": 700}))
 """
 
 
@@ -46,12 +47,15 @@ def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
     )
     assert done.returncode == 0, done.stderr
     runs = json.loads(results.read_text())["runs"]
-    assert {
-        (it["task"], it["way"], it["operations"], it["ops_per_s"], it["latency_ms"]["p50"]) for it in runs
-    } == {
-        (task, way, endpoints, rate, 1000)
-        for task, rate in (("put, 200 per second", 200), ("put, 1 client, beside 6 busy loops", 1))
-        for way, endpoints in (("stock", 1), ("stock-nodes", 3), ("etcd", 3))
+    assert {(it["task"], it["way"]) for it in runs} == {
+        (task, way)
+        for task in ("put, 200 per second", "put, 1 client, beside 6 busy loops")
+        for way in ("stock", "stock-nodes", "etcd")
+    }
+    assert {(it["operations"], it["ops_per_s"], it["latency_ms"]["p50"]) for it in runs} == {(7, 70, 700)}
+    calls = [line.split() for line in Path(f"{load}.calls").read_text().splitlines()]
+    assert {(int(endpoints), rate.partition(".")[0], size) for endpoints, rate, size in calls} == {
+        (endpoints, rate, "1000") for endpoints in (1, 3) for rate in ("200", "unpaced")
     }
 
 

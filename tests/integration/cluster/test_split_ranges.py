@@ -33,7 +33,7 @@ def read(replica, request, meanwhile=lambda: None):
 @pytest.mark.parametrize("keys", [SHORT, SHORT + LONG])
 @pytest.mark.parametrize("seed", range(4))
 def test_parts_together_are_the_whole(seed, keys, monkeypatch):
-    """Whatever is written meanwhile: its revision is that of what it has."""
+    """A range that is read in parts equals one read at its start, whatever is written between the parts."""
     monkeypatch.setattr(split_points, "MIN_BLOCKS_PER_PART", 2)
     random = Random(seed)
     replica, then = a_history(random, 150, keys)

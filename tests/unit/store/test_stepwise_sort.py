@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftd.store.tables import immutable_memtable
+from raftd.store.tables import stepwise_sort
 
 ROWS = st.dictionaries(st.binary(min_size=1, max_size=2), st.integers(), max_size=200)
 
@@ -14,5 +14,5 @@ def test_sorted_in_steps_is_sorted(rows: dict[bytes, int], at_once: int, begins_
     """A load comes in order, other writes do not."""
     given_rows = sorted(rows.items()) if begins_in_order else list(rows.items())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(immutable_memtable, "SORT_CHUNK_KEYS", at_once)
-        assert list(immutable_memtable.in_order(given_rows)) == sorted(rows.items())
+        patch.setattr(stepwise_sort, "SORT_CHUNK_KEYS", at_once)
+        assert list(stepwise_sort.in_order(given_rows)) == sorted(rows.items())

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from raftd.duties import compactor
+from raftd.duties import compaction_steps
 from raftd.shared import errors
 
 
@@ -24,7 +24,7 @@ async def test_steps_take_half_of_the_time_while_the_cache_is_cold(
     applying, steps = trio.Lock(), []
     node = Mock(reserve=AsyncMock(), soft_state_changed=trio.Event(), applier=Mock(is_in_memory=is_in_memory))
     node.applier.compaction_step_s = 0.3
-    monkeypatch.setattr(compactor, "execute", execute)
+    monkeypatch.setattr(compaction_steps, "execute", execute)
     with trio.move_on_after(30 + commit_s):
-        await compactor.Compactor(node, None).run()
+        await compaction_steps.CompactionSteps(node).run()
     assert sum(steps) / 30 == pytest.approx(busy_share, abs=0.02)

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from raftd.duties import compactor
+from raftd.duties import compaction_steps
 from raftd.duties.compactor import Compactor
 from raftd.duties.retention import KeepPeriod, KeepRevisions, Retention, retention
 from raftd.duties.retention_file import RetentionFile
@@ -204,7 +204,7 @@ async def test_old_versions_go_as_fast_when_answers_are_late(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, answer_s: float, together: int
 ) -> None:
     node: Any = BusyNode(100, answer_s)
-    monkeypatch.setattr(compactor, "execute", node.execute)
+    monkeypatch.setattr(compaction_steps, "execute", node.execute)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(Compactor(node, None).run)
         await node.is_done.wait()
