@@ -12,7 +12,6 @@ from typing import Final, Self, overload
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import CACHE_PROGRESS_REQUESTS, CACHE_RETRY_S
 from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
 from clientctl.handles.blocks import OpenBlocks
@@ -28,6 +27,11 @@ from raftd.shared.lineage import differ
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchResponse
 
 __all__ = ["Cache", "Snapshot"]
+
+CACHE_RETRY_S: Final = 0.1
+"""How long a cache waits after a failure, and between checks of whether its watch has caught up."""
+CACHE_PROGRESS_REQUESTS: Final = 3
+"""How often a cache asks whether its watch has caught up, before it has the server scan its prefix."""
 
 CLOSED_TEXT: Final = "this cache is closed"
 

@@ -15,13 +15,6 @@ import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.key_ranges import Data, key_range, to_bytes
-from clientctl.config import (
-    FOLDER_DISTANCES,
-    FOLDER_ENTRIES,
-    FOLDER_KEYS,
-    FOLDER_S,
-    FOLDERS_COUNTED,
-)
 from clientctl.connection.page_reader import key_beyond
 from clientctl.keys import Keys
 from clientctl.requests import range_request, txn_request
@@ -30,6 +23,17 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse
 
 __all__ = ["Entry", "Page", "folders"]
+
+FOLDER_ENTRIES: Final = 100
+"""Folders and keys per page of `clientctl.folders`."""
+FOLDER_KEYS: Final = 200
+"""Keys per call when searching for folders."""
+FOLDER_DISTANCES: Final = (*range(1, 13), *(12 << doubled for doubled in range(1, 9)))
+"""How far ahead to probe for the next folders, in multiples of the distance between the last two."""
+FOLDERS_COUNTED: Final = 25
+"""Folders per call when counting their keys."""
+FOLDER_S: Final = 0.4
+"""Time budget for finding a page's entries (more if the first read took longer), and again for counting."""
 
 _END: Final = b"\0"
 """The `range_end` that means "to the end of the key space"."""

@@ -11,20 +11,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Final
 
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of
 from clientctl.arguments.key_ranges import Data, key_range
 from clientctl.client import Client
-from clientctl.config import (
-    HISTORY_CHANGES,
-    HISTORY_KEYS_PER_READ,
-    REVERT_BYTES_MAX,
-    REVERT_KEYS_MAX,
-    TIMEOUT_S,
-    TXN_OPERATIONS,
-)
+from clientctl.config import HISTORY_CHANGES, REVERT_KEYS_MAX, TIMEOUT_S, TXN_OPERATIONS
 from clientctl.connection.pagination import Pages
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.keys import Keys
@@ -50,6 +44,11 @@ __all__ = [
     "history",
     "take_back",
 ]
+
+REVERT_BYTES_MAX: Final = 64 << 20
+"""The total size of the reverted keys' past and current values, which are held in memory."""
+HISTORY_KEYS_PER_READ: Final = 16
+"""Keys per call when reading past and current values."""
 
 _COMPACTIONS_MAX = 10
 """How many times a read may be overtaken by a compaction before it fails."""

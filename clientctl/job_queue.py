@@ -5,11 +5,12 @@ import math
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from typing import Final
 
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
+from clientctl.config import JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
 from clientctl.errors import KeyValueError
 from clientctl.handles.blocks import trio_block
 from clientctl.leases import Lease, lease_lost
@@ -24,6 +25,9 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
 __all__ = ["Job", "Queue"]
+
+JOB_DELAY_MAX_S: Final = 100 * 366 * 24 * 3600
+"""The longest delay of a job."""
 
 
 def _delay_of(delay: Duration, name: str) -> float:

@@ -8,10 +8,11 @@ so the clocks need not agree. The time for which the client's machine is suspend
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
 
 import trio
 
-from clientctl.config import CLOCK_DRIFT_MAX, LEASE_MARGIN_S, SUSPENSION_CHECK_S, LeaseLimits
+from clientctl.config import SUSPENSION_CHECK_S, LeaseLimits
 from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_HEALTH, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, LeaseLost, not_done
@@ -25,6 +26,11 @@ from raftd.shared.tasks.timer_heap import TimerHeap
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 __all__ = ["Lease"]
+
+LEASE_MARGIN_S: Final = 0.05
+"""A holder gives up an unrenewed lease this much before its TTL ends, to cancel its block in time."""
+CLOCK_DRIFT_MAX: Final = 0.001
+"""It also allows for a server's clock that is faster by this fraction. NTP slews each clock by up to half."""
 
 
 def _trusted_until(sent_at: float, ttl: int) -> float:

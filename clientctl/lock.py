@@ -16,7 +16,7 @@ from typing import Final, Protocol
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import LOCK_FAILURES_KEPT, LeaseLimits
+from clientctl.config import LeaseLimits
 from clientctl.errors import WaitTimeout
 from clientctl.handles.decorators import AsyncGuard
 from clientctl.handles.dropping import unreleasable, warn_of_drop, when_dropped
@@ -28,6 +28,9 @@ from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
 
 __all__ = ["Lock", "Mutex"]
+
+LOCK_FAILURES_KEPT: Final = 64
+"""A held lock remembers this many callers who have failed to acquire it, to refuse their `release`."""
 
 NOT_ACQUIRED: Final = "the lock is not acquired"
 NOT_THE_CALLERS: Final = f"{NOT_ACQUIRED} by this caller, and others must release what they have acquired"

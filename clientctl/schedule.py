@@ -12,10 +12,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from typing import Final
 
 import trio
 
-from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
+from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown, WaitCancelled
 from clientctl.handles.program_code import log
 from clientctl.handles.waits import Reader
@@ -29,6 +30,9 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
 __all__ = ["Tick"]
+
+SCHEDULE_CHECK_S: Final = 60.0
+"""A waiting scheduler rereads the clock and the last run at least this often: either may have been reset."""
 
 
 @dataclass(frozen=True, slots=True)

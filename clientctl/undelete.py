@@ -14,7 +14,7 @@ from enum import Enum, auto
 from typing import Final, Protocol, Self
 
 from clientctl.client import Client
-from clientctl.config import REVERT_KEYS_MAX, REVERT_PART_BYTES, TIMEOUT_S
+from clientctl.config import REVERT_KEYS_MAX, TIMEOUT_S
 from clientctl.errors import NotDone
 from clientctl.history import Difference, Differences, PairReader, Replay, take_back
 from clientctl.keys import Keys
@@ -23,6 +23,10 @@ from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 __all__ = ["Deletion", "Parts", "Scope", "Selection", "deletions", "take_back_part"]
+
+REVERT_PART_BYTES: Final = 1 << 20
+"""Keys and values per transaction of `clientctl.undelete`, unless a single key is larger. etcd accepts
+1.5 MiB."""
 
 _OPERATION_BYTES: Final = 32
 """What a put adds to a transaction, besides its key and value."""

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.arguments.endpoints import listed, parse_endpoint
 from clientctl.arguments.key_ranges import to_bytes
-from clientctl.config import LEADER_SEARCH_S, MEMBER_DIALS_MAX, ROUND_PAUSE_S, TIMEOUT_S
+from clientctl.config import LEADER_SEARCH_S, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.cluster_calls import ClusterCalls
@@ -54,6 +54,9 @@ from raftd.shared.pb.table_pb2 import (
 from raftd.shared.transport.options import CONNECT_S
 from raftd.shared.transport.stream import StreamEnded
 lazy from clientctl.user import User
+
+MEMBER_DIALS_MAX: Final = 50
+"""How often a member's address is dialled while it leads to other members, as a load balancer's does."""
 
 STALE_SNAPSHOT = errors.Error(
     errors.FAILED_PRECONDITION, "the node has no quorum, so its state may lack acknowledged writes"

@@ -1,8 +1,9 @@
 """Tracks which lineage a client has seen, and asks servers for theirs (`raftd.shared.lineage`)."""
 
+from typing import Final
+
 import trio
 
-from clientctl.config import HISTORY_TIMEOUT_S
 from clientctl.connection.link import LEADER_TABLE, Link
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -10,6 +11,9 @@ from raftd.shared.lineage import Lineage
 from raftd.shared.pb.rpc_pb2 import ResponseHeader
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.transport.stream import StreamEnded
+
+HISTORY_TIMEOUT_S: Final = 3.0
+"""How long a client that reconnects waits for a proxy to find its cluster, before it fails over."""
 
 
 class Seen:

@@ -7,10 +7,11 @@ A server names that cause only just before the deadline, and its reply may come 
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from typing import Final
 
 import trio
 
-from clientctl.config import LEADER_CHECK_S, LEADER_SEARCH_S
+from clientctl.config import LEADER_SEARCH_S
 from clientctl.connection.link import LEADER_TABLE, Dial, Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
@@ -19,6 +20,9 @@ from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import StreamEnded
+
+LEADER_CHECK_S: Final = 0.25
+"""While a server serves none of a client's operations, the client asks it for its leader this often."""
 
 SEARCH_ROUND_TRIPS = 3
 """Asking another server takes a round trip each for TCP, for TLS and for the question."""

@@ -2,12 +2,15 @@
 
 import math
 from collections.abc import Callable
-from typing import Self
+from typing import Final, Self
 
 import trio
 
-from clientctl.config import FAILURE_FORGOTTEN_S, FAILURE_LOGGED_S
+from clientctl.config import FAILURE_LOGGED_S
 from clientctl.handles.program_code import log
+
+FAILURE_FORGOTTEN_S: Final = 60.0
+"""If all failing work was given up this long ago, the next failure gets a warning of its own."""
 
 
 class FailureLog:

@@ -14,10 +14,14 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 import trio
 
-from clientctl.config import REPORTS_AT_EXIT_S, REPORTS_WAITING_MAX
+REPORTS_WAITING_MAX: Final = 10_000
+"""While a program's log handler hangs, only this many of the latest records and warnings wait for it."""
+REPORTS_AT_EXIT_S: Final = 2.0
+"""How long they may delay the program's exit."""
 
 _logger = logging.getLogger("clientctl")
 

@@ -3,12 +3,14 @@ Windows, but leases keep running out. A paused virtual machine may count nothing
 
 import sys
 import time
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
-from clientctl.config import SUSPENSION_MIN_S
 from raftd.shared.systems import IS_WINDOWS
+
+SUSPENSION_MIN_S: Final = 0.01
+"""Clocks that have drifted apart by less were only read at different moments."""
 
 _known_s = 0.0
 

@@ -8,10 +8,11 @@ unnoticed.
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Final
 
 import trio
 
-from clientctl.config import KEY_CHECKS_PER_TTL, TXN_OPERATIONS
+from clientctl.config import TXN_OPERATIONS
 from clientctl.errors import InvalidRequest, LeaseLost
 from clientctl.handles.failures import Attempts, FailureLog
 from clientctl.leases import Lease
@@ -19,6 +20,9 @@ from clientctl.recipes.outages import Outages
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare, RangeResponse, TxnRequest, TxnResponse
+
+KEY_CHECKS_PER_TTL: Final = 4
+"""How often a holder's key is read. That leaves time for the reply within a third of the TTL."""
 
 
 class HeldKey:

@@ -7,11 +7,11 @@ thread:
 
 import random
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of
-from clientctl.config import UPDATE_CONFLICTS_MAX, UPDATE_FAIR_SHARE, UPDATE_PAUSE_MAX_S, UPDATE_PAUSE_MIN_S
 from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown, WaitTimeout
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.outages import is_outage
@@ -20,6 +20,14 @@ from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import TxnRequest
+
+UPDATE_PAUSE_MIN_S: Final = 0.004
+UPDATE_PAUSE_MAX_S: Final = 0.25
+"""After a conflict, an update pauses for a random time below a bound that doubles between these two."""
+UPDATE_FAIR_SHARE: Final = 0.1
+"""An update blames a server only for a call that had at least this fraction of the timeout."""
+UPDATE_CONFLICTS_MAX: Final = 1000
+"""An update gives up after this many conflicts, which take about two minutes."""
 
 
 class Update:

@@ -1,6 +1,7 @@
 """The `endpoint caught-up` command, for waiting between the steps of a rolling restart."""
 
 from collections.abc import Sequence
+from typing import Final
 
 import click
 lazy import trio
@@ -9,11 +10,14 @@ from clientctl.cli.admin.endpoint import GROUP
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
 from clientctl.cli.settings import Settings
-from clientctl.config import CATCH_UP_REQUEST_S, CATCH_UP_RETRY_S
+from clientctl.config import CATCH_UP_REQUEST_S
 lazy from clientctl.cli.connecting import CommandClient
 lazy from clientctl.cli.output import replies
 lazy from clientctl.errors import KeyValueError
 lazy from raftd.shared.pb.rpc_pb2 import StatusResponse
+
+CATCH_UP_RETRY_S: Final = 0.1
+"""The pause between polling rounds of `endpoint caught-up`."""
 
 _Answers = Sequence[tuple[str, "StatusResponse | str"]]
 """Endpoints with their status or error message. Members behind one balancer have equal endpoints."""

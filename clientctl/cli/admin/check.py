@@ -5,32 +5,35 @@ import random
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Final
 
 import click
 lazy import trio
 
+from clientctl.cli.admin.check_load import DATASCALE_LOADS, PERF_LOADS, Load, Measured, write_all
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.streams import DONE, NEGATIVE, Interrupted, say, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import (
-    CHECK_CLEANUP_S,
-    CHECK_DELETED_KEYS,
-    CHECK_PROGRESS_S,
-    DATASCALE_LOADS,
-    PERF_DEVIATION_MAX_S,
-    PERF_LOADS,
-    PERF_SHARE_MIN,
-    PERF_SLOWEST_MAX_S,
-    Load,
-)
-lazy from clientctl.cli.admin.check_load import Measured, write_all
 lazy from clientctl.cli.admin.check_metrics import read_metric
 lazy from clientctl.client import Client
 lazy from clientctl.errors import NotDone
 lazy from clientctl.tls import networks_of
 lazy from raftd.shared import errors
+
+PERF_SHARE_MIN: Final = 0.9
+"""`check perf` fails below this fraction of the workload's target write rate."""
+PERF_SLOWEST_MAX_S: Final = 0.5
+"""`check perf` fails if one write takes longer."""
+PERF_DEVIATION_MAX_S: Final = 0.1
+"""`check perf` fails if the standard deviation of the latency is larger."""
+CHECK_CLEANUP_S: Final = 30.0
+"""Timeout for each cleanup step after a check: deleting a batch of keys, compacting, defragmenting."""
+CHECK_DELETED_KEYS: Final = 2000
+"""Keys per delete when a check cleans up."""
+CHECK_PROGRESS_S: Final = 1.0
+"""A check shows its progress on a terminal this often."""
 
 _LOADS = {
     **{name: name for name in PERF_LOADS},

@@ -6,11 +6,38 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from itertools import count
+from typing import Final
 
-import trio
+lazy import trio
 
-from clientctl.config import Load
 from clientctl.errors import KeyValueError
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """A workload for `check`: `clients` concurrent writers, until `seconds` or `keys` is reached."""
+
+    clients: int
+    writes_per_s: float = math.inf
+    seconds: float = math.inf
+    keys: float = math.inf
+
+
+PERF_LOADS: Final = {
+    "s": Load(clients=50, writes_per_s=150, seconds=60),
+    "m": Load(clients=200, writes_per_s=1000, seconds=60),
+    "l": Load(clients=500, writes_per_s=8000, seconds=60),
+    "xl": Load(clients=1000, writes_per_s=15_000, seconds=60),
+}
+"""The workloads of `check perf`; the same as etcdctl's."""
+
+DATASCALE_LOADS: Final = {
+    "s": Load(clients=50, keys=10_000),
+    "m": Load(clients=200, keys=100_000),
+    "l": Load(clients=500, keys=1_000_000),
+    "xl": Load(clients=1000, keys=3_000_000),
+}
+"""The workloads of `check datascale`; the same as etcdctl's."""
 
 
 @dataclass(slots=True)

@@ -2,11 +2,12 @@
 
 import http.client
 import ssl
+from typing import Final
 
 import trio
 
 from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.config import METRICS_BYTES_MAX, METRICS_TIMEOUT_S
+from clientctl.config import METRICS_TIMEOUT_S
 from clientctl.errors import NotDone
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
@@ -15,6 +16,9 @@ from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.host_names import check_server_name, indicated_name
+
+METRICS_BYTES_MAX: Final = 16 << 20
+"""The largest metrics response that is read."""
 
 
 async def read_metric(endpoint: str, name: str, tls: Tls, networks: Networks = ()) -> float:

@@ -18,13 +18,16 @@ from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import BULK_CALLS_MAX, IMPORT_BATCH_BYTES, TXN_OPERATIONS
+from clientctl.config import BULK_CALLS_MAX, TXN_OPERATIONS
 lazy from clientctl.cli.bulk.key_files import BadFile, Record, place_of, records_in
 lazy from clientctl.cli.bulk.loading import Batch, Loader, Refused, State
 lazy from clientctl.client import Client
 lazy from clientctl.errors import KeyValueError
 lazy from clientctl.recipes.concurrent_calls import for_each
 lazy from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
+
+IMPORT_BATCH_BYTES: Final = 512 << 10
+"""Keys and values per transaction of `import`, unless a single key is larger."""
 
 _TTL_AND_NUMBER: Final = Struct("qq")
 

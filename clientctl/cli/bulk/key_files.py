@@ -9,8 +9,14 @@ from typing import IO, Annotated, Final, NamedTuple
 
 import msgspec
 
-from clientctl.config import IMPORT_DOCUMENT_BYTES_MAX, IMPORT_LINE_BYTES_MAX, LEASE_TTL_S_MAX
 from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
+
+IMPORT_LINE_BYTES_MAX: Final = 64 << 20
+"""The longest line of `import`: the largest value that a node can take, with an escape for each byte."""
+IMPORT_DOCUMENT_BYTES_MAX: Final = 512 << 20
+"""The largest file in a format that `import` has to hold in memory."""
+LEASE_TTL_S_MAX: Final = 9_000_000_000
+"""The longest TTL that servers grant."""
 
 _BEGINNINGS: Final = {
     "etcdctl": re.compile(rb'\s*\{\s*"header"\s*:\s*\{\s*"(cluster_id|revision)"'),

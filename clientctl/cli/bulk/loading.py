@@ -15,11 +15,16 @@ import trio
 
 from clientctl.cli.bulk.key_files import Record
 from clientctl.client import Client
-from clientctl.config import IMPORT_ATTEMPTS_MAX, IMPORT_RETRY_S, ROUND_PAUSE_S
+from clientctl.config import ROUND_PAUSE_S
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone
 from clientctl.requests import compare, put_request, range_request, txn_request
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import Compare
+
+IMPORT_ATTEMPTS_MAX: Final = 100
+"""How often `import` tries to write a key while others write it, or keys beside it."""
+IMPORT_RETRY_S: Final = 60.0
+"""How long `import` waits for a cluster that has stopped answering."""
 
 Batch = Sequence[Record]
 

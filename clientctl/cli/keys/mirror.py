@@ -1,7 +1,7 @@
 """The `make-mirror` command."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import click
 lazy import trio
@@ -13,13 +13,16 @@ from clientctl.cli.options import INT64, WholeNumber, parse_prefix
 from clientctl.cli.output.streams import Interrupted, say, say_error, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.config import MIRROR_REPORT_S, MirrorLimits
+from clientctl.config import MirrorLimits
 lazy from clientctl.cli.connecting import CommandClient
 lazy from clientctl.client import Client
 lazy from clientctl.errors import Compacted, InvalidRequest
 lazy from clientctl.mirror import Mirror
 lazy from raftd.shared import errors
 lazy from raftd.shared.settings.sources import Given, respelled
+
+MIRROR_REPORT_S: Final = 30.0
+"""How often `make-mirror` prints the number of mirrored keys; the same as etcdctl."""
 
 _PLAINTEXT = "--dest-insecure-transport"
 

@@ -5,10 +5,11 @@ Every step is idempotent, so it is retried when its outcome is unknown, until th
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Final
 
 import trio
 
-from clientctl.config import JOB_MOVED_BYTES_MAX, LeaseLimits
+from clientctl.config import LeaseLimits
 from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
@@ -18,6 +19,10 @@ from clientctl.requests import Operation
 from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
+
+JOB_MOVED_BYTES_MAX: Final = 256
+"""A retry moves a job to its due time only if its value is at most this large, and so smaller than the keys
+that an attempt writes anyway. A larger job waits in its place, because each move would store it again."""
 
 
 class JobClaims:

@@ -19,7 +19,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
 import trio
@@ -43,6 +43,14 @@ from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 from raftd.shared.tasks.future import Future
+
+JOBS_PAUSE_MAX_S: Final = 0.05
+"""If there are fewer, it pauses for a random time instead, up to this long."""
+JOBS_WATCH_LAG_S: Final = 0.5
+"""A wait for a job that is shorter than this reads the queue before it times out, and does not rely on the
+watch alone."""
+JOBS_LINGER_S: Final = 10.0
+"""A client keeps its lease and its watch on a queue for this long after its last worker has left."""
 
 
 def now() -> datetime:
@@ -164,14 +172,12 @@ class JobDispatcher:
                 if self._waiters:
                     await self._surviving(partial(self._follow, lease))
                 else:
-                    with trio.move_on_after(config.JOBS_LINGER_S) as self._sleeping:
+                    with trio.move_on_after(JOBS_LINGER_S) as self._sleeping:
                         await trio.sleep_forever()
 
     @property
     def _is_in_use(self) -> bool:
-        return (
-            bool(self._waiters or self._in_hand) or trio.current_time() < self._used_at + config.JOBS_LINGER_S
-        )
+        return bool(self._waiters or self._in_hand) or trio.current_time() < self._used_at + JOBS_LINGER_S
 
     async def _follow(self, lease: Lease) -> None:
         """Load the queue, and serve the workers. Return if none is left, or one needs a newer load."""
@@ -206,7 +212,7 @@ class JobDispatcher:
         ]
         if (due_ms := self._index.next_due_ms) is not None:
             timers.append(started_at + (due_ms - now_ms(self.cluster_id)) / 1000)
-        wake_at = min([*timers, started_at + config.JOBS_LINGER_S])
+        wake_at = min([*timers, started_at + JOBS_LINGER_S])
         with skipped_time.until_a_skip(), trio.move_on_at(wake_at) as self._sleeping:
             self._note_changes(await watch.receive_all())
         # Workers may keep cancelling the wait, and the index must not fall behind meanwhile.
@@ -235,7 +241,7 @@ class JobDispatcher:
         if self._spread > free_count:
             # The rivals cannot be avoided by the choice of a job, so let the one with the fewest conflicts go
             # first. The others then mostly see its claim before they try.
-            pause_s = random.uniform(0, config.JOBS_PAUSE_MAX_S * self._spread / config.JOBS_SPREAD_MAX)
+            pause_s = random.uniform(0, JOBS_PAUSE_MAX_S * self._spread / config.JOBS_SPREAD_MAX)
             self._turn_at = self._turn_at or trio.current_time() + pause_s
             if trio.current_time() < self._turn_at:
                 return
@@ -317,7 +323,7 @@ class JobDispatcher:
             if index.strangers and not index.free_count:
                 self._answer(waiter, self._keys.refusal_of(min(index.strangers)))
             elif now >= waiter.arrived_at + waiter.timeout_s:
-                if waiter.loads == self._loads and waiter.timeout_s < config.JOBS_WATCH_LAG_S:
+                if waiter.loads == self._loads and waiter.timeout_s < JOBS_WATCH_LAG_S:
                     return False
                 self._answer(waiter, self._timeout_of(waiter))
         return True

@@ -14,10 +14,16 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-from clientctl.config import JOBS_FIRST_PAGE, JOBS_KNOWN_MAX, JOBS_LOOKAHEAD_S, JOBS_SPREAD_MAX
+from clientctl.config import JOBS_FIRST_PAGE, JOBS_SPREAD_MAX
 from clientctl.recipes.queue.keys import Attempts, FreeJob, JobKeys
 from clientctl.recipes.queue.positions import DELAYED_END, DELAYED_START, first_due_at, ready_at_ms
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
+
+JOBS_LOOKAHEAD_S: Final = 20
+"""A client knows the first jobs that are due within this time. It must exceed `JOBS_LINGER_S`, after which an
+idle client checks that."""
+JOBS_KNOWN_MAX: Final = 4096
+"""A client that knows more unclaimed jobs than this forgets the newer ones until it needs them."""
 
 _NO_ATTEMPTS: Final = Attempts()
 

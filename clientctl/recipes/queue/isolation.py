@@ -5,9 +5,13 @@ the one that is to blame. Most deaths have other causes, so a job's first attemp
 """
 
 import math
+from typing import Final
 
-from clientctl import config
 from clientctl.recipes.queue.keys import FreeJob
+
+JOB_ISOLATION_MAX_S: Final = 30.0
+"""A job that runs alone, because its workers have died, waits this long at most for the client's other jobs
+to end, and holds up the next ones for as long."""
 
 
 def is_suspect(job: FreeJob) -> bool:
@@ -32,7 +36,7 @@ class Isolation:
             started_at = self._started_at.get(self._last_suspect, -math.inf)
         else:
             started_at = max(self._started_at.values(), default=-math.inf)
-        self.blocked_until = started_at + config.JOB_ISOLATION_MAX_S
+        self.blocked_until = started_at + JOB_ISOLATION_MAX_S
         if now < self.blocked_until:
             return []
         if suspect is not None:

@@ -5,8 +5,7 @@ import random
 import pytest
 import trio
 
-from clientctl.config import FOLDER_ENTRIES, FOLDER_KEYS, FOLDER_S
-from clientctl.folders import Entry, folders
+from clientctl.folders import FOLDER_ENTRIES, FOLDER_KEYS, FOLDER_S, Entry, folders
 from clientctl.keys import Keys
 from raftd.shared.pb.rpc_pb2 import PutRequest, ResponseOp, TxnResponse
 from tests.support.seeds import seeds

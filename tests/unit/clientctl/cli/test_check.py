@@ -12,10 +12,9 @@ import trio
 from trio.testing import MockClock
 
 from clientctl.cli.admin import check
-from clientctl.cli.admin.check_load import Measured, write_all
+from clientctl.cli.admin.check_load import PERF_LOADS, Load, Measured, write_all
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
-from clientctl.config import PERF_LOADS, Load
 from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse

@@ -8,9 +8,9 @@ import trio
 
 from clientctl import aio, etcd3, sync
 from clientctl.client import Client
-from clientctl.config import FAILURE_FORGOTTEN_S, FAILURE_LOGGED_S
+from clientctl.config import FAILURE_LOGGED_S
 from clientctl.errors import ClientClosed, InvalidRequest, NoSpace, NotDone, WaitTimeout
-from clientctl.handles.failures import Attempts, cluster_failures
+from clientctl.handles.failures import FAILURE_FORGOTTEN_S, Attempts, cluster_failures
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
 from raftd.shared.errors import Status

@@ -121,7 +121,7 @@ async def die_with(client, count):
 async def test_a_job_whose_workers_keep_dying_runs_alone(
     on_trio, cluster, monkeypatch, deaths, limit_s, is_alone
 ):
-    monkeypatch.setattr(config, "JOB_ISOLATION_MAX_S", limit_s)
+    monkeypatch.setattr("clientctl.recipes.queue.isolation.JOB_ISOLATION_MAX_S", limit_s)
     queue = on_trio.queue("q", ttl=600)
     for value in ("first", "second", "fresh"):
         await queue.put(value)
@@ -136,8 +136,8 @@ async def test_a_job_whose_workers_keep_dying_runs_alone(
 
 
 async def test_a_job_that_must_run_alone_starts_when_the_others_have_ended(on_trio, cluster, monkeypatch):
-    for name in ("JOB_ISOLATION_MAX_S", "JOBS_LINGER_S"):
-        monkeypatch.setattr(config, name, 1000 * BOUND_S)
+    monkeypatch.setattr("clientctl.recipes.queue.isolation.JOB_ISOLATION_MAX_S", 1000 * BOUND_S)
+    monkeypatch.setattr("clientctl.recipes.queue.dispatcher.JOBS_LINGER_S", 1000 * BOUND_S)
     queue = on_trio.queue("q", ttl=600)
     for value in ("long", "suspect"):
         await queue.put(value)

@@ -293,7 +293,7 @@ async def test_the_cost_of_a_job_is_constant(on_trio, monkeypatch, workers, back
                 pass
 
     monkeypatch.setattr(config, "JOBS_PER_PAGE", 8)
-    monkeypatch.setattr(config, "JOBS_WATCH_LAG_S", BOUND_S)
+    monkeypatch.setattr("clientctl.recipes.queue.dispatcher.JOBS_WATCH_LAG_S", BOUND_S)
     for number in range(1 + jobs + backlog):
         await queue.put(str(number))
     async with queue.take():
@@ -398,8 +398,9 @@ async def test_a_timer_that_expires_just_before_the_dispatcher_sleeps_wakes_it(o
         return is_current
 
     monkeypatch.setattr(job_dispatcher.JobDispatcher, "_end_futile_waits", then_let_time_pass)
-    for name in ("JOBS_LINGER_S", "JOBS_PAUSE_MAX_S", "TIMEOUT_S"):
-        monkeypatch.setattr(config, name, 1000 * BOUND_S)
+    monkeypatch.setattr("clientctl.recipes.queue.dispatcher.JOBS_LINGER_S", 1000 * BOUND_S)
+    monkeypatch.setattr("clientctl.recipes.queue.dispatcher.JOBS_PAUSE_MAX_S", 1000 * BOUND_S)
+    monkeypatch.setattr("clientctl.config.TIMEOUT_S", 1000 * BOUND_S)
     if timer == "pause":
         await queue.put("job")
         dispatcher._spread = config.JOBS_SPREAD_MAX
