@@ -23,8 +23,8 @@ from clientctl.cli.root import root
 from clientctl.cli.settings import ETCDCTL
 lazy from clientctl.cli.hints import cause_first, hint_for
 lazy from clientctl.cli.output.etcdctl_messages import usage_error
-lazy from clientctl.cli.output.failures import describe
 lazy from clientctl.errors import NotDone, OutcomeUnknown
+lazy from clientctl.tools.failures import describe
 lazy from clientctl.user import SignInFailed
 
 

@@ -4,8 +4,8 @@ import os
 import re
 from typing import Final
 
-from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
+from clientctl.tools.failures import describe
 from raftd.shared import errors
 from raftd.shared.reasons import Reason
 lazy from clientctl.cli.admin.plans import find_directory

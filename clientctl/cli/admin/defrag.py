@@ -6,10 +6,10 @@ import click
 
 from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.output.failures import describe
 from clientctl.cli.output.streams import DONE, say, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
+from clientctl.tools.failures import describe
 lazy from clientctl.client import Client
 lazy from clientctl.errors import KeyValueError
 

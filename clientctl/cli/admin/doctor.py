@@ -20,17 +20,17 @@ from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.systems import IS_WINDOWS
-lazy from clientctl.cli.admin.broken_paths import survey_with_paths
-lazy from clientctl.cli.admin.diagnosis import diagnose
 lazy from clientctl.cli.output import replies
 lazy from clientctl.tools.certificates.authority import CertificatesRefused
-lazy from clientctl.tools.machines.system_python.host import Refused
-lazy from clientctl.tools.machines.verify.doctor import (
+lazy from clientctl.tools.doctor.broken_paths import survey_with_paths
+lazy from clientctl.tools.doctor.cluster import diagnose
+lazy from clientctl.tools.doctor.machines import (
     examine,
     examine_protection,
     examine_this_machine,
     is_set_up_without_backup,
 )
+lazy from clientctl.tools.machines.system_python.host import Refused
 lazy from clientctl.tools.members.survey import Survey
 lazy from raftd.shared.pb.table_pb2 import RevocationList
 lazy from raftd.shared.tls.loader import parse_certificate, version_of

@@ -13,12 +13,12 @@ import click
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import INT64
-from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
+from clientctl.tools.failures import describe
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.cli.output import replies
 lazy from clientctl.cli.output.fields_format import hash_lines, health_lines, status_lines

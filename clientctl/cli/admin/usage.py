@@ -11,12 +11,12 @@ lazy import trio
 
 from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, until_signal, with_client
-from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import columns, printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
+from clientctl.tools.failures import describe
 from raftd.shared.settings.units import format_size
 lazy from clientctl.cli.output.replies import json_line
 lazy from clientctl.client import Client

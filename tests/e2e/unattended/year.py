@@ -9,9 +9,9 @@ from statistics import median
 
 import trio
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import survey
 from raftd.shared.limits import MIB
 from tests.e2e.unattended.machines import CERTIFICATE_S, DISK_BYTES, NODES, PROXIES, Site

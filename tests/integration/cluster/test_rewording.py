@@ -9,11 +9,11 @@ from dataclasses import replace
 
 import pytest
 
-from clientctl.cli.admin.broken_paths import ailment_in
 from clientctl.cli.hints import hint_for
 from clientctl.client import Client
 from clientctl.connection.link import dialling
 from clientctl.errors import NotDone, ReplyLost
+from clientctl.tools.doctor.broken_paths import ailment_in
 from clientctl.tools.members.survey import survey
 from clientctl.user import User
 from raftd.config import LARGE_REPLY_BYTES

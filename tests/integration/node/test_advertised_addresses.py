@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection import link as links
 from clientctl.connection.advertised import advertised, dial_endpoint
 from clientctl.main import run
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import Survey
 from raftd.shared.discovery.server_check import WrongCluster
 from raftd.shared.errors import Status

@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import OtherCluster
 from clientctl.tools.backup.objects import SNAPSHOT, VERIFIED, Entry, TimelineId
 from clientctl.tools.backup.times import format_time
 from clientctl.tools.backup.volume import LIMIT_FILE
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import survey
 from raftd.shared.limits import MIB
 from tests.support.backup.uploading import QUICK, Backup, problems, until_reported

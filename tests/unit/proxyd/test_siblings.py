@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from clientctl import Client
-from clientctl.cli.admin.broken_paths import survey_with_paths
-from clientctl.cli.admin.diagnosis import _silent_siblings
+from clientctl.tools.doctor.broken_paths import survey_with_paths
+from clientctl.tools.doctor.cluster import _silent_siblings
 from clientctl.tools.members.survey import survey
 from proxyd.siblings import spreading
 from proxyd.siblings.directory import Siblings

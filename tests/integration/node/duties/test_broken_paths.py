@@ -4,9 +4,9 @@ faults."""
 import pytest
 import trio
 
-from clientctl.cli.admin.broken_paths import survey_with_paths
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from clientctl.tools.doctor.broken_paths import survey_with_paths
+from clientctl.tools.doctor.cluster import diagnose
 from raftd.duties.health.check import HealthCheck
 from raftd.node.health import Ailment
 from raftd.peers import links

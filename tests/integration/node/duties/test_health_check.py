@@ -5,9 +5,9 @@ import h11
 import pytest
 import trio
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection.link import LEADER_TABLE
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import survey
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.node.read import Read, read_nothing, run_read

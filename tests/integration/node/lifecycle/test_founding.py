@@ -8,8 +8,8 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import survey
 from clientctl.tools.remedies import Place
 from raftd.backup.__main__ import main as restore_offline

@@ -6,12 +6,12 @@ import pytest
 import trio
 
 from clientctl import etcd3
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection.link import KV, REQUIRE_LEADER, WATCH
 from clientctl.errors import NotDone
 from clientctl.leases import renew_once
 from clientctl.main import run
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import survey
 from clientctl.user import AUTH
 from proxyd import server as proxyd

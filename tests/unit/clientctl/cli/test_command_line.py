@@ -12,10 +12,10 @@ import trio
 import trio.testing
 
 from clientctl.cli.command import until_stdout_closes
-from clientctl.cli.output.failures import describe
 from clientctl.connection import link
 from clientctl.connection.shared_link import DIAL_TIMED_OUT
 from clientctl.errors import NotDone
+from clientctl.tools.failures import describe
 from raftd.shared import errors
 from raftd.shared.reasons import Reason
 from raftd.shared.transport.client.channel import not_connected

@@ -9,9 +9,9 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.errors import NotDone
+from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.reconciliation import observe, reconcile
 from clientctl.tools.members.survey import Survey, survey
 from clientctl.tools.remedies import Place

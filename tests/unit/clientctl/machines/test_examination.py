@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.admin.remedies import place_beside
 from clientctl.errors import NotDone
+from clientctl.tools.doctor.cluster import diagnose
+from clientctl.tools.doctor.machines import _of_units, examine
 from clientctl.tools.machines.system_python import inspection
-from clientctl.tools.machines.verify.doctor import _of_units, examine
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared import errors

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broken_path
-from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup.times import format_time, now_ms
+from clientctl.tools.doctor.broken_paths import ailment_in, broken_paths, has_broken_path
+from clientctl.tools.failures import describe
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import Problem, Survey
 from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
