@@ -15,7 +15,7 @@ from bench import config
 from bench.live.observation import CUE
 from bench.signals import at_signal
 from bench.trials.faults import spoken
-from clientctl.cli.admin.plans import is_interactive
+from clientctl.cli.machines.plans import is_interactive
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.machines.describe.description import DescriptionFile

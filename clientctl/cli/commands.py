@@ -21,78 +21,80 @@ SUBJECTS: Final = {
         "watch": Entry("keys.watch", "Show changes to KEY, or to a range of keys."),
         "history": Entry("keys.history", "Show the changes to KEY, or to a range of keys, newest first."),
         "undelete": Entry("keys.undelete", "Restore a deleted KEY, or the deleted keys of a range."),
-        "export": Entry("bulk.export", "Write the keys that start with PREFIX as JSON Lines, for `import`."),
-        "import": Entry("bulk.importing", "Write the keys in FILE to the cluster; - is standard input."),
+        "export": Entry(
+            "keys.bulk.export", "Write the keys that start with PREFIX as JSON Lines, for `import`."
+        ),
+        "import": Entry("keys.bulk.importing", "Write the keys in FILE to the cluster; - is standard input."),
     },
     "Leases and locks": {
-        "lease": Entry("keys.lease", "Manage leases, which delete their keys when they end."),
-        "lock": Entry("keys.lock", "Hold the lock NAME until interrupted, or while a command runs."),
-        "elect": Entry("keys.lock", "Campaign in the election NAME, or show its leader."),
+        "lease": Entry("locks.lease", "Manage leases, which delete their keys when they end."),
+        "lock": Entry("locks.lock", "Hold the lock NAME until interrupted, or while a command runs."),
+        "elect": Entry("locks.lock", "Campaign in the election NAME, or show its leader."),
     },
     "Diagnosis": {
-        "doctor": Entry("admin.doctor", "Check the cluster, and print each problem with its remedy."),
-        "endpoint": Entry("admin.endpoint", "Inspect servers."),
+        "doctor": Entry("diagnosis.doctor", "Check the cluster, and print each problem with its remedy."),
+        "endpoint": Entry("diagnosis.endpoint", "Inspect servers."),
         "top": Entry(
-            "admin.usage",
+            "diagnosis.usage",
             "Show the clients and key prefixes with the most calls, bytes, watches, "
             "connections and refusals.",
         ),
         "du": Entry(
-            "admin.usage",
+            "diagnosis.usage",
             "Show keys, live bytes and history bytes by key prefix (the column FOLDER), largest first.",
         ),
-        "check": Entry("admin.check", "Check a cluster's performance and memory use."),
+        "check": Entry("diagnosis.check", "Check a cluster's performance and memory use."),
     },
     "Maintenance": {
-        "member": Entry("admin.member", "Show, add, remove or replace members of the cluster."),
-        "move-leader": Entry("admin.move_leader", "Transfer leadership to another member."),
-        "alarm": Entry("admin.alarm", "List or clear alarms, such as NOSPACE."),
-        "compaction": Entry("keys.watch", "Compact the history before REVISION."),
+        "member": Entry("maintenance.member", "Show, add, remove or replace members of the cluster."),
+        "move-leader": Entry("maintenance.move_leader", "Transfer leadership to another member."),
+        "alarm": Entry("maintenance.alarm", "List or clear alarms, such as NOSPACE."),
+        "compaction": Entry("maintenance.compaction", "Compact the history before REVISION."),
         "defrag": Entry(
-            "admin.defrag", "Release the disk space that deleted data left in the servers' databases."
+            "maintenance.defrag", "Release the disk space that deleted data left in the servers' databases."
         ),
-        "downgrade": Entry("admin.downgrade", "Prepare an etcd cluster for an older release."),
+        "downgrade": Entry("maintenance.downgrade", "Prepare an etcd cluster for an older release."),
     },
     "Backup": {
         "backup": Entry(
-            "admin.backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore."
+            "backup.backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore."
         ),
-        "snapshot": Entry("admin.snapshot", "Save, inspect and restore snapshots of the database."),
+        "snapshot": Entry("backup.snapshot", "Save, inspect and restore snapshots of the database."),
         "make-mirror": Entry(
-            "keys.mirror",
+            "backup.mirror",
             "Copy all keys to the cluster DESTINATION, and then replicate every change, until interrupted.",
         ),
     },
     "Machines": {
         "setup": Entry(
-            "admin.setup", "Describe a cluster to install, and write its certificates and configuration."
+            "machines.setup", "Describe a cluster to install, and write its certificates and configuration."
         ),
         "deliver": Entry(
-            "admin.deliver", "Install, change or upgrade the cluster of DIR/cluster.toml, over SSH."
+            "machines.deliver", "Install, change or upgrade the cluster of DIR/cluster.toml, over SSH."
         ),
         "restore": Entry(
-            "admin.restore",
+            "machines.restore",
             "Roll the cluster of DIR/cluster.toml back to its backup, or to the snapshot in FILE.",
         ),
         "teardown": Entry(
-            "admin.teardown", "Stop the cluster of DIR/cluster.toml, and uninstall it from its machines."
+            "machines.teardown", "Stop the cluster of DIR/cluster.toml, and uninstall it from its machines."
         ),
     },
     "Security": {
-        "certs": Entry("auth.certs", "Issue, renew and revoke the certificates of a cluster."),
-        "auth": Entry("auth.enable", "Enable or disable authentication."),
-        "user": Entry("auth.user", "Show, add, change or delete users."),
-        "role": Entry("auth.role", "Show, add, change or delete roles."),
+        "certs": Entry("security.certs", "Issue, renew and revoke the certificates of a cluster."),
+        "auth": Entry("security.enable", "Enable or disable authentication."),
+        "user": Entry("security.user", "Show, add, change or delete users."),
+        "role": Entry("security.role", "Show, add, change or delete roles."),
     },
     "This program": {
-        "help": Entry("help", "Show help for a command, or for the program."),
-        "version": Entry("admin.endpoint", "Show the versions of clientctl and of its etcd API."),
-        "completion": Entry("completion", "Print a completion script for SHELL."),
-        "etcdctl": Entry("help", "Run a command with etcdctl's exit statuses and messages."),
+        "help": Entry("program.help", "Show help for a command, or for the program."),
+        "version": Entry("program.version", "Show the versions of clientctl and of its etcd API."),
+        "completion": Entry("program.completion", "Print a completion script for SHELL."),
+        "etcdctl": Entry("program.help", "Run a command with etcdctl's exit statuses and messages."),
     },
 }
 """In the order of the help."""
 COMMANDS: Final = {name: entry for entries in SUBJECTS.values() for name, entry in entries.items()} | {
-    "migrate": Entry("help", "Explain how to migrate data from etcd's v2 API.")
+    "migrate": Entry("program.help", "Explain how to migrate data from etcd's v2 API.")
 }
 """The help omits the last, which only etcdctl's scripts call."""

@@ -8,7 +8,7 @@ from clientctl.errors import KeyValueError
 from clientctl.tools.failures import describe
 from raftd.shared import errors
 from raftd.shared.reasons import Reason
-lazy from clientctl.cli.admin.plans import find_directory
+lazy from clientctl.cli.machines.plans import find_directory
 
 _BY_ETCD_TEXT: Final = {
     errors.USER_EMPTY.text: (

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from clientctl.cli.admin import plans
+from clientctl.cli.machines import plans
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import refuse_on_windows
 lazy from clientctl.connection.link import Dial

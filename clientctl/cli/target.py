@@ -12,7 +12,7 @@ from clientctl.cli.global_flags import directory_of, forget_directory, names_clu
 from clientctl.cli.parsing import follows_etcdctl
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS
-lazy from clientctl.cli.admin.plans import find_directory
+lazy from clientctl.cli.machines.plans import find_directory
 lazy from clientctl.cli.over_ssh import backup_of
 
 

@@ -1,1 +1,1 @@
-"""Commands for keys, leases, locks and watches."""
+"""The commands that read, write and watch keys."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from clientctl.cli.admin import backup
+from clientctl.cli.backup import backup
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import INT64, KEYS_TO_CHANGE, WholeNumber, keys_to_change
 from clientctl.cli.output.formats import refuse_formats

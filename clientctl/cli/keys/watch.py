@@ -1,4 +1,4 @@
-"""The `watch` and `compaction` commands."""
+"""The `watch` command."""
 
 import os
 import signal
@@ -9,7 +9,6 @@ import click
 lazy import trio
 
 from clientctl.cli.command import subcommand, until_stdout_closes, with_client
-from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.limits import WATCH_LINE_BYTES_MAX
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
@@ -251,13 +250,3 @@ def _parse(text: str) -> tuple[WatchCreateRequest, Sequence[str]] | None:
         reason = error.format_message() if isinstance(error, click.UsageError) else str(error)
         say(f"Invalid command {text} ({reason})")
         return None
-
-
-@subcommand(root, "compaction")
-@click.argument("revision", type=INT64)
-@click.option("--physical", is_flag=True, help="With etcd, wait until it is erased; no effect on raftd.")
-def _compaction(settings: Settings, revision: int, physical: bool) -> int:
-    """Older revisions can no longer be read or watched."""
-    with_fast_start(settings, lambda client: client.compact(revision, physical=physical), writes=True)
-    write(b"compacted revision %d\n" % revision)
-    return DONE

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from clientctl import Client
-from clientctl.cli.admin.endpoint import _active_alarms
+from clientctl.cli.diagnosis.endpoint import _active_alarms
 from clientctl.errors import InvalidRequest
 from raftd.kv.auth.policy import POLICY_VERSION
 from raftd.kv.auth.token_renewals import TOKEN_S, renewed_until_s

@@ -165,7 +165,7 @@ def test_imports_point_one_way() -> None:
     server."""
     for module, path in python_modules():
         allowed = next(allowed for package, allowed in MAY_IMPORT.items() if within(module, {package}))
-        if module in ("clientctl.cli.admin.backup", "clientctl.tools.backup.uploader.status"):
+        if module in ("clientctl.cli.backup.backup", "clientctl.tools.backup.uploader.status"):
             allowed = allowed | {f"{SERVING}.process"}  # the uploader serves metrics
         if within(module, {"raftd.testing"}):
             allowed = allowed | {"clientctl"}

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from clientctl.cli.admin.member import replaced
+from clientctl.cli.maintenance.member import replaced
 from clientctl.client import Client
 from raftd.kv import TABLES
 from raftd.lifecycle import startup

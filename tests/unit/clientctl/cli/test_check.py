@@ -11,8 +11,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from clientctl.cli.admin import check
-from clientctl.cli.admin.check_load import PERF_LOADS, Load, Measured, write_all
+from clientctl.cli.diagnosis import check
+from clientctl.cli.diagnosis.check_load import PERF_LOADS, Load, Measured, write_all
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.errors import NotDone
@@ -177,7 +177,7 @@ def test_datascale(clientctl: CommandLine, monkeypatch: pytest.MonkeyPatch) -> N
     async def read_metric(*_: object) -> float:
         return next(bytes_used)
 
-    monkeypatch.setattr("clientctl.cli.admin.check.read_metric", read_metric)
+    monkeypatch.setattr("clientctl.cli.diagnosis.check.read_metric", read_metric)
     assert clientctl("check", "datascale") == (
         0,
         b"Start data scale check for work load [50 key-value pairs, 1024 bytes per key-value, "

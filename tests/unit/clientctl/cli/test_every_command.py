@@ -6,7 +6,7 @@ import click
 import pytest
 
 from clientctl.cli import command as commands
-from clientctl.cli.admin.member import find_member
+from clientctl.cli.maintenance.member import find_member
 from clientctl.cli.root import root
 from clientctl.cli.target import Target, decide_target, target_of
 from clientctl.requests import delete_request

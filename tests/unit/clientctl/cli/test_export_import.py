@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from clientctl.cli.bulk import export, loading
+from clientctl.cli.keys.bulk import export, loading
 from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -296,7 +296,7 @@ def test_the_same_command_finishes_a_failed_import(clientctl, monkeypatch):
             raise errors.NO_SPACE.status()
 
     with monkeypatch.context() as patch:
-        patch.setattr("clientctl.cli.bulk.importing.BULK_CALLS_MAX", 1)
+        patch.setattr("clientctl.cli.keys.bulk.importing.BULK_CALLS_MAX", 1)
         intercept(clientctl, patch, fill_up)
         assert clientctl("import", "-", stdin=lines(**many(300))) == (3, b"")
     assert "at least 128 of 300 keys are in place" in clientctl.stderr

@@ -75,7 +75,7 @@ def test_a_short_command_loads_neither_trio_nor_other_commands(node, line):
     done = subprocess.run(arguments, input="\nput k v\n\n\n", capture_output=True, text=True, check=True)
     status, *loaded = done.stderr.split()
     assert status == "0"
-    assert not {"trio", "cryptography", "grpc", "clientctl.cli.admin.backup"} & set(loaded)
+    assert not {"trio", "cryptography", "grpc", "clientctl.cli.backup.backup"} & set(loaded)
 
 
 def test_a_large_reply_is_fetched_once(monkeypatch, capfdbinary):

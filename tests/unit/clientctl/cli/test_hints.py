@@ -53,7 +53,7 @@ async def test_a_suggested_change_of_members_names_the_cluster(tmp_path, typed, 
 
 
 async def test_doctors_remedies_suit_a_cluster_that_was_started_by_hand(tmp_path, typed, monkeypatch):
-    monkeypatch.setattr("clientctl.cli.admin.doctor._SERVICE_SETTINGS", str(tmp_path / "etc"))
+    monkeypatch.setattr("clientctl.cli.diagnosis.doctor._SERVICE_SETTINGS", str(tmp_path / "etc"))
     async with serving(tmp_path, 1) as members:
         address = members.all[0].address
         await typed(address, f"member add n2 --learner --peer-urls http://{address}")
@@ -66,7 +66,7 @@ async def test_doctors_remedies_suit_a_cluster_that_was_started_by_hand(tmp_path
 
 
 async def test_doctor_expects_a_local_nodes_backup_only_once_it_is_set_up(tmp_path, typed, monkeypatch):
-    monkeypatch.setattr("clientctl.cli.admin.doctor._BACKUP_SETTINGS", str(tmp_path / "backup.env"))
+    monkeypatch.setattr("clientctl.cli.diagnosis.doctor._BACKUP_SETTINGS", str(tmp_path / "backup.env"))
     async with serving(tmp_path, 1) as members:
         _, said = await typed(members.all[0].address, "doctor")
         assert ("No backup is set up." in said, "raftd-backup" in said) == (True, False), said

@@ -4,8 +4,8 @@ import codecs
 
 import pytest
 
-from clientctl.cli.auth import user
 from clientctl.cli.limits import PASSWORD_BYTES_MAX
+from clientctl.cli.security import user
 from raftd.shared.pb.auth_pb2 import AuthUserChangePasswordResponse
 from tests.unit.clientctl.command_line import CommandLine
 

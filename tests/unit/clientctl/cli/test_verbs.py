@@ -8,9 +8,9 @@ import pytest
 from click import UsageError
 from trio.testing import MockClock
 
-from clientctl.cli.admin.member import find_member
-from clientctl.cli.auth.role import shown_keys
 from clientctl.cli.keys.watch import quoted
+from clientctl.cli.maintenance.member import find_member
+from clientctl.cli.security.role import shown_keys
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest
 from clientctl.main import run

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from clientctl.cli.admin.remedies import place_beside
+from clientctl.cli.remedies import place_beside
 from clientctl.errors import NotDone
 from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.doctor.machines import _of_units, examine

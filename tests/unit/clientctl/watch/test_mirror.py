@@ -8,8 +8,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from clientctl.cli.backup import mirror as mirror_command
 from clientctl.cli.command import race
-from clientctl.cli.keys import mirror as mirror_command
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.connection.watch_position import WatchPosition

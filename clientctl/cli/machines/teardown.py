@@ -5,11 +5,11 @@ from typing import Final
 
 import click
 
-from clientctl.cli.admin import plans
-from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
+from clientctl.cli.machines import plans
 from clientctl.cli.output.streams import NOT_DONE, say_error
 from clientctl.cli.root import root
+from clientctl.cli.security.certs import run_in_directory
 from clientctl.cli.settings import Settings
 lazy from clientctl.tools.certificates.issuing import CertificateDirectory
 lazy from clientctl.tools.machines.ssh.logins import logins

@@ -2,14 +2,14 @@
 
 from typing import Any
 
-from clientctl.cli.auth.calls import show
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
+from clientctl.cli.security.calls import show
 from clientctl.cli.settings import Settings
-lazy from clientctl.cli.admin.remedies import place_of
 lazy from clientctl.cli.fast_start.client import FastStartClient
+lazy from clientctl.cli.remedies import place_of
 lazy from clientctl.errors import InvalidRequest
 lazy from clientctl.tools.remedies import Command
 lazy from raftd.shared import errors

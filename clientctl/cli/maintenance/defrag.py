@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import click
 
-from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.diagnosis.endpoint import CLUSTER, servers
 from clientctl.cli.output.streams import DONE, say, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import click
 
-from clientctl.cli.admin import plans
-from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
+from clientctl.cli.machines import plans
 from clientctl.cli.options import DAYS, Directory
 from clientctl.cli.output.streams import say, write_line
 from clientctl.cli.root import root
+from clientctl.cli.security.certs import print_changes, run_in_directory
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_duration
 lazy from clientctl.tools.certificates.issuing import (

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from clientctl.cli.bulk.key_files import Record
+from clientctl.cli.keys.bulk.key_files import Record
 from clientctl.client import Client
 from clientctl.config import ROUND_PAUSE_S
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone

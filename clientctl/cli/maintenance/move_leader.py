@@ -2,8 +2,8 @@
 
 import click
 
-from clientctl.cli.admin.member import find_member
 from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.maintenance.member import find_member
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable

@@ -9,8 +9,8 @@ from typing import Any, Final
 import click
 lazy import trio
 
-from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, until_signal, with_client
+from clientctl.cli.diagnosis.endpoint import CLUSTER, servers
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import columns, printable

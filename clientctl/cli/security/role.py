@@ -5,10 +5,10 @@ from typing import Any
 import click
 
 from clientctl.arguments.key_ranges import key_range
-from clientctl.cli.auth.calls import change, one_per_line, show
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import KEYS_TO_CHANGE, keys_to_change, parse_text
 from clientctl.cli.root import root
+from clientctl.cli.security.calls import change, one_per_line, show
 from clientctl.cli.settings import Settings
 lazy from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
 

@@ -3,14 +3,14 @@
 import click
 
 from clientctl.cli import passwords
-from clientctl.cli.auth.calls import change, one_per_line, show
-from clientctl.cli.auth.role import simple_role
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, NOT_DONE, say_error, write
 from clientctl.cli.root import root
+from clientctl.cli.security.calls import change, one_per_line, show
+from clientctl.cli.security.role import simple_role
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.tools.users.passwords import change_password
@@ -31,7 +31,7 @@ _INTERACTIVE = click.option(
 GROUP = subgroup(
     root,
     "user",
-    {"may": "auth.user_permissions", "declare": "auth.user_declaration"},
+    {"may": "security.user_permissions", "declare": "security.user_declaration"},
 )
 
 

@@ -6,8 +6,8 @@ from typing import Final
 import click
 lazy import trio
 
-from clientctl.cli.admin.endpoint import GROUP
 from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.diagnosis.endpoint import GROUP
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
 from clientctl.cli.settings import Settings
 from clientctl.config import CATCH_UP_REQUEST_S

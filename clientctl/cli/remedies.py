@@ -4,8 +4,8 @@ from pathlib import Path
 
 import click
 
-from clientctl.cli.admin.plans import find_directory
 from clientctl.cli.global_flags import names_cluster
+from clientctl.cli.machines.plans import find_directory
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Place
 

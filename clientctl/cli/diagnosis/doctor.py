@@ -9,13 +9,13 @@ import click
 lazy from cryptography import x509
 
 from clientctl.arguments.endpoints import host_of
-from clientctl.cli.admin.plans import DIRECTORIES
-from clientctl.cli.admin.remedies import place_beside, place_of
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
+from clientctl.cli.machines.plans import DIRECTORIES
 from clientctl.cli.options import Directory
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, say, write
+from clientctl.cli.remedies import place_beside, place_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.loopback import is_loopback

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import click
 
-from clientctl.cli.admin import backup, plans
-from clientctl.cli.auth.certs import run_in_directory
+from clientctl.cli.backup import backup
 from clientctl.cli.command import subcommand
+from clientctl.cli.machines import plans
 from clientctl.cli.output.streams import NOT_DONE, Interrupted, is_interrupt, say_error
 from clientctl.cli.root import root
+from clientctl.cli.security.certs import run_in_directory
 from clientctl.cli.settings import Settings
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from clientctl.tools.remedies import Place

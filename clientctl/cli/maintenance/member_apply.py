@@ -5,8 +5,8 @@ from collections.abc import Mapping
 import click
 
 from clientctl.arguments.flags_and_toml import is_text, parse_interval
-from clientctl.cli.admin.member import GROUP
 from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.maintenance.member import GROUP
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, say, say_error
 from clientctl.cli.settings import Settings

@@ -1,4 +1,4 @@
-"""The commands that inspect servers: `endpoint status`, `health` and `hashkv`, and `version`."""
+"""The commands that inspect servers: `endpoint status`, `health` and `hashkv`."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -6,7 +6,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
-lazy from importlib.metadata import version as installed_version
 
 import click
 
@@ -26,11 +25,8 @@ lazy from clientctl.connection.advertised import of_each_member
 lazy from clientctl.connection.cluster_calls import ClusterCalls
 lazy from clientctl.connection.link import MAINTENANCE
 lazy from clientctl.errors import InvalidRequest, KeyValueError
-lazy from raftd.shared.etcd.version import API_VERSION
 lazy from raftd.shared.pb.rpc_pb2 import AlarmRequest, AlarmType, HashKVResponse, StatusResponse
 
-ETCDCTL_VERSION = "3.5"
-"""The etcdctl version that clientctl emulates when invoked under that name."""
 _CLUSTER_FLAG = "clientctl.cluster"
 
 
@@ -46,7 +42,7 @@ CLUSTER = click.option(
 """The flag that `servers` takes."""
 
 
-GROUP = subgroup(root, "endpoint", {"caught-up": "admin.caught_up"})
+GROUP = subgroup(root, "endpoint", {"caught-up": "diagnosis.caught_up"})
 GROUP.params.append(
     click.Option(["--cluster"], is_flag=True, callback=_merge_cluster_flag, expose_value=False, hidden=True)
 )
@@ -207,15 +203,6 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
         fields=fields,
     )
     return settings.not_done if any(response.error for response in responses) else DONE
-
-
-@subcommand(root, "version")
-def _version(settings: Settings) -> int:
-    if settings.as_etcdctl:
-        write(f"etcdctl version: {ETCDCTL_VERSION}.0\nAPI version: {ETCDCTL_VERSION}\n".encode())
-        return DONE
-    write(f"clientctl version: {installed_version('raftd')}\nAPI version: {API_VERSION}\n".encode())
-    return DONE
 
 
 async def servers(client: ClusterCalls, settings: Settings, *, cluster: bool) -> Sequence[str]:

@@ -10,13 +10,13 @@ from typing import Final
 import click
 lazy import trio
 
-from clientctl.cli.admin.check_load import DATASCALE_LOADS, PERF_LOADS, Load, Measured, write_all
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
+from clientctl.cli.diagnosis.check_load import DATASCALE_LOADS, PERF_LOADS, Load, Measured, write_all
 from clientctl.cli.options import combined
 from clientctl.cli.output.streams import DONE, NEGATIVE, Interrupted, say, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-lazy from clientctl.cli.admin.check_metrics import read_metric
+lazy from clientctl.cli.diagnosis.check_metrics import read_metric
 lazy from clientctl.client import Client
 lazy from clientctl.errors import NotDone
 lazy from clientctl.tls import networks_of

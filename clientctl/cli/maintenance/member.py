@@ -7,13 +7,13 @@ from typing import Any
 import click
 
 from clientctl.arguments.flags_and_toml import is_text
-from clientctl.cli.admin.remedies import place_of
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
+from clientctl.cli.remedies import place_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Command
@@ -38,7 +38,7 @@ _PEER_URLS = click.option(
 _MEMBER = click.argument("member", metavar="ID|NAME")
 
 
-GROUP = subgroup(root, "member", {"apply": "admin.member_apply"})
+GROUP = subgroup(root, "member", {"apply": "maintenance.member_apply"})
 _CONSISTENCIES = click.Choice(["l", "s", "linearizable", "serializable"])
 
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
-from clientctl.cli.admin import plans
-from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
+from clientctl.cli.machines import plans
 from clientctl.cli.output.streams import NOT_DONE, say, say_error
 from clientctl.cli.root import root
+from clientctl.cli.security.certs import run_in_directory
 from clientctl.cli.settings import Settings
 from clientctl.tools.remedies import Place
 lazy from clientctl.tools.certificates.issuing import CertificateDirectory

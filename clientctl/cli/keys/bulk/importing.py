@@ -19,8 +19,8 @@ from clientctl.cli.passwords import password_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import BULK_CALLS_MAX, TXN_OPERATIONS
-lazy from clientctl.cli.bulk.key_files import BadFile, Record, place_of, records_in
-lazy from clientctl.cli.bulk.loading import Batch, Loader, Refused, State
+lazy from clientctl.cli.keys.bulk.key_files import BadFile, Record, place_of, records_in
+lazy from clientctl.cli.keys.bulk.loading import Batch, Loader, Refused, State
 lazy from clientctl.client import Client
 lazy from clientctl.errors import KeyValueError
 lazy from clientctl.recipes.concurrent_calls import for_each

@@ -3,14 +3,14 @@
 import click
 
 from clientctl.arguments.key_ranges import key_range
-from clientctl.cli.auth.role import FIRST_KEY, shown_keys
-from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, parse_text
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.permissions import access_name
 from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.security.role import FIRST_KEY, shown_keys
+from clientctl.cli.security.user import GROUP
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from raftd.shared.etcd.key_ranges import covers, joined, range_of

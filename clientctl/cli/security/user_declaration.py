@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import click
 
-from clientctl.cli.auth.user import GROUP
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write_line
 from clientctl.cli.passwords import checked
+from clientctl.cli.security.user import GROUP
 from clientctl.cli.settings import Settings
 lazy from clientctl.client import Client
 lazy from clientctl.tools.members.steps import Blocked

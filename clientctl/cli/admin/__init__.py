@@ -1,1 +1,0 @@
-"""Commands for members, endpoints, snapshots and alarms."""

@@ -1,1 +1,0 @@
-"""Commands for users, roles and certificates."""

@@ -1,0 +1,1 @@
+"""The commands for the continuous backup, snapshots and mirrors."""

@@ -1,0 +1,1 @@
+"""The commands that inspect a cluster: doctor, endpoint, top, du and check."""

@@ -1,0 +1,1 @@
+"""The commands for members, alarms, compaction and defragmentation."""

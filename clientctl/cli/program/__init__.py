@@ -1,0 +1,1 @@
+"""The commands about this program: its help, its version and its completion."""
