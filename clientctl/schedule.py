@@ -190,7 +190,7 @@ class Schedule(Reader[Tick]):
         return f"{due.isoformat()} {secrets.token_hex(8)} {self._times}".encode()
 
     def _is_of_other_times(self, claim: KeyValue) -> bool:
-        """False also for the claims of earlier releases, which do not describe their schedule."""
+        """False also for the claims of checkouts before 0.1.0, which do not describe their schedule."""
         return claim.value.split(b" ", 2)[2:] not in ([], [str(self._times).encode()])
 
     def _time_of(self, claim: KeyValue) -> datetime:

@@ -22,4 +22,4 @@ class Cluster(TypedDict):
     round_trip_ms: float | None
     nginx: NotRequired[bool]
     servers: NotRequired[list[Server]]
-    """These two are absent from the results of earlier releases."""
+    """These two are absent from the results of checkouts before 0.1.0."""

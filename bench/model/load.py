@@ -25,7 +25,7 @@ class Outcomes(Answers):
 
 
 class Samples(Outcomes):
-    """What a load's samples say. External generators and earlier releases omit the optional fields."""
+    """What a load's samples say. External generators and checkouts before 0.1.0 omit the optional fields."""
 
     ops_per_s: float
     unsent: int

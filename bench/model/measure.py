@@ -40,4 +40,4 @@ class MeasureDocument(Document[MeasureFlags]):
     faults: dict[str, FaultFigures]
     problems: list[str]
     machines: NotRequired[list[Machine]]
-    """Empty if the loads were interrupted, and absent from the results of earlier releases."""
+    """Empty if the loads were interrupted, and absent from the results of checkouts before 0.1.0."""

@@ -403,7 +403,7 @@ async def _checked_call(
     """Like `call_on`, but a timeout says if the server knows no leader. If the caller `has_choice` of other
     endpoints, a call that needs a leader does not wait for one."""
     deadline, wants_leader = trio.current_time() + remaining_s, has_choice and links.needs_leader(request)
-    if wants_leader:  # a node of an earlier release holds an administrative call even then
+    if wants_leader:  # a node of a checkout before 0.1.0 holds an administrative call even then
         with trio.move_on_after(min(LEADER_SEARCH_S, remaining_s / 2)):
             if await leader_known_at(link) == 0:
                 raise errors.NO_LEADER.not_done()

@@ -80,7 +80,7 @@ class Operations:
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
                 self._parse_reply(reply, result.body, error_of_result(result))
-                # Earlier releases do not name the lineage when they register a session.
+                # Checkouts before 0.1.0 do not name the lineage when they register a session.
                 self._session.cluster_id = self._session.cluster_id or self._seen.cluster_id
                 return reply
         return await self._call(request, reply, deadline, is_read=False)
@@ -129,7 +129,7 @@ class Operations:
             )
             if result.code != errors.UNIMPLEMENTED:
                 if result.code == errors.UNAVAILABLE:
-                    self._seen.revision = 0  # an earlier release may have been forced, and kept its id
+                    self._seen.revision = 0  # a checkout before 0.1.0 may have been forced, and kept its id
                 return self._parse_reply(reply, result.body, error_of_read(result))
         return await self._call(request, reply, deadline, is_read=True)
 

@@ -94,5 +94,8 @@ class Reporter:
         try:
             await link.unary(_USAGE.methods_by_name["Report"], report, deadline, None)
         except Status as status:
-            if status.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED):  # an older release, say
+            if status.code not in (
+                errors.UNAVAILABLE,
+                errors.DEADLINE_EXCEEDED,
+            ):  # a checkout before 0.1.0, say
                 self._paused_until[link.address] = trio.current_time() + UNSUPPORTED_PAUSE_S

@@ -139,5 +139,5 @@ class SpaceReclamation:
             return await self._links.reclaim(leader, request, trio.current_time() + ASK_TIMEOUT_S)
         except Status as failed:
             log.debug("could not ask the leader for space", reason=failed.text)
-            await trio.sleep(ASK_AGAIN_S)  # a leader of an earlier release logs each attempt
+            await trio.sleep(ASK_AGAIN_S)  # a leader of a checkout before 0.1.0 logs each attempt
             return ReclaimReply()

@@ -40,8 +40,8 @@ _KINDS: Final = (
 """A kind's number is its position here, so add new ones at the end."""
 
 _NEWER_KINDS: Final = (raft.LogEnds,)
-"""Kinds that are sent in a separate field, because earlier releases drop a whole batch if it contains an
-unknown kind."""
+"""Kinds that are sent in a separate field, because checkouts before 0.1.0 drop a whole batch if it contains
+an unknown kind."""
 
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 _TAG: Final = b"\x0a"

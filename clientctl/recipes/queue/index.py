@@ -61,7 +61,7 @@ class JobIndex:
         self._records: dict[bytes, KeyValue] = {}
         self._postponed = SortedList()
         """The due time and the position of each unclaimed job that is delayed only by its record: a large
-        one that has failed, or one of an earlier release. These jobs are in no lane's `unclaimed`."""
+        one that has failed, or one of a checkout before 0.1.0. These jobs are in no lane's `unclaimed`."""
         self._postponed_until: dict[bytes, int] = {}
         self._changed: set[bytes] = set()
 
@@ -172,7 +172,7 @@ class JobIndex:
         return delayed, self._postponed.bisect_left((later_ms,))
 
     def _put_at_ms(self, position: bytes) -> int:
-        # A time in the future is from an earlier release or a fast clock. Retries must not overtake it.
+        # A time in the future is from a checkout before 0.1.0 or a fast clock. Retries must not overtake it.
         put_at_ms = ready_at_ms(position)
         return put_at_ms if put_at_ms <= self._now_ms else 0
 

@@ -47,8 +47,8 @@ def first_due_at(due_ms: int) -> bytes:
 
 
 def ready_at_ms(position: bytes) -> int:
-    """Return when a job was put or, if it is delayed, when it is due. For the jobs of earlier releases, that
-    is a random time."""
+    """Return when a job was put or, if it is delayed, when it is due. For the jobs of checkouts before 0.1.0,
+    that is a random time."""
     order, _, suffix = position.partition(b"-")
     if position >= DELAYED_START:
         return int(order.removeprefix(DELAYED_START))

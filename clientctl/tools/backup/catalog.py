@@ -40,7 +40,7 @@ class Timeline:
 
     @property
     def recency(self) -> tuple[int, int]:
-        """Is highest for the timeline that was written last. Earlier releases left no marks."""
+        """Is highest for the timeline that was written last. Checkouts before 0.1.0 left no marks."""
         return max((mark.turn for mark in self.marks), default=0), self.last_ms
 
     @property

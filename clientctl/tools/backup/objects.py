@@ -98,7 +98,8 @@ class Mark:
 
     @property
     def members(self) -> str:
-        """The result of `read_members` for the uploader's cluster; empty in the marks of earlier releases."""
+        """The result of `read_members` for the uploader's cluster; empty in the marks of checkouts before
+        0.1.0."""
         return self.nonce[8:]
 
     @property

@@ -218,7 +218,8 @@ class CertificateDirectory:
         self._distribute(f"{name}/{OPERATOR_FOLDER}", Role.ADMIN)
 
     def shared_operator_folders(self) -> list[Path]:
-        """Return the servers' copies of the certificate of `OPERATOR`, which earlier releases gave them."""
+        """Return the servers' copies of the certificate of `OPERATOR`, which checkouts before 0.1.0 gave
+        them."""
         copies = sorted(self.directory.glob(f"*/{OPERATOR_FOLDER}/{CLIENT}.crt"))
         return [copy.parent for copy in copies if not _has_own_operator(copy.parent.parent)]
 

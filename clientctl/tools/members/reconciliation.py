@@ -207,7 +207,7 @@ class _Applier:
         return f"still {step}; run `clientctl doctor`"
 
     def _is_recorded(self, present: rpc_pb2.MemberDeclaration) -> bool:
-        """False until this call has declared its members, and after a leader of an earlier release has
+        """False until this call has declared its members, and after a leader of a checkout before 0.1.0 has
         dropped them. Raises Superseded."""
         if self._generation and dict(present.members) == self.declared:
             self._generation = present.generation

@@ -156,7 +156,7 @@ async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
         except KeyValueError as error:
             if error.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):
                 raise
-            # An earlier release, or an etcd.
+            # A checkout before 0.1.0, or an etcd.
             if table := await client.leader_table(endpoint, timeout=REPORT_TIMEOUT_S):
                 found.add(endpoint, [ServerReport(table=table)])
             else:

@@ -162,7 +162,7 @@ def encode_payload(
     assert count <= MAX_COMMANDS_PER_ENTRY, count
     assert cluster_time_ms >= 0, cluster_time_ms
     fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
-    # Use the oldest format that suffices, which members of earlier releases can read.
+    # Use the oldest format that suffices, which members of checkouts before 0.1.0 can read.
     if Kind.ENABLE_PRUNING in kinds:
         return pack((PRUNING_FORMAT, *fields))
     if Kind.LEASE_CHECKPOINT in kinds:

@@ -21,20 +21,22 @@ _FORMAT: Final = 6
 """The format of all tables of the state machine. Format 5 had different rows in `revisions`
 (`raftd.kv.schema.migration`)."""
 _FORMAT_DELETING: Final = 8
-"""The format during a lazy deletion, whose pending keys earlier releases would take for live. Format 7 was
-the same without staged rows."""
+"""The format during a lazy deletion, whose pending keys checkouts before 0.1.0 would take for live. Format 7
+was the same without staged rows."""
 _FORMAT_ENDING_LEASE: Final = 9
 """The format during a lazy deletion of a lease's keys that are interleaved with other keys."""
 _FORMAT_WITH_POLICY: Final = 10
-"""The format once users or roles have existed. Earlier releases would ignore them and allow everything."""
+"""The format once users or roles have existed. Checkouts before 0.1.0 would ignore them and allow
+everything."""
 _FORMAT_BEFORE_BUMP: Final = 11
-"""The format of restored tables until `--bump-revision auto` is carried out. Earlier releases would skip the
-bump, and diverge."""
+"""The format of restored tables until `--bump-revision auto` is carried out. Checkouts before 0.1.0 would
+skip the bump, and diverge."""
 _FORMAT_WITH_CHECKPOINTS: Final = 12
-"""The format from the first lease checkpoint on. Earlier releases cannot read the rows of long leases, and
-would acknowledge renewals without recording them."""
+"""The format from the first lease checkpoint on. Checkouts before 0.1.0 cannot read the rows of long leases,
+and would acknowledge renewals without recording them."""
 _FORMAT_WITH_PRUNING: Final = 13
-"""The format from ENABLE_PRUNING on. Earlier releases would keep the links that other members remove."""
+"""The format from ENABLE_PRUNING on. Checkouts before 0.1.0 would keep the links that other members
+remove."""
 _KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_WITH_PRUNING + 1)
 
 
@@ -84,7 +86,7 @@ class State:
     @property
     def awaits_pruning(self) -> bool:
         """True if the leader should propose ENABLE_PRUNING. A store without links does without it, so that
-        earlier releases can still open it."""
+        checkouts before 0.1.0 can still open it."""
         return self.has_links and not self.prunes_links
 
     @classmethod
@@ -114,7 +116,8 @@ class State:
         return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-3])
 
     def row_before_bump(self) -> tuple[Any, ...]:
-        """Return a row that earlier releases refuse. The bump's `save` replaces it with an ordinary one."""
+        """Return a row that checkouts before 0.1.0 refuse. The bump's `save` replaces it with an ordinary
+        one."""
         return (_FORMAT_BEFORE_BUMP, *self.fields()[:-2])
 
     def fields(self) -> tuple[Any, ...]:

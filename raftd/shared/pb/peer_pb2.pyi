@@ -55,7 +55,7 @@ class Batch(_message.Message):
     more than handling it.
     """
     newer_messages: _builtins.bytes
-    """The same, for message kinds that earlier releases do not know and must ignore."""
+    """The same, for message kinds that checkouts before 0.1.0 do not know and must ignore."""
     @_builtins.property
     def vitals(self) -> Global___Vitals:
         """Alone in its batch, on the control stream."""
@@ -372,7 +372,7 @@ class MemberChange(_message.Message):
         REPLACE: MemberChange._Action.ValueType  # 5
         """Sent by the node of a member that lost its log. That member is removed, and a new one is added instead."""
         DECLARE: MemberChange._Action.ValueType  # 6
-        """Records `declared`. Earlier releases answer that there is no such member."""
+        """Records `declared`. Checkouts before 0.1.0 answer that there is no such member."""
 
     class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
     ADD: MemberChange.Action.ValueType  # 0
@@ -384,7 +384,7 @@ class MemberChange(_message.Message):
     REPLACE: MemberChange.Action.ValueType  # 5
     """Sent by the node of a member that lost its log. That member is removed, and a new one is added instead."""
     DECLARE: MemberChange.Action.ValueType  # 6
-    """Records `declared`. Earlier releases answer that there is no such member."""
+    """Records `declared`. Checkouts before 0.1.0 answer that there is no such member."""
 
     @_typing.final
     class DeclaredEntry(_message.Message):
@@ -654,7 +654,7 @@ class ReclaimReply(_message.Message):
     IS_STAYING_FIELD_NUMBER: _builtins.int
     may_defragment: _builtins.bool
     is_staying: _builtins.bool
-    """The responder is neither stopping nor about to restart with new data. Earlier releases never say so."""
+    """The responder is neither stopping nor about to restart with new data. Checkouts before 0.1.0 never say so."""
     def __init__(
         self,
         *,
@@ -731,7 +731,7 @@ class IdentifyRequest(_message.Message):
     """The sender's --initial-cluster in canonical form, so that a mismatch is reported before any election."""
     format: _builtins.int
     is_enquiry: _builtins.bool
-    """The sender founds nothing, and only asks which cluster the responder belongs to. Earlier releases refuse."""
+    """The sender founds nothing, and only asks which cluster the responder belongs to. Checkouts before 0.1.0 refuse."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -776,7 +776,7 @@ class IdentifyReply(_message.Message):
     first_revision: _builtins.int
     """The revision that the responder proposes to start with, if it was restored with --bump-revision auto."""
     payload_format: _builtins.int
-    """The newest format of log entries that the responder reads. 0 from earlier releases."""
+    """The newest format of log entries that the responder reads. 0 from checkouts before 0.1.0."""
     founded_as: _builtins.bytes
     """The membership with which the responder's cluster was founded, if a late founder may adopt it."""
     only_joins: _builtins.bool

@@ -77,7 +77,7 @@ class Reply(_message.Message):
     """
     commit_index: _builtins.int
     """Between members only: a committed entry that is no earlier than those of these results. The follower passes them on
-    once it has that entry, so that it can serve what it has acknowledged. 0 from earlier releases.
+    once it has that entry, so that it can serve what it has acknowledged. 0 from checkouts before 0.1.0.
     """
     commit_term: _builtins.int
     @_builtins.property
@@ -147,7 +147,7 @@ class Registered(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     session: _builtins.int
     cluster_id: _builtins.int
-    """The history in which the session exists; another may use the same number. 0 from earlier releases."""
+    """The history in which the session exists; another may use the same number. 0 from checkouts before 0.1.0."""
     def __init__(
         self,
         *,

@@ -33,7 +33,7 @@ _COMMENT: Final = "raftd-renewal"
 _DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.service.d/delivered.conf")
 _TIMER_DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.timer.d/delivered.conf")
 _TIMER_SETTINGS: Final = "[Timer]\nRandomizedDelaySec=0\nOnBootSec=10min\n"
-"""The timer of earlier releases delays an overdue renewal by up to an hour."""
+"""The timer of checkouts before 0.1.0 delays an overdue renewal by up to an hour."""
 _SSH: Final = (
     f"ssh -F none -i {_KEY} -o IdentitiesOnly=yes -o UserKnownHostsFile={_KNOWN_HOSTS} "
     "-o BatchMode=yes -o ConnectTimeout=15"
