@@ -84,8 +84,12 @@ def _import_lazily() -> None:
     """Load a module only when it is used. Most of those that click and protobuf import never are."""
 
     def is_lazy(importer: str | None, *_: object) -> bool:
-        # A command that needs Trio may run for months, and should not first load its modules in an outage.
-        return "trio" not in sys.modules and str(importer).partition(".")[0] in _LAZY_IMPORTERS
+        if "trio" in sys.modules:
+            # Such a command may run for months, and should not first load its modules in an outage. The
+            # filter must go too, because it also overrules the keyword `lazy`.
+            sys.set_lazy_imports("normal")
+            sys.set_lazy_imports_filter(None)
+        return str(importer).partition(".")[0] in _LAZY_IMPORTERS
 
     sys.set_lazy_imports_filter(is_lazy)
     sys.set_lazy_imports("all")

@@ -2,7 +2,6 @@
 
 import os
 import ssl
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
@@ -11,6 +10,7 @@ from typing import Final
 lazy import ctypes
 lazy import tempfile
 
+from raftd.shared.systems import IS_WINDOWS
 from raftd.shared.tls.credentials import TlsCredentials
 
 _MFD_CLOEXEC: Final = 1
@@ -64,7 +64,7 @@ def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContex
 def _as_file(content: bytes) -> Iterator[str]:
     """Yield a temporary path with this content, for a library that accepts only files. The file is in memory
     if possible, and otherwise readable only by its owner."""
-    if sys.platform == "linux" and os.path.exists("/proc/self/fd"):
+    if not IS_WINDOWS and os.path.exists("/proc/self/fd"):
         # The Python of a release lacks `os.memfd_create`.
         descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
         if descriptor < 0:

@@ -67,6 +67,13 @@ def test_the_exit_cuts_nothing_short(before):
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, b"finished")
 
 
+def test_with_trio_only_the_keyword_makes_an_import_lazy(endpoint):
+    report = "import atexit; atexit.register(lambda: print(sys.get_lazy_imports(), *sys.modules))"
+    mode, *loaded = executable(f"--endpoints={endpoint}", "history", "none", before=report).stdout.split()
+    assert (mode, b"trio" in loaded) == (b"normal", True)
+    assert {b"cryptography", b"clientctl.cli.over_ssh"}.isdisjoint(loaded)
+
+
 def test_the_help_loads_no_command():
     done = executable("--help", before="import atexit; atexit.register(lambda: print(*sys.modules))")
     *shown, loaded = done.stdout.decode().splitlines()
