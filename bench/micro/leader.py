@@ -29,7 +29,7 @@ from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session.fast_codec import header_prefix
+from raftd.shared.session.fast_codec import node_fields_of
 from raftd.shared.session.messages import Batch, Command, Kind, Written, batches_of, encode_request
 from raftd.shared.transport.stream import ServedStream
 
@@ -74,7 +74,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
     decisions.on_elected()
     raft, proposals = Leader(), Proposals(decisions, 0, 1)
     node = SimpleNamespace(submit=proposals.add, is_leader=True, after_results=lambda do: True)
-    headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))
+    headers = SimpleNamespace(fields=node_fields_of(1 << 63, 1 << 63, 7))
     service = cast(SessionStreams, SimpleNamespace(node=node, headers=headers))
     stream = SessionStream(service, cast(ServedStream, SimpleNamespace(metadata={}, user="", ticket=None)))
     spent_s: dict[str, list[float]] = {}

@@ -28,7 +28,6 @@ from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
-from raftd.shared.session.fast_codec import header_only
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
@@ -198,8 +197,8 @@ class WatchStream(WatchFrontend):
         for any or not. Its client can then resume it, although the stream is about to end."""
         for watch in self._watches.values():
             if watch.start_revision < self._table.compacted_revision and watch.feed is not None:
-                # The second revision replaces the first. It may be lower than another watch's on this stream.
-                header = self._header(0) + header_only(watch.position - 1)
+                # Its revision may be lower than another watch's on this stream.
+                header = self._header_at(watch.position - 1)
                 self._outbox.put(control_response(header, watch.id))
 
     def _end(self, watch: ClientWatch) -> None:
@@ -281,11 +280,14 @@ class WatchStream(WatchFrontend):
     # Responses.
 
     def _header(self, revision: int) -> bytes:
+        return self._header_at(self._outbox.show(revision))
+
+    def _header_at(self, revision: int) -> bytes:
         leader = self._table.leader
         return encoded_header(
             self._table.cluster_id,
             leader.member_id if leader is not None else 0,
-            self._outbox.show(revision),
+            revision,
             self._table.term,
         )
 

@@ -14,7 +14,7 @@ class Applied:
     """The effects of an entry or a batch: the results of each group, in order, and what the node needs.
 
     A result is the same on every node. Its `body` is the serialized etcd response, with only the revision in
-    its header; the answering node prepends the rest (`raftd.shared.session.fast_codec.header_prefix`).
+    its header; the answering node adds the rest (`raftd.shared.session.fast_codec.NodeFields`).
     """
 
     results: Sequence[GroupResults]

@@ -1,14 +1,10 @@
 """Fills in the response header. A stored result has only the revision; the node that replies adds the cluster
-id, member id and term.
-
-Protobuf merges a message field that occurs twice, so the node's fields are prepended to the serialized reply
-without parsing it (protobuf encoding guide, "Last One Wins").
-"""
+id, member id and term."""
 
 from raftd.node.node import Node
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session.fast_codec import header_prefix
+from raftd.shared.session.fast_codec import NodeFields, node_fields_of
 
 
 class Headers:
@@ -19,22 +15,23 @@ class Headers:
         self.cluster_id = cluster_id
         self._node_id = node_id
         self._term = -1
-        self._prefix = b""
+        self._fields = NodeFields(b"")
 
     @property
-    def prefix(self) -> bytes:
-        """The bytes to prepend to a serialized etcd response whose header has at most the revision."""
+    def fields(self) -> NodeFields:
         if self._term != self._node.term:
             self._term = self._node.term
-            self._prefix = header_prefix(self.cluster_id, self._node_id, self._term)
-        return self._prefix
+            self._fields = node_fields_of(self.cluster_id, self._node_id, self._term)
+        return self._fields
 
     def complete(self, body: bytes) -> bytes:
-        return self.prefix + body
+        return self.fields.added_to(body)
 
     def complete_any(self, body: Serialized) -> Serialized:
-        """Like `complete`, for a body that may be in chunks."""
-        return self.complete(body) if isinstance(body, bytes) else Chunks([self.prefix, *body.pieces])
+        """Like `complete`, for a body that may be in chunks. Only the first is copied."""
+        if isinstance(body, bytes):
+            return self.complete(body)
+        return Chunks([self.complete(body.pieces[0]), *body.pieces[1:]])
 
     def header(self, revision: int = 0) -> rpc_pb2.ResponseHeader:
         return rpc_pb2.ResponseHeader(

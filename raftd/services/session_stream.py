@@ -53,7 +53,7 @@ from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import RELAY_COMMANDS, SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.commands import Results
-from raftd.shared.session.fast_codec import header_only
+from raftd.shared.session.fast_codec import NodeFields, header_only
 from raftd.shared.session.messages import (
     Batch,
     Kind,
@@ -242,8 +242,8 @@ class SessionStream(SessionFrontend):
     def _user_of(self, group: Group) -> str:
         return self._user
 
-    def _header_prefix(self) -> bytes:
-        return self._service.headers.prefix
+    def _node_fields(self) -> NodeFields | None:
+        return self._service.headers.fields
 
     def _registered_prefix(self, group: Group) -> bytes:
         """If a group registers a session, return the field that names the cluster's lineage in the reply;
@@ -340,8 +340,7 @@ class SessionStream(SessionFrontend):
         caller_s = remaining_ms / 1000 if remaining_ms else math.inf
         return self._service.writes.deadline(trio.current_time() + caller_s)
 
-    # Results. The state machine's replies lack this node's header fields, which are prepended (see
-    # `Headers`).
+    # Results. The state machine's replies lack this node's header fields, which are added here.
 
     @ends_its_call
     def _on_answer(self, epoch: int, group: Group, answer: GroupResults | Refusal) -> None:
@@ -355,8 +354,8 @@ class SessionStream(SessionFrontend):
             return
         self._pending_commands -= 1
         if isinstance(answer, Written):
-            header = self._header_prefix()
-            self._replies.add_written(Written(*answer[:3], header) if header else answer)
+            fields = self._node_fields()
+            self._replies.add_written(answer if fields is None else Written(*answer[:3], fields.serialized))
             self._send_after_turn()
         elif isinstance(answer, Refusal):
             self._on_refusal(group, answer)
@@ -384,9 +383,15 @@ class SessionStream(SessionFrontend):
             results = [
                 self._accept_if_preempted(group, number, result) for number, result in enumerate(results)
             ]
-        if prefix := self._header_prefix() if group.session else self._registered_prefix(group):
+        if not group.session:
+            prefix = self._registered_prefix(group)
             results = [
                 (session, sequence, code, text, prefix + body if code == OK else body, outcome)
+                for session, sequence, code, text, body, outcome in results
+            ]
+        elif (fields := self._node_fields()) is not None:
+            results = [
+                (session, sequence, code, text, fields.added_to(body) if code == OK else body, outcome)
                 for session, sequence, code, text, body, outcome in results
             ]
         return named(Result, results)
@@ -407,24 +412,31 @@ class SessionStream(SessionFrontend):
 
     @ends_its_call
     def _on_read(self, read_id: int, read: Read[Any], answer: Serialized | Exception) -> None:
-        self._on_reads((read_id,), read, answer if isinstance(answer, Exception) else [bytes(answer)])
+        if isinstance(answer, Exception):
+            self._on_reads((read_id,), read, answer)
+        else:  # before the chunks are joined, which saves copying them twice
+            body = bytes(self._service.headers.complete_any(answer))
+            self._finish_read(read, [ReadResult(read_id, OK, "", body)])
 
     @ends_its_call
     def _on_reads(self, ids: Sequence[int], read: Read[Any], answer: Replies | Exception) -> None:
         """Queue the results of the requests that one `Read` has answered."""
-        self._reads.remove(read)
-        self._pending_reads -= read.count
         if isinstance(answer, Exception):
             refusal = failure_fields(self._stream.status_of(answer))
             results = [ReadResult(read_id, *refusal) for read_id in ids]
         else:
-            prefix = self._service.headers.prefix
+            fields = self._service.headers.fields
             code, text = PERMISSION_DENIED_ERROR
             rows = [
-                (read_id, code, text, b"") if body is None else (read_id, OK, "", prefix + body)
+                (read_id, code, text, b"") if body is None else (read_id, OK, "", fields.added_to(body))
                 for read_id, body in zip(ids, answer, strict=True)
             ]
             results = named(ReadResult, rows)
+        self._finish_read(read, results)
+
+    def _finish_read(self, read: Read[Any], results: Sequence[ReadResult]) -> None:
+        self._reads.remove(read)
+        self._pending_reads -= read.count
         self._replies.add_read_results(results)
         self._send_after_turn()
 
@@ -525,14 +537,14 @@ class RelayedStream(SessionStream):
 
     def _on_results(self, results: Results) -> None:
         """Pass results on with this node's header fields."""
-        prefix = self._header_prefix()
+        fields = self._service.headers.fields
         if isinstance(results, Written):
-            self._replies.add_written(Written(*results[:3], prefix))
+            self._replies.add_written(Written(*results[:3], fields.serialized))
             self._send_after_turn()
         else:
             self._reply(
                 [
-                    result._replace(body=prefix + result.body)
+                    result._replace(body=fields.added_to(result.body))
                     if result.session and result.code == OK
                     else result
                     for result in results
@@ -609,8 +621,8 @@ class MemberStream(SessionStream):
     def _user_of(self, group: Group) -> str:
         return self._users.get(_sender(group.session, group.sequences), "")
 
-    def _header_prefix(self) -> bytes:
-        return b""
+    def _node_fields(self) -> NodeFields | None:
+        return None
 
 
 def _sender(session: int, sequences: Sequence[int]) -> int:

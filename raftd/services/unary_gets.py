@@ -110,6 +110,6 @@ class UnaryGets(ReadBatches):
         if isinstance(answer, Exception):
             end_all(calls, answer)
             return
-        prefix = self._headers.prefix
+        fields = self._headers.fields
         for call, body in zip(calls, answer, strict=True):
-            call.finish(PERMISSION_DENIED_ERROR.status() if body is None else prefix + body)
+            call.finish(PERMISSION_DENIED_ERROR.status() if body is None else fields.added_to(body))

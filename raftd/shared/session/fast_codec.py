@@ -1,9 +1,9 @@
 """Hand-written codecs for the most frequent messages, where a protobuf object would cost more than the
 command itself. With them, 64 stock clients do 1.6 times as many gets through a proxy.
 
-A response's first field is its header, and protobuf merges repeated occurrences of a message field. So the
-replicated body holds only `header.revision`, and the responding node prepends the other header fields without
-parsing it.
+A response's first field is its header. The replicated body holds only `header.revision`, and the responding
+node inserts the other header fields without parsing it. It cannot just prepend a second header: protobuf
+specifies that the two are merged, but protobufjs keeps only the last.
 """
 
 from functools import lru_cache
@@ -14,8 +14,8 @@ from google.protobuf.message import DecodeError
 from raftd.shared.encoding.protobuf_wire import read_varint, varint
 from raftd.shared.pb import rpc_pb2
 
-_HEADER_TAG: Final = b"\x0a"  # field 1, length-delimited: `header` of every etcd response
-_REVISION_TAG: Final = b"\x18"  # field 3, varint: `ResponseHeader.revision`
+_HEADER_TAG: Final = 0x0A  # field 1, length-delimited: `header` of every etcd response
+_REVISION_TAG: Final = 0x18  # field 3, varint: `ResponseHeader.revision`
 
 
 _KEY_TAG: Final = 0x0A  # field 1, length-delimited: `PutRequest.key`, `RangeRequest.key`
@@ -72,17 +72,29 @@ def has_leading_write(txn: bytes) -> bool:
     return False
 
 
+def header_end(reply: bytes) -> int:
+    """Return the offset of the first field after the header of a serialized etcd reply."""
+    end = 0
+    # Nodes up to 0.3.0 send the header in two parts. Each is too short for a length of two bytes.
+    while end + 1 < len(reply) and reply[end] == _HEADER_TAG:
+        end += 2 + reply[end + 1]
+    return end
+
+
 def revision_of(reply: bytes) -> int:
     """Return the revision in the header of a serialized etcd reply; 0 if it has none."""
-    start = end = 0
-    # The header is field 1 of all replies. Nodes put it first, in one or two short parts.
-    while end + 1 < len(reply) and reply[end] == _HEADER_TAG[0]:
-        start, end = end + 2, end + 2 + reply[end + 1]
+    end = header_end(reply)
+    if not 0 < end <= len(reply):
+        return 0
+    # Nodes put the revision last, so read it backwards. Its tag is the first byte without the top bit.
+    revision, at = reply[end - 1], end - 2
+    while reply[at] >= 0x80:
+        revision, at = revision << 7 | reply[at] & 0x7F, at - 1
+    if reply[at] == _REVISION_TAG:
+        return revision
     try:
-        if start < end and reply[start] == _REVISION_TAG[0]:
-            return read_varint(reply, start + 1)[0]
         return rpc_pb2.CompactionResponse.FromString(reply[:end]).header.revision
-    except DecodeError, IndexError, ValueError:
+    except DecodeError:
         return 0
 
 
@@ -112,21 +124,25 @@ def _before_value(field_bytes: int) -> bytes | None:
 def header_only(revision: int) -> bytes:
     """Return a serialized response (PutResponse, …) that holds only `header.revision`."""
     if revision < len(_LOW_SEVEN_BITS):
-        return _HEADER_TAG + b"\x02" + _REVISION_TAG + varint(revision)
+        return bytes((_HEADER_TAG, 2, _REVISION_TAG, revision))
     before, after = _around_low_bits(revision >> 7)
     return before + _LOW_SEVEN_BITS[revision & 0x7F] + after
 
 
-def headers_only(first: int, count: int) -> list[bytes]:
-    """Return `header_only` of `count` successive revisions."""
-    revisions = range(first, first + count)
-    if first < len(_LOW_SEVEN_BITS):
-        return [header_only(revision) for revision in revisions]
-    return [
-        before + _LOW_SEVEN_BITS[revision & 0x7F] + after
-        for revision in revisions
-        for before, after in (_around_low_bits(revision >> 7),)
-    ]
+def headers_only(first: int, count: int, node_fields: bytes = b"") -> list[bytes]:
+    """Return `header_only` of `count` successive revisions, each with these `NodeFields.serialized`."""
+    fields = _node_fields(node_fields)
+    bodies: list[bytes] = []
+    revision, end = first, first + count
+    while revision < min(end, len(_LOW_SEVEN_BITS)):
+        bodies.append(fields.added_to(header_only(revision)))
+        revision += 1
+    while revision < end:
+        before, after = _around_low_bits(revision >> 7)
+        before, low = fields.added_to(before), revision & 0x7F
+        bodies += [before + bits + after for bits in _LOW_SEVEN_BITS[low : low + end - revision]]
+        revision = first + len(bodies)
+    return bodies
 
 
 _LOW_SEVEN_BITS: Final = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
@@ -137,11 +153,33 @@ _LOW_SEVEN_BITS: Final = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
 def _around_low_bits(high_bits: int) -> tuple[bytes, bytes]:
     """Return the prefix and suffix that 128 successive revisions share."""
     after = varint(high_bits)
-    return _HEADER_TAG + bytes((2 + len(after),)) + _REVISION_TAG, after
+    return bytes((_HEADER_TAG, 2 + len(after), _REVISION_TAG)), after
 
 
-def header_prefix(cluster_id: int, member_id: int, raft_term: int) -> bytes:
-    """Serialize the header fields that differ between nodes, for prepending to a body."""
+class NodeFields:
+    """The header fields that differ between nodes. `serialized` is a response that has only them, or is empty
+    for none."""
+
+    def __init__(self, serialized: bytes) -> None:
+        self.serialized = serialized
+        fields = serialized[2:]
+        self._beginnings = [
+            bytes((_HEADER_TAG,)) + varint(len(fields) + size) + fields for size in range(0x80)
+        ]
+        """What replaces the tag and length of a body's header, by that length."""
+
+    def added_to(self, body: bytes) -> bytes:
+        """Return a serialized response, or its beginning, with these fields in its header."""
+        if len(body) > 1 and body[0] == _HEADER_TAG:
+            return self._beginnings[body[1]] + body[2:]
+        return self.serialized + body
+
+
+@lru_cache(maxsize=16)
+def _node_fields(serialized: bytes) -> NodeFields:
+    return NodeFields(serialized)
+
+
+def node_fields_of(cluster_id: int, member_id: int, raft_term: int) -> NodeFields:
     header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id, raft_term=raft_term)
-    field = header.SerializeToString()
-    return _HEADER_TAG + varint(len(field)) + field
+    return NodeFields(rpc_pb2.PutResponse(header=header).SerializeToString())

@@ -130,10 +130,10 @@ class Written(NamedTuple):
 
     def results(self) -> list[Result]:
         """Expand into individual results."""
-        bodies = headers_only(self.first_revision, len(self.sequences))
-        session, header, ok, definite = self.session, self.header, int(OK), int(Outcome.DEFINITE)
+        bodies = headers_only(self.first_revision, len(self.sequences), self.header)
+        session, ok, definite = self.session, int(OK), int(Outcome.DEFINITE)
         results = [
-            (session, sequence, ok, "", header + body, definite)
+            (session, sequence, ok, "", body, definite)
             for sequence, body in zip(self.sequences, bodies, strict=True)
         ]
         return named(Result, results)

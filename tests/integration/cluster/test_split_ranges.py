@@ -7,6 +7,7 @@ import pytest
 from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
 from raftd.kv.requests import split_points
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
+from raftd.shared.http2.chunks import Chunks
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from tests.support.kv.histories import LONG, SHORT, a_history
 from tests.support.kv.replica import Replica
@@ -26,7 +27,12 @@ def read(replica, request, meanwhile=lambda: None):
     whole = request.SerializeToString()
     parts = [RangeRequest.FromString(part) for part in parts_of(whole, found)]
     replies = [b"".join(replica.machine.range(replica.transaction, part)) for part in parts]
-    return len(parts), RangeResponse.FromString(bytes(joined_replies(whole, found, replies)))
+    joined = bytes(joined_replies(whole, found, replies))
+    in_chunks = [Chunks([reply[at : at + 3] for at in range(0, len(reply), 3)]) for reply in replies]
+    assert bytes(joined_replies(whole, found, in_chunks)) == joined
+    reply = RangeResponse.FromString(joined)
+    assert len(joined) == reply.ByteSize(), "a field is sent twice"
+    return len(parts), reply
 
 
 @pytest.mark.sample(first=2)

@@ -27,10 +27,11 @@ from raftd.services.request_decoding import has_new_data
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import (
     header_only,
-    header_prefix,
     headers_only,
+    node_fields_of,
     plain_get,
     plain_put,
+    revision_of,
 )
 from tests.support.kv.replica import Replica, put
 
@@ -264,11 +265,17 @@ def test_composed_bodies_of_successive_revisions(first: int) -> None:
     assert headers_only(first, 300) == [header_only(revision) for revision in range(first, first + 300)]
 
 
-def test_the_answering_node_completes_the_header_by_concatenation() -> None:
-    body = header_prefix(cluster_id=U64, member_id=1 << 63, raft_term=3) + header_only(9)
-    response = rpc_pb2.PutResponse.FromString(body)
-    header = rpc_pb2.ResponseHeader(cluster_id=U64, member_id=1 << 63, revision=9, raft_term=3)
-    assert response == rpc_pb2.PutResponse(header=header)
+@pytest.mark.parametrize("first", [0, 100, 16_300, (1 << 63) - 300])
+def test_the_answering_node_adds_its_fields_to_the_one_header(first: int) -> None:
+    fields = node_fields_of(cluster_id=U64, member_id=1 << 63, raft_term=24)
+    for revision, body in enumerate(headers_only(first, 300, fields.serialized), first):
+        header = rpc_pb2.ResponseHeader(cluster_id=U64, member_id=1 << 63, revision=revision, raft_term=24)
+        assert rpc_pb2.PutResponse.FromString(body) == rpc_pb2.PutResponse(header=header)
+        assert (body, len(body)) == (fields.added_to(header_only(revision)), 2 + body[1])
+        of_0_3_0 = fields.serialized + header_only(revision)
+        for reply in body, of_0_3_0, rpc_pb2.PutResponse(header=header).SerializeToString():
+            assert revision_of(reply + b"\x12\x00") == revision
+    assert fields.added_to(b"\x10\x01") == fields.serialized + b"\x10\x01"
 
 
 def test_a_compaction_is_seen_in_every_format() -> None:
