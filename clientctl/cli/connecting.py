@@ -1,12 +1,12 @@
 """Builds a command's client from the global flags, including its certificates and user."""
 
 from contextlib import AbstractAsyncContextManager, suppress
-from functools import cache
 
 import click
 
 from clientctl.arguments.endpoints import scheme_of
 from clientctl.arguments.flags_and_toml import FLAGS
+from clientctl.cli.certificate_warning import warn_of_certificate
 from clientctl.cli.output.streams import say
 from clientctl.cli.passwords import password_of
 from clientctl.cli.settings import Settings
@@ -15,7 +15,7 @@ from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import of_each_member
 from clientctl.errors import KeyValueError
-from clientctl.tls import Tls, certificate_flaws, check_transport, networks_of
+from clientctl.tls import check_transport, networks_of
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate
@@ -35,7 +35,7 @@ class CommandClient(Client):
     def __init__(self, settings: Settings) -> None:
         if settings.debug:
             _show(settings)
-        _warn_of_certificate(settings.tls)
+        warn_of_certificate(settings.tls)
         try:
             self._user = _user(settings) if settings.user else None
             super().__init__(
@@ -94,12 +94,6 @@ class CommandClient(Client):
         if lacks_user and (table := await self.leader_table(endpoint, timeout=timeout)) is not None:
             return table
         raise error
-
-
-@cache  # some commands make several clients
-def _warn_of_certificate(tls: Tls) -> None:
-    for flaw in certificate_flaws(tls):
-        say(f"Warning: {flaw}")
 
 
 def dialling(settings: Settings, user: User | None = None) -> links.Dial | None:

@@ -16,6 +16,7 @@ from clientctl.arguments.endpoints import host_of, parse_endpoint, parse_endpoin
 from clientctl.tls import check_transport, networks_of
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.networks import allows
+lazy from clientctl.cli.certificate_warning import warn_of_certificate
 lazy from clientctl.cli.fast_start import tls
 lazy from clientctl.cli.settings import Settings
 
@@ -48,6 +49,9 @@ def dial(
                     with suppress(OSError):  # the full client explains it, if no other endpoint answers
                         waiting.register(*next(attempt), (address, attempt))
                 except StopIteration as connected:
+                    # raftd refuses a flawed certificate itself, so only other servers are worth the parsing.
+                    if settings.cert and not tls.is_of_raftd(connected.value):
+                        warn_of_certificate(settings.tls)
                     return address, connected.value
         raise TimeoutError if waiting.get_map() else ConnectionError
 

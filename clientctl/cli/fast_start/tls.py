@@ -1,6 +1,6 @@
 """TLS for the fast start, with the full client's checks of files and servers.
 
-That also parses the certificates, but only to explain what OpenSSL or the server would refuse anyway.
+That also parses the certificates, but only to explain what OpenSSL or raftd would refuse anyway.
 """
 
 import selectors
@@ -51,3 +51,8 @@ def handshake(secured: ssl.SSLSocket, host: str) -> Iterator[tuple[socket.socket
         except ssl.SSLWantWriteError:
             yield secured, selectors.EVENT_WRITE
     check_server_name(secured, host)
+
+
+def is_of_raftd(secured: ssl.SSLSocket) -> bool:
+    """True if the server's certificate has a raftd identity. One from another authority may lack it."""
+    return b"raftd://" in (secured.getpeercert(binary_form=True) or b"")

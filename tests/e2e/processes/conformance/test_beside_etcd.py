@@ -24,6 +24,7 @@ from tests.e2e.processes.conformance.certificates import (
     issue,
 )
 from tests.e2e.processes.conformance.odd_requests import REQUESTS, post
+from tests.support.processes.commands import run_python
 from tests.support.processes.real_etcd import free_ports
 from tests.support.waiting import BOUND_S, block_until
 
@@ -48,7 +49,7 @@ def unverifying(kind, files):
 
 class Running:
     def __init__(self, folder, port):
-        self.folder, self._port = folder, port
+        self.folder, self.port = folder, port
 
     def serves(self, request, certificate=CLIENT):
         context = unverifying(ssl.PROTOCOL_TLS_CLIENT, certificate.write(self.folder / "client"))
@@ -57,7 +58,7 @@ class Running:
             context.set_alpn_protocols([protocol])
             context.set_ciphers(cipher)
             context.maximum_version = newest
-            plain = opened.enter_context(socket.create_connection(("127.0.0.1", self._port), BOUND_S))
+            plain = opened.enter_context(socket.create_connection(("127.0.0.1", self.port), BOUND_S))
             return opened.enter_context(context.wrap_socket(plain, suppress_ragged_eofs=False))
 
         with ExitStack() as opened, suppress(ssl.SSLError, ConnectionError, EOFError):
@@ -121,6 +122,15 @@ def test_certificates_of_clients(servers, case, tmp_path):
         except ValueError as refusal:
             complaints = [str(refusal)]
         assert [tls.cert in said and "reissue it" in said for said in complaints] == [True] * (not verdict)
+
+
+@pytest.mark.parametrize("command", ["endpoint status", "member list", "lease list", "get k", "put k v"])
+async def test_any_command_warns_of_a_certificate_that_only_etcd_accepts(servers, command, tmp_path):
+    etcd, (certificate, key) = servers[1], OF_CLIENTS["without digitalSignature"][1].write(tmp_path / "own")
+    (tmp_path / "ca.crt").write_bytes(TRUSTED)
+    flags = f"--cacert={tmp_path / 'ca.crt'}", f"--cert={certificate}", f"--key={key}"
+    ended = await run_python("clientctl", f"--endpoints=127.0.0.1:{etcd.port}", *flags, *command.split())
+    assert (ended.status, ended.stderr.count("digitalSignature")) == (0, 1), ended.stderr
 
 
 def test_a_server_warns_of_authorities_of_one_name(servers):

@@ -1,0 +1,12 @@
+"""Warns of a client certificate that etcd accepts and raftd refuses, so that it is reissued before a move."""
+
+from functools import cache
+
+from clientctl.cli.output.streams import say
+from clientctl.tls import Tls, certificate_flaws
+
+
+@cache  # some commands make several connections
+def warn_of_certificate(tls: Tls) -> None:
+    for flaw in certificate_flaws(tls):
+        say(f"Warning: {flaw}")
