@@ -31,7 +31,7 @@ jobs:
       - name: Install what .ci/run starts from
         run: |
           apt-get update -qq
-          apt-get install -qq --yes --no-install-recommends build-essential bzip2 ca-certificates curl git procps python3
+          apt-get install -qq --yes --no-install-recommends build-essential bzip2 ca-certificates curl git libatomic1 procps python3
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
@@ -42,4 +42,7 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: .ci/run ${{ inputs.target }}

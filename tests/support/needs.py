@@ -67,7 +67,7 @@ def reason_to_skip(name: str) -> str | None:
         command = "tests/unit/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"
     elif name == "node-etcd3":
         found = os.path.isdir(f"{os.environ.get('NODE_PATH')}/etcd3")
-        command = "npm install --prefix DIR etcd3; export NODE_PATH=DIR/node_modules"
+        command = "tests/e2e/processes/stock_clients/node/install.sh DIR; export NODE_PATH=DIR/node_modules"
     elif name in MODULES:
         found, command = importlib.util.find_spec(name) is not None, "make venv EXTRAS=dev,aws"
     else:

@@ -89,17 +89,22 @@ class Authority:
             builder = builder.add_extension(extension, critical)
         return builder.sign(self.key, hashes.SHA256()), key
 
-    def extend(self, old: x509.Certificate, period: Period, serial: int) -> x509.Certificate:
-        """Return a certificate like `old`, with the same key, for another period. Raises CertificatesRefused
-        if this authority did not issue `old`, or has expired."""
+    def extend(self, old: x509.Certificate, period: Period, serial: int, host: str = "") -> x509.Certificate:
+        """Return a certificate like `old`, with the same key, for another period and also for `host`. Raises
+        CertificatesRefused if this authority did not issue `old`, or has expired."""
         try:
             old.verify_directly_issued_by(self.certificate)
         except ValueError, TypeError, InvalidSignature:
             raise CertificatesRefused("another authority issued it") from None
         period = self._within_lifetime(period)
         builder = x509.CertificateBuilder(
-            old.issuer, old.subject, old.public_key(), serial, period.start, period.end, list(old.extensions)
+            old.issuer, old.subject, old.public_key(), serial, period.start, period.end
         )
+        for extension in old.extensions:
+            value = extension.value
+            if host and isinstance(value, x509.SubjectAlternativeName):
+                value = x509.SubjectAlternativeName(dict.fromkeys([*value, general_name(host)]))
+            builder = builder.add_extension(value, extension.critical)
         return builder.sign(self.key, hashes.SHA256())
 
     def _within_lifetime(self, period: Period) -> Period:

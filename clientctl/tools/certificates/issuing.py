@@ -51,6 +51,9 @@ exists, with all rights, whenever authentication is on."""
 OPERATOR_FOLDER: Final = "operator"
 """Within a server's folder: the certificate for `clientctl` on that machine."""
 
+SHARED_NAME: Final = "raftd.internal"
+"""In the certificate of every node and proxy, for clients that verify one name for all their endpoints."""
+
 SERVER, CLIENT, PEER = "server", "client", "peer"
 AUTHORITIES: Final = (SERVER, CLIENT, PEER)
 REVOCABLE: Final = (CLIENT, PEER)
@@ -185,7 +188,7 @@ class CertificateDirectory:
         period = Period.from_now(days)
         made = {}
         for name in HOLDINGS[holder.role]:
-            hosts = () if name == CLIENT else holder.hosts
+            hosts = {SERVER: (*holder.hosts, SHARED_NAME), PEER: holder.hosts}.get(name, ())
             certificate, key = self.authority(name).issue(identity, hosts, _PURPOSES[name], period)
             made[name] = certificate, key
             serials.setdefault(name, []).append(certificate.serial_number)
@@ -269,7 +272,8 @@ class CertificateDirectory:
             is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
             end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
             try:
-                extended[path] = authority.extend(old, Period(period.start, end), serial)
+                added = SHARED_NAME if kind == SERVER else ""  # up to 0.3.0, certificates lack it
+                extended[path] = authority.extend(old, Period(period.start, end), serial, added)
             except CertificatesRefused as refused:
                 raise CertificatesRefused(f"{path}: {refused}") from None
         for path, certificate in extended.items():

@@ -111,6 +111,7 @@ PROMISES = {
         "e2e/processes/stock_clients/test_etcdctl.py",
         "e2e/processes/stock_clients/test_failovers.py",
         "e2e/processes/stock_clients/test_gateway.py",
+        "e2e/processes/stock_clients/test_node_etcd3.py",
         "e2e/processes/stock_clients/test_python_",
     ),
     "NGINX hides the loss of a proxy": (

@@ -88,7 +88,7 @@ def test_server_certificates_name_their_hosts(directory: Path) -> None:
     certificate = x509.load_pem_x509_certificate((directory / "n1" / "server.crt").read_bytes())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(it) for it in names.get_values_for_type(x509.IPAddress)] == ["10.0.0.1"]
-    assert names.get_values_for_type(x509.DNSName) == ["n1.example.org"]
+    assert names.get_values_for_type(x509.DNSName) == ["n1.example.org", "raftd.internal"]
 
 
 def test_only_what_is_due_is_renewed(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:

@@ -12,6 +12,7 @@ import trio
 from cryptography import x509
 
 from clientctl.main import run
+from clientctl.tools.certificates import issuing
 from clientctl.tools.certificates.authority import Period
 from raftd.options.declarations import PEER_TLS
 from raftd.shared.reasons import WarningKind
@@ -46,6 +47,18 @@ def test_an_extension_shortens_a_certificate_only_on_request(tmp_path, issued, f
     for name in ("apiserver/client", "n1/server", "n1/peer", "n1/operator/client"):
         end = certificate(tmp_path / f"{name}.crt").not_valid_after_utc
         assert round((end - datetime.now(UTC)) / timedelta(days=1)) == left, name
+
+
+def test_an_extension_gives_servers_of_0_3_0_the_shared_name(tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(issuing, "SHARED_NAME", "n1.example.org")
+        assert run(["setup", f"--dir={tmp_path}", "--node=n1=10.0.0.1"]) == 0
+    for _ in range(2):
+        assert run(["certs", "extend", f"--dir={tmp_path}"]) == 0
+    for name, expected in ("server", ["n1.example.org", "raftd.internal"]), ("peer", []):
+        extensions = certificate(tmp_path / f"n1/{name}.crt").extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        assert names.get_values_for_type(x509.DNSName) == expected
 
 
 def test_an_extension_corrects_a_certificate_from_the_future(made, monkeypatch):
