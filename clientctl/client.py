@@ -319,7 +319,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         timeout: Duration | None = None,
     ) -> RangeResponse:
         """Read one key or a range: from `key` up to but excluding `range_end`, all keys that start with `key`
-        (`prefix`), or all keys from `key` onwards (`from_key`).
+        (`prefix`), or all keys from `key` onwards (`from_key`). The reply is false if there is no such key.
 
         A `limit` of 0 or less means no limit, as in etcd. `revision` reads at a past revision; 0 is the
         latest.
@@ -391,7 +391,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """Delete one key or a range, specified as in `get`. To delete every key, pass only `all_keys=True`:
         an empty prefix raises ValueError.
 
-        The reply has the number of deleted keys and, with `prev_kv`, the deleted keys and values.
+        The reply has the number of deleted keys and, with `prev_kv`, the deleted keys and values. It is
+        false if nothing was deleted.
         """
         request = delete_request(
             key, range_end=range_end, prefix=prefix, from_key=from_key, all_keys=all_keys, prev_kv=prev_kv
@@ -499,7 +500,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     async def lease_keep_alive(
         self, lease_id: LeaseId, *, timeout: Duration | None = None
     ) -> LeaseKeepAliveResponse:
-        """Renew a lease once. A TTL of 0 in the reply means that there is no such lease."""
+        """Renew a lease once. If there is no such lease, the reply is false, and its TTL is 0."""
         renew = partial(renew_once, lease_id=id_of(lease_id))
         return await self._operations.ask_on(renew, self._deadline(timeout))
 

@@ -26,6 +26,7 @@ from clientctl.connection.last_resort import Deflections, LastResort
 from clientctl.connection.leader_check import find_leader, leader_known_at, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import (
+    InvalidRequest,
     NotDone,
     error_of_unary_write,
     names_no_leader,
@@ -101,19 +102,25 @@ class Administration(ClusterCalls):
         if user is not None:
             self._dial = user.dialling(self._dial, has_other_endpoints=len(self.endpoints) > 1)
         self.race = EndpointRace(self.endpoints, self._dial, self._timeout)
+        self._distrusts_progress = False
+        """True once a server has named such a version, or refused to name any. Asking takes a connection."""
 
     async def reports_progress_early(self, timeout: Duration | None = None) -> bool:
         """True if the server may send a progress notification before the events that it covers.
 
         :meta private:
         """
+        if self._distrusts_progress:
+            return True
         try:
             endpoint, *_ = await self.race.live_first(self.endpoints)
             version = (await self.status(endpoint, timeout=timeout)).version
-        except NotDone:
-            return True  # the version is unknown
+        except NotDone as error:  # the version is unknown
+            self._distrusts_progress = isinstance(error, InvalidRequest)
+            return True
         numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:3])
-        return any(first <= numbers < end for first, end in _EARLY_PROGRESS_VERSIONS)
+        self._distrusts_progress = any(first <= numbers < end for first, end in _EARLY_PROGRESS_VERSIONS)
+        return self._distrusts_progress
 
     async def top(
         self, endpoint: str, *, rows: int = 0, timeout: Duration | None = None

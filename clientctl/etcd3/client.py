@@ -3,6 +3,7 @@
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, Self
 
@@ -29,6 +30,7 @@ from clientctl.requests import (
     txn_request,
 )
 from clientctl.sync import Client
+from clientctl.threads.trio_thread import HeldContext
 from clientctl.tls import Tls
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import (
@@ -336,6 +338,11 @@ class Etcd3Client:
         """Return an iterator that renews the lease once when it is consumed."""
         with translated():
             yield self._client.lease_keep_alive(lease_id)
+
+    def _keeping(self, lease: Lease) -> HeldContext[Any]:
+        """Return a context that keeps a new lease alive."""
+        keep = partial(self._client.on_trio.keep_lease, lease.id, lease.ttl)
+        return HeldContext(self._client.thread, keep, client=self._client)
 
     def get_lease_info(self, lease_id: int) -> LeaseTimeToLiveResponse:
         with translated():

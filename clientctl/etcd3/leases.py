@@ -1,4 +1,4 @@
-"""python-etcd3's leases. They are renewed only by explicit calls to `refresh`."""
+"""python-etcd3's leases. Except in the block of a lock, they are renewed only by calls to `refresh`."""
 
 from collections.abc import Iterator
 from typing import Protocol

@@ -9,11 +9,12 @@ from typing import Any, Protocol, Self
 from weakref import WeakValueDictionary
 
 from clientctl.arguments.durations import Duration, seconds_of
-from clientctl.etcd3.exceptions import WatchTimedOut
+from clientctl.etcd3.exceptions import WatchTimedOut, translated
 from clientctl.etcd3.leases import Lease
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions
 from clientctl.handles.dropping import Finalizer, unreleasable, warn_of_drop, when_dropped
 from clientctl.handles.program_code import log
+from clientctl.threads.trio_thread import HeldContext
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, TxnResponse, WatchCreateRequest
 
 
@@ -24,13 +25,16 @@ class _Client(Protocol):
 
     def lease(self, ttl: Duration) -> Lease: ...
 
+    def _keeping(self, lease: Lease) -> HeldContext[Any]: ...
+
     def execute_transaction(self, compare: Sequence[BaseCompare], success: Sequence[Part]) -> TxnResponse: ...
 
     def watch_once(self, key: str, timeout: Duration | None, **options: Any) -> object: ...
 
 
 class Lock:
-    """A named lock. It expires `ttl` seconds after `acquire` or the last `refresh`."""
+    """A named lock. A `with` block keeps it alive for as long as it runs. Otherwise it expires `ttl` seconds
+    after `acquire` or the last `refresh`."""
 
     lock_prefix = "/locks/"
 
@@ -44,6 +48,7 @@ class Lock:
         self.uuid = uuid.uuid1().bytes
         self._finalizer: Finalizer | None = None
         self._is_released = True
+        self._renewals: HeldContext[Any] | None = None
 
     def __repr__(self) -> str:
         return f"<Lock {self.name!r}>"
@@ -80,6 +85,8 @@ class Lock:
     def release(self) -> bool:
         """Release the lock. Return True if it was held."""
         self._is_released = True
+        if self._renewals is not None:
+            self._renewals.abandon()
         if self.lease is not None:
             _by_lease.pop(self.lease.id, None)
         self._warn_if_dropped_within(0)
@@ -108,6 +115,11 @@ class Lock:
 
     def __enter__(self) -> Self:
         self.acquire(timeout=None)  # python-etcd3 gives up after 10 s, and runs the block without the lock
+        assert self.lease is not None
+        self._renewals = self.etcd_client._keeping(self.lease)
+        self._renewals.abandon_with(self)  # Ctrl-C can keep a `with` statement from calling `__exit__`
+        with translated():
+            self._renewals.enter().result()
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -99,7 +99,7 @@ class DemandingClient(HoldingClient):
                 process.is_frozen = True
                 self.cluster.world.after(seconds, process.thaw)
         reply = await self._call(rpc.RangeRequest(key=key.encode(), serializable=True), seconds)
-        if reply and reply.header.revision >= written.header.revision:
+        if reply is not None and reply.header.revision >= written.header.revision:
             self.story.tell(f"{self.name} has read its write without a quorum")
         elif survivor == first or self._error != errors.REVISION_UNREACHABLE:
             self.story.fail("a serializable read needs a quorum", f"{self.name}: {self._error}")

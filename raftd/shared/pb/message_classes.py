@@ -7,7 +7,8 @@ therefore generates code that calls this module instead.
 Another client's message must be serialized to become ours. No server imports `proto`.
 """
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
 
 from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
@@ -16,6 +17,17 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 POOL = DescriptorPool()
+
+_TRUTH: Final[frozendict[str, Callable[[Any], bool]]] = frozendict(
+    {
+        "etcdserverpb.TxnResponse": lambda reply: bool(reply.succeeded),
+        "etcdserverpb.RangeResponse": lambda reply: bool(reply.count or reply.kvs),
+        "etcdserverpb.DeleteRangeResponse": lambda reply: bool(reply.deleted),
+        "etcdserverpb.LeaseKeepAliveResponse": lambda reply: bool(reply.TTL > 0),
+        "etcdserverpb.LeaseTimeToLiveResponse": lambda reply: bool(reply.grantedTTL),
+    }
+)
+"""When the replies that can say "no" are true. Otherwise `if client.delete(token):` would always pass."""
 
 
 def define(file: FileDescriptor, module: str, names: dict[str, Any]) -> None:
@@ -34,13 +46,8 @@ def _class_of(descriptor: Descriptor, module: str, qualified_name: str) -> type[
     message_class = GetMessageClass(descriptor)
     message_class.__module__ = module
     message_class.__qualname__ = qualified_name
-    if descriptor.full_name == "etcdserverpb.TxnResponse":
-        # Otherwise `if client.txn(…):` would pass although the conditions have failed.
-        setattr(message_class, "__bool__", _has_succeeded)  # noqa: B010 (the stubs lack it)
+    if (truth := _TRUTH.get(descriptor.full_name)) is not None:
+        setattr(message_class, "__bool__", truth)  # noqa: B010 (the stubs lack it)
     for name, nested in descriptor.nested_types_by_name.items():
         setattr(message_class, name, _class_of(nested, module, f"{qualified_name}.{name}"))
     return message_class
-
-
-def _has_succeeded(reply: Any) -> bool:
-    return bool(reply.succeeded)

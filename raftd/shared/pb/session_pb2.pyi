@@ -73,7 +73,7 @@ class Reply(_message.Message):
     """[[id, code, text, body], ...]; empty for none."""
     written: _builtins.bytes
     """[[session, [sequence, ...], first_revision, header], ...]; empty for none. Results of successful puts at
-    consecutive revisions, starting with first_revision. header is prepended to each reply.
+    consecutive revisions, starting with first_revision. header is a serialized reply with the other header fields.
     """
     commit_index: _builtins.int
     """Between members only: a committed entry that is no earlier than those of these results. The follower passes them on

@@ -207,13 +207,13 @@ def patience(what: str) -> Iterator[None]:
 
 
 async def eventually[T](what: str, attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeat an attempt until it returns something true. Raises ClusterFailed."""
+    """Repeat an attempt until it returns a reply, or something true. Raises ClusterFailed."""
     last_error = None
     try:
         with patience(what):
             while True:
                 try:
-                    if result := await attempt():
+                    if (result := await attempt()) or isinstance(result, Message):
                         return result
                 except (KeyValueError, Status) as error:
                     last_error = error

@@ -6,6 +6,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -20,7 +21,7 @@ from clientctl.requests import put_request
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, TxnResponse
 from raftd.testing import Cluster
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, block_until
 from tests.unit.clientctl.three_clients import block, done, each_async_client, each_client
 
 takes = pytest.mark.parametrize(
@@ -436,6 +437,30 @@ async def test_a_request_that_is_cancelled_with_its_grant_in_flight_leaves_nothi
         assert scope.cancelled_caught
         assert rival.get_dict("") == {}
         assert {lease.ID for lease in rival.leases().leases} <= leases
+
+
+@each_client
+async def test_a_reply_is_false_if_its_key_or_lease_is_absent(client, cluster):
+    async def truths():
+        calls = [partial(client.get, "token"), partial(client.get, "tok", prefix=True, count_only=True)]
+        calls += [partial(client.lease_keep_alive, lease), partial(client.lease_time_to_live, lease)]
+        return {bool(await done(call())) for call in (*calls, partial(client.delete, "token"))}
+
+    lease = (await done(client.lease_grant(600))).ID
+    await done(client.put("token", "", lease=lease))
+    assert await truths() == {True}
+    await done(client.lease_revoke(lease))
+    assert await truths() == {False}
+
+
+def test_an_etcd3_lock_is_renewed_in_its_block_and_only_there(cluster):
+    with etcd3.client(cluster.host, cluster.port) as client:
+        kept = client._client.on_trio._keeper._leases
+        with client.lock("name", ttl=600) as lock:
+            assert [*kept] == [lock.lease.id]
+        assert lock.acquire()
+        block_until(lambda: not kept)
+        assert lock.release()
 
 
 @each_client

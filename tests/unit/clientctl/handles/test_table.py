@@ -89,7 +89,7 @@ TABLE = {
     "permit": LOCK,
     "leadership": BLOCK,
     "job": BLOCK | {"closed_while_waiting": NO_WAIT},
-    # As in python-etcd3, the events come from a generator, and only the program renews locks and leases.
+    # As in python-etcd3, the events come from a generator, and outside a block only the program renews.
     "etcd3 watch": READER
     | {"cancelled": "ends", "shared": IMPOSSIBLE, "entered_twice": "no block", "closed": "ends"},
     "etcd3 lock": LOCK

@@ -1,7 +1,9 @@
 """`Client.cache`, at a raftd and at an etcd."""
 
 import asyncio
+import math
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -9,13 +11,14 @@ import trio
 from clientctl import aio, sync
 from clientctl.client import Client
 from clientctl.connection.fork_detection import Seen
-from clientctl.errors import ClientClosed, WaitTimeout
+from clientctl.errors import ClientClosed, InvalidRequest, NotDone, WaitTimeout
 from clientctl.recipes.frozen_map import FrozenMap
 from clientctl.requests import delete_request, put_request
+from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import StatusResponse, WatchResponse
 from raftd.testing import Cluster
 from tests.support.nodes.via import a_server
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 
 @pytest.fixture
@@ -147,6 +150,25 @@ async def test_progress_that_may_be_early_is_not_trusted(monkeypatch):
             await cache.wait(revision, timeout=BOUND_S)
             cache._follower._apply([WatchResponse(header={"revision": revision + 1})])
             assert cache.revision == revision
+
+
+@pytest.mark.parametrize(
+    ("answer", "probes"),
+    [
+        (StatusResponse(version="3.5.7"), 1),
+        (InvalidRequest(errors.PERMISSION_DENIED, "denied"), 1),
+        (NotDone(errors.UNAVAILABLE, "down"), 3),
+    ],
+)
+async def test_a_server_that_has_answered_is_not_asked_for_its_version_again(answer, probes):
+    with Cluster() as cluster:
+        async with Client(cluster.endpoints) as client, client.cache("c/", stale_after=math.inf) as cache:
+            client.status = AsyncMock(side_effect=[answer] * 3)
+            await until(lambda: cache._follower._open_watch)
+            for _ in range(3):
+                await client.put("other", "1")
+                await cache._follower._confirm()
+            assert client.status.await_count == probes
 
 
 def test_changed_copies_of_a_frozen_map_share_their_chunks(monkeypatch):
