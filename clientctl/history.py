@@ -4,13 +4,15 @@
     lost = await differences(client, "config/", prefix=True, revision=changes.newest_deletion - 1)
     await take_back(client, lost.deleted())
 
-History reaches back to the last compaction.
+History reaches back to the last compaction. Keys with a lease are not reverted unless you ask for them: they
+are mostly locks, which would come back without their leases, and so be held for ever.
 """
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import batched
 from typing import Final
 
 import trio
@@ -25,6 +27,7 @@ from clientctl.keys import Keys
 from clientctl.requests import (
     Operation,
     WatchFilter,
+    compare,
     delete_request,
     put_request,
     range_request,
@@ -231,26 +234,39 @@ def _deleted(event: Event) -> Change:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """A key whose value differs between two revisions. None means that the key does not exist."""
+    """A key whose value differs between two revisions. None means that the key does not exist. `is_leased` is
+    true if it has a lease at either revision."""
 
     key: bytes
     past: bytes | None
     present: bytes | None
+    is_leased: bool = False
+
+    @classmethod
+    def of(cls, key: bytes, then: KeyValue | None, now: KeyValue | None) -> Difference:
+        """:meta private:"""
+        is_leased = any(pair.lease for pair in (then, now) if pair is not None)
+        return cls(key, None if then is None else then.value, None if now is None else now.value, is_leased)
 
 
 @dataclass(frozen=True, slots=True)
 class Differences:
-    """What has changed in a range of keys between two revisions."""
+    """What has changed in a range of keys between two revisions. The keys in `leased` were left out of
+    `keys` because they have a lease."""
 
     key: bytes
     range_end: bytes
     past_revision: int
     revision: int
     keys: Sequence[Difference]
+    leased: Sequence[Difference] = ()
 
     def deleted(self) -> Differences:
         """Return only the keys that no longer exist."""
-        return replace(self, keys=[key for key in self.keys if key.present is None])
+        return self._only(lambda each: each.present is None)
+
+    def _only(self, is_wanted: Callable[[Difference], bool]) -> Differences:
+        return replace(self, keys=[*filter(is_wanted, self.keys)], leased=[*filter(is_wanted, self.leased)])
 
 
 async def differences(
@@ -262,11 +278,12 @@ async def differences(
     present_revision: int = 0,
     prefix: bool = False,
     from_key: bool = False,
+    with_leased: bool = False,
     timeout: Duration = TIMEOUT_S,
 ) -> Differences:
     """Compare one key or a range, specified as in `Client.get`, between `revision` and `present_revision` (0
-    for the latest). Leases are ignored. Raises `NotDone`, or ValueError if the differences exceed
-    `REVERT_KEYS_MAX` keys or `REVERT_BYTES_MAX` bytes."""
+    for the latest). Keys with a lease are left out, unless `with_leased`. Raises `NotDone`, or ValueError if
+    the differences exceed `REVERT_KEYS_MAX` keys or `REVERT_BYTES_MAX` bytes."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     timeout = seconds_of(timeout)
     present_revision = present_revision or await _revision(client, start, end, timeout)
@@ -281,13 +298,12 @@ async def differences(
         size_bytes += reply.ByteSize()
         if size_bytes > REVERT_BYTES_MAX:
             raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: use a smaller range")
-        values = [
-            response.response_range.kvs[0].value if response.response_range.kvs else None
-            for response in reply.responses
-        ]
-        pairs = zip(names, values[::2], values[1::2], strict=True)
-        found += [Difference(name, then, now) for name, then, now in pairs if then != now]
-    return Differences(start, end, revision, present_revision, found)
+        pairs = [next(iter(response.response_range.kvs), None) for response in reply.responses]
+        compared = map(Difference.of, names, pairs[::2], pairs[1::2], strict=True)
+        found += [each for each in compared if each.past != each.present]
+    leased = [each for each in found if each.is_leased and not with_leased]
+    found = [each for each in found if with_leased or not each.is_leased]
+    return Differences(start, end, revision, present_revision, found, leased)
 
 
 async def deletion(
@@ -299,6 +315,7 @@ async def deletion(
     present_revision: int = 0,
     prefix: bool = False,
     from_key: bool = False,
+    with_leased: bool = False,
     timeout: Duration = TIMEOUT_S,
 ) -> Differences:
     """Return the keys that were deleted at `revision` and have not been recreated, to pass to `take_back`.
@@ -311,19 +328,21 @@ async def deletion(
         present_revision=revision,
         prefix=prefix,
         from_key=from_key,
+        with_leased=with_leased,
         timeout=timeout,
     )
+    lost = lost.deleted()
     present_revision = present_revision or await _revision(
         client, lost.key, lost.range_end, seconds_of(timeout)
     )
-    gone = {each.key: each for each in lost.deleted().keys}
+    gone = {each.key for each in (*lost.keys, *lost.leased)}
     if gone:
         first, end = min(gone), max(gone) + b"\0"
         pages = client.get_pages(first, end, revision=present_revision, keys_only=True, timeout=timeout)
         async for page in pages:
             for pair in page.kvs:
-                gone.pop(pair.key, None)
-    return replace(lost, revision=present_revision, keys=list(gone.values()))
+                gone.discard(pair.key)
+    return replace(lost._only(lambda each: each.key in gone), revision=present_revision)
 
 
 async def _revision(client: Keys, key: bytes, range_end: bytes, timeout: float) -> int:
@@ -376,7 +395,15 @@ class PairReader:
 
 async def take_back(client: Keys, changes: Differences, *, timeout: Duration | None = None) -> bool:
     """Revert these keys to their past values in one transaction, without leases. If any of them was written
-    after `changes.revision`, change nothing and return False. Raises the same errors as `Client.txn`."""
+    or deleted after `changes.revision`, change nothing and return False. With more than 64 keys, a deletion
+    during this call may go unnoticed. Raises the same errors as `Client.txn`."""
+    # A deleted key has the mod revision 0, and so passes for unchanged.
+    replaced = [each.key for each in changes.keys if each.past is not None and each.present is not None]
+    conditions = [*_unchanged_conditions(changes)]
+    if len(changes.keys) <= _NESTED_OPERATIONS:
+        conditions += [compare(key, "version", ">", 0) for key in replaced]
+    elif not await _all_exist(client, replaced, timeout):
+        return False
     operations: list[Operation] = [
         delete_request(each.key) if each.past is None else put_request(each.key, each.past)
         for each in changes.keys
@@ -384,8 +411,18 @@ async def take_back(client: Keys, changes: Differences, *, timeout: Duration | N
     if len(operations) > TXN_OPERATIONS:
         size = _NESTED_OPERATIONS
         operations = [txn_request((), operations[at : at + size]) for at in range(0, len(operations), size)]
-    request = txn_request(_unchanged_conditions(changes), operations)
+    request = txn_request(conditions, operations)
     return (await client.execute_txn(request, timeout=timeout)).succeeded
+
+
+async def _all_exist(client: Keys, keys: Sequence[bytes], timeout: Duration | None) -> bool:
+    for batch in batched(keys, TXN_OPERATIONS, strict=False):
+        reads = txn_request((), [range_request(key, count_only=True) for key in batch])
+        if not all(
+            each.response_range for each in (await client.execute_txn(reads, timeout=timeout)).responses
+        ):
+            return False
+    return True
 
 
 def _unchanged_conditions(changes: Differences) -> Sequence[Compare]:

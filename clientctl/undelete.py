@@ -5,8 +5,7 @@ transaction. The functions take the Trio client.
     async for part in Parts(client, Selection(b"config/", b"config0", newest.revision - 1)):
         await take_back_part(client, part)
 
-Keys that had a lease are left out unless you ask for them: they are mostly locks, which would come back
-without their leases, and so be held for ever.
+As in `clientctl.history`, keys with a lease are left out unless you ask for them.
 """
 
 from dataclasses import dataclass, replace
@@ -199,10 +198,9 @@ class Parts:
             self.next_key = key = min((pair.key for pair in ahead if pair is not None), default=None)
             if key is None:
                 break
-            then, now = await self._past.find(key), await present.find(key)
-            difference = Difference(key, *(None if pair is None else pair.value for pair in (then, now)))
+            difference = Difference.of(key, await self._past.find(key), await present.find(key))
             if await self._is_in_scope(difference):
-                if self._selection.with_leased or not any(pair and pair.lease for pair in (then, now)):
+                if self._selection.with_leased or not difference.is_leased:
                     return difference
                 self.leased += 1
             self.next_key = key + b"\0"

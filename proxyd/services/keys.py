@@ -70,7 +70,9 @@ class KeysService:
     async def changed(self, request: keys_pb2.ChangedRequest, call: Call) -> keys_pb2.ChangedResponse:
         if not request.in_parts:
             found = await self._differences(request, 0, call)
-            return keys_pb2.ChangedResponse(revision=found.revision, keys=_changed_keys(found))
+            return keys_pb2.ChangedResponse(
+                revision=found.revision, keys=_changed_keys(found), leased=len(found.leased)
+            )
         parts = self._parts(request, call)
         part = await anext(parts, None)
         return keys_pb2.ChangedResponse(
@@ -116,11 +118,15 @@ class KeysService:
     ) -> Differences:
         """Return the keys that differ between the request's past revision and `revision`. Raises Status."""
         keys, where = _CallersKeys(self._kv, call), (request.key, request.range_end or None)
-        past = request.past_revision
+        past, with_leased = request.past_revision, request.with_leased
         try:
             if request.only_deleted:
-                return await deletion(keys, *where, revision=past + 1, present_revision=revision)
-            return await differences(keys, *where, revision=past, present_revision=revision)
+                return await deletion(
+                    keys, *where, revision=past + 1, present_revision=revision, with_leased=with_leased
+                )
+            return await differences(
+                keys, *where, revision=past, present_revision=revision, with_leased=with_leased
+            )
         except ValueError as error:
             raise Status(errors.OUT_OF_RANGE, str(error), Outcome.NOT_DONE) from None
 

@@ -121,10 +121,11 @@ class ChangedRequest(_message.Message):
     only_deleted: _builtins.bool
     """Only keys that were deleted by the revision after the past one, and have not been recreated."""
     in_parts: _builtins.bool
-    """List only as many keys as fit into a transaction, and leave out keys with a lease unless `with_leased` is set.
+    """List only as many keys as fit into a transaction.
     For the next part, repeat the request with `next` as its key, and with the first reply's revision.
     """
     with_leased: _builtins.bool
+    """Without this, keys that have a lease at either revision are left out."""
     revision: _builtins.int
     """With `in_parts`: the revision to compare with; 0 for the latest."""
     def __init__(
@@ -157,8 +158,9 @@ class ChangedResponse(_message.Message):
     revision: _builtins.int
     """The current revision, with which the past one was compared."""
     next: _builtins.bytes
-    """With `in_parts`: where the next part begins, which is empty after the last, and how many keys were left out."""
+    """With `in_parts`: where the next part begins, which is empty after the last."""
     leased: _builtins.int
+    """How many keys were left out because they have a lease."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChangedKey]: ...
     def __init__(

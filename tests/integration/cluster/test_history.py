@@ -2,6 +2,7 @@
 
 import math
 from contextlib import asynccontextmanager
+from itertools import batched
 
 import pytest
 import trio
@@ -9,7 +10,9 @@ import trio
 from clientctl import Client
 from clientctl.config import HISTORY_CHANGES
 from clientctl.errors import NotDone
-from clientctl.history import Change, differences, history, take_back
+from clientctl.history import Change, deletion, differences, history, take_back
+from clientctl.requests import put_request
+from clientctl.undelete import take_back_part
 from raftd.shared.pb.rpc_pb2 import StatusResponse
 from tests.support.nodes.via import BEHIND, a_server
 from tests.support.processes.real_etcd import start_etcd, until_it_serves
@@ -117,6 +120,34 @@ async def test_only_some_etcds_are_waited_for(tmp_path, monkeypatch, version, wa
 
 
 @pytest.mark.sample("node")
+@pytest.mark.parametrize("with_leased", [False, True])
+@pytest.mark.parametrize("compare", [differences, deletion])
+async def test_keys_with_a_lease_come_back_only_on_request(tmp_path, compare, with_leased):
+    async with a_client(tmp_path, "node") as client:
+        await client.put("a/lock", "", lease=(await client.lease_grant(600)).ID)
+        await client.put("a/plain", "")
+        revision = (await client.delete("a/", prefix=True)).header.revision - (compare is differences)
+        lost = await compare(client, "a/", prefix=True, revision=revision, with_leased=with_leased)
+        assert [each.key for each in lost.leased] == ([] if with_leased else [b"a/lock"])
+        assert await take_back(client, lost)
+        assert [*await values(client)] == ([b"a/lock", b"a/plain"] if with_leased else [b"a/plain"])
+
+
+@pytest.mark.parametrize("count", [1, 64, 65, 200])
+async def test_a_key_that_was_deleted_meanwhile_is_not_created_again(tmp_path, count):
+    async with a_client(tmp_path, "node") as client:
+        for value in "old", "new":
+            for part in batched(range(count), 100, strict=False):
+                written = await client.txn(success=[put_request(f"a/{number}", value) for number in part])
+            if value == "old":
+                revision = written.header.revision
+        changed = await differences(client, "a/", prefix=True, revision=revision)
+        await client.delete(changed.keys[-1].key)
+        assert not await take_back(client, changed)
+        assert await take_back_part(client, changed) == 1
+        assert [*(await values(client)).values()] == [b"old"] * (count - 1)
+
+
 @each_path
 async def test_rollback(tmp_path, via):
     async with a_client(tmp_path, via) as client:
