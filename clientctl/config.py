@@ -84,8 +84,10 @@ class MirrorLimits:
     pause_max_s: float = 5.0
     # How many consecutive conflicts with another writer of the same destination key are tolerated.
     rivals_max: int = 100
-    # How many leases are looked up, granted or renewed at a time.
+    # How many leases are looked up, granted or revoked at a time.
     lease_calls_max: int = 256
+    # How often the source must show that it answers, while copies of its leases are renewed.
+    source_check_s: float = 1.0
     # The TTL of a copy whose original's lease has already ended, so that the key's next change is on its way.
     ended_ttl_s: int = 5
 

@@ -1,7 +1,9 @@
 """Copies the keys of one cluster to another, and then replicates every change. It takes two Trio clients."""
 
 import math
+import secrets
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from typing import Never
@@ -10,7 +12,9 @@ import trio
 
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
+from clientctl.connection.pagination import Pages
 from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.history import PairReader
 from clientctl.recipes.concurrent_calls import nursery_of_calls
 from clientctl.recipes.lease_copies import Change, LeaseCopies
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
@@ -18,13 +22,23 @@ from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import PutRequest, TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import PutRequest, RangeResponse, TxnResponse, WatchResponse
 
 __all__ = ["Mirror"]
 
 
 _REQUEST_OVERHEAD_BYTES = 64
 """The overhead that a server may add to a request before checking it against the size limit."""
+_PROBE_TTL_S = 600
+"""The TTL of a lease that shows whether two clients reach one cluster. It is revoked at once."""
+
+
+class OwnSource(InvalidRequest):
+    """The mirror would replicate its own writes."""
+
+
+class OtherKeys(InvalidRequest):
+    """The destination has keys that the source lacks."""
 
 
 class Mirror:
@@ -32,14 +46,15 @@ class Mirror:
 
     Each change is applied at the destination once and in order; queued changes may be batched into one
     transaction. With `start_revision`, changes are replayed from that revision, and only the keys with a
-    lease are copied first.
+    lease are copied first. Without it, the mirror cannot know whether a key that only the destination has was
+    deleted at the source, so it refuses to start unless `keep_other_keys` is set.
 
-    The copy of such a key gets a lease of the same TTL, which the mirror renews while the original's lasts.
-    If it expires during an outage, the key is copied again. With `leases` False, copies are permanent
-    instead.
+    The copy of a key with a lease gets a lease of the same TTL, which the mirror renews while the original
+    lasts and the source answers. If it expires, the key is copied again. With `leases` False, copies are
+    permanent instead.
 
     `limits` is for tuning, and not part of the public API. `say` is called with a message when a cluster
-    starts failing, and again when it recovers.
+    starts failing, when it recovers, and when copies have expired.
     """
 
     def __init__(
@@ -50,6 +65,7 @@ class Mirror:
         prefix: bytes = b"",
         new_prefix: bytes | None = None,
         start_revision: int = 0,
+        keep_other_keys: bool = False,
         leases: bool = True,
         limits: MirrorLimits | None = None,
         say: Callable[[str], None] = lambda text: None,
@@ -65,7 +81,9 @@ class Mirror:
         self._new_prefix = prefix if new_prefix is None else new_prefix
         self._limits = limits or MirrorLimits()
         self._say = say
-        self._leases = LeaseCopies(source, destination, self._retry, self._limits) if leases else None
+        self._keeps_other_keys = keep_other_keys
+        self._copies_leases = leases
+        self._leases: LeaseCopies | None = None
         self._applying = trio.Lock()
         """Held from reading the source until the destination and `next_revision` reflect it."""
         self._watch: Watch | None = None
@@ -82,13 +100,19 @@ class Mirror:
     async def run(self) -> Never:
         """Mirror until cancelled, retrying through connection and server failures.
 
-        Raises `NotDone` if a cluster does not answer at startup, `InvalidRequest` if a cluster rejects a
-        request, and `Compacted` if the source no longer has the next changes, or has lost mirrored ones.
+        Raises `NotDone` if a cluster does not answer at startup, and `Compacted` if the source no longer has
+        the next changes, or has lost mirrored ones. Raises `InvalidRequest` if a cluster rejects a request,
+        if the destination has other keys, or if it is the source and the prefixes overlap.
         """
-        self._written_revision = (await self._destination.get(self._new_prefix or b"\0")).header.revision
+        header = (await self._destination.get(self._new_prefix or b"\0", count_only=True)).header
+        self._written_revision = header.revision
+        await self._refuse_loop(header.cluster_id)
         async with nursery_of_calls() as nursery:
-            if self._leases:
-                nursery.start_soon(self._leases.keep_alive)
+            if self._copies_leases:
+                self._leases = LeaseCopies(
+                    self._source, self._destination, self._retry, self._limits, nursery
+                )
+                nursery.start_soon(self._leases.check_source, self._prefix or b"\0")
                 nursery.start_soon(self._replace_expired, self._leases)
             async with self._applying:
                 if not self.next_revision:
@@ -100,26 +124,72 @@ class Mirror:
                 async with self._applying:
                     await self._follow(responses)
 
+    async def _refuse_loop(self, destination_id: int) -> None:
+        if not (self._new_prefix.startswith(self._prefix) or self._prefix.startswith(self._new_prefix)):
+            return
+        if (
+            await self._source.get(self._prefix or b"\0", count_only=True)
+        ).header.cluster_id != destination_id:
+            return
+        # Two clusters of etcd have the same id if they were started with the same flags.
+        probe = await self._destination.lease_grant(_PROBE_TTL_S, lease_id=1 + secrets.randbits(62))
+        is_shared = await self._source.lease_time_to_live(probe.ID)
+        with suppress(KeyValueError):  # it expires by itself
+            await self._destination.lease_revoke(probe.ID)
+        if is_shared:
+            raise OwnSource(errors.FAILED_PRECONDITION, "the destination is the source itself")
+
+    async def _refuse_other_keys(self, revision: int) -> None:
+        """Raise `OtherKeys` if the destination has keys that the source lacks at `revision`."""
+        theirs = PairReader(self._destination.get_pages(self._new_prefix, prefix=True, keys_only=True))
+        ours = PairReader(
+            self._source.get_pages(self._prefix, prefix=True, revision=revision, keys_only=True)
+        )
+        original: bytes | None = b""
+        count, first = 0, b""
+        while (pair := await self._retry("destination", theirs.next)) is not None:
+            wanted = self._prefix + pair.key[len(self._new_prefix) :]
+            while original is not None and original < wanted:
+                found = await self._retry("source", ours.next)
+                original = None if found is None else found.key
+            if not wanted or original != wanted:
+                count, first = count + 1, first or pair.key
+        if count:
+            keys = (
+                f"{count:,} keys that the source lacks, such as"
+                if count > 1
+                else "a key that the source lacks:"
+            )
+            raise OtherKeys(errors.FAILED_PRECONDITION, f"the destination has {keys} {_printable(first)}")
+
     async def _replace_expired(self, leases: LeaseCopies) -> None:
         while True:
             expired = await leases.expired()
+            self._say(
+                f"copying the keys of {len(expired):,} leases again: their copies were not renewed in time"
+            )
             async with self._applying:
                 await self._copy_again(expired.__contains__)
 
     async def _copy_again(self, is_wanted: Callable[[int], bool]) -> None:
         """Copy the keys that have a wanted lease, unless the watch is yet to bring their last change."""
         pages = self._source.get_pages(self._prefix, prefix=True)
-        while page := await self._retry("source", lambda: anext(pages, None)):
+        while (page := await self._next_page(pages)) is not None:
             mirrored = (pair for pair in page.kvs if pair.mod_revision < self.next_revision)
             await self._apply([self._put(pair)] for pair in mirrored if pair.lease and is_wanted(pair.lease))
 
     async def _copy(self) -> None:
         pages = self._source.get_pages(self._prefix, prefix=True)
         revision = 0
-        while page := await self._retry("source", lambda: anext(pages, None)):
+        while (page := await self._next_page(pages)) is not None:
+            if not (revision or self._keeps_other_keys):
+                await self._refuse_other_keys(page.header.revision)
             revision, self._cluster_id = revision or page.header.revision, page.header.cluster_id
             await self._apply([self._put(pair)] for pair in page.kvs)
         self.next_revision = revision + 1
+
+    async def _next_page(self, pages: Pages) -> RangeResponse | None:
+        return await self._retry("source", lambda: anext(pages, None))
 
     async def _receive(self) -> Sequence[WatchResponse]:
         """Return the next watch responses, recreating the watch if it has failed."""

@@ -1,55 +1,61 @@
-"""The leases that a mirror holds at its destination, one for each lease of the source.
+"""The leases that a mirror holds at its destination, one for each lease of the source that has mirrored keys.
 
-They have ids of their own: the destination may be the source, or have a lease with the original's id. One is
-renewed only after the source has confirmed the original, so it outlives that, or the mirror, by at most its
-TTL.
+They have ids of their own: the destination may be the source, or have a lease with the original's id. The
+destination's client keeps each alive until its last key has gone, which is how the end of the original shows.
+While the source does not answer, that cannot show, so none is renewed.
 """
 
-import heapq
-import math
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import trio
 
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
-from clientctl.errors import InvalidRequest
+from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost
 from clientctl.recipes.concurrent_calls import for_each
 from clientctl.requests import put_request
 from raftd.shared import errors
-from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
+from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, LeaseGrantResponse, PutRequest
 
 Change = PutRequest | DeleteRangeRequest
 """A change to a single key."""
-
-_RENEWAL_SHARE = 1 / 3
-"""A copy is renewed after this share of its TTL."""
 
 
 class _Retry(Protocol):
     async def __call__[Value](self, side: str, operate: Callable[[], Awaitable[Value]]) -> Value: ...
 
 
-class _Renewal(NamedTuple):
-    due_at: float
+@dataclass(eq=False, slots=True)
+class _Copy:
+    """`id` is 0 until it is granted. Cancelling `in_use` revokes it."""
+
     original: int
-    copy: int
+    id: int = 0
+    keys: int = 0
+    in_use: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
 class LeaseCopies:
-    """`retry` makes each call. The methods raise what it raises."""
+    """Its tasks run in `nursery`, and `retry` makes each call. Both raise what that raises."""
 
-    def __init__(self, source: Client, destination: Client, retry: _Retry, limits: MirrorLimits) -> None:
+    def __init__(
+        self, source: Client, destination: Client, retry: _Retry, limits: MirrorLimits, nursery: trio.Nursery
+    ) -> None:
         self._source = source
         self._destination = destination
         self._retry = retry
         self._limits = limits
-        self._copies: dict[int, int] = {}
-        """The id of each copy, by that of its original."""
-        self._renewals: list[_Renewal] = []
-        self._sleep = trio.CancelScope()
+        self._nursery = nursery
+        self._by_original: dict[int, _Copy] = {}
+        """The copies that further keys may join."""
+        self._by_key: dict[bytes, _Copy] = {}
+        self._revoking = trio.CapacityLimiter(limits.lease_calls_max)
+        self._source_answers = True
+        self._source_changed = trio.Event()
         self._expired: set[int] = set()
         self._has_expired = trio.Event()
 
@@ -57,29 +63,37 @@ class LeaseCopies:
         self, changes: Sequence[Change], write: Callable[[Sequence[Change]], Awaitable[None]]
     ) -> None:
         """Call `write` with these changes, whose leases are the source's, attached to the copies instead."""
-        originals = {change.lease for change in changes if isinstance(change, PutRequest)} - {0}
-        while originals:
-            copies = await self._copies_of(originals)
-            try:
-                await write([_attached(change, copies) for change in changes])
-                return
-            except InvalidRequest as error:
-                if not errors.LEASE_NOT_FOUND.matches(error):
-                    raise
-            # A copy has expired while the destination was out of reach.
-            await self._for_each(copies.items(), lambda pair: self._renew(*pair))
-            await trio.sleep(self._limits.pause_min_s)
-        await write(changes)
-
-    async def keep_alive(self) -> None:
-        """Renew each copy for as long as its original lasts, until cancelled."""
+        unused: list[_Copy] = []
         while True:
-            with trio.move_on_at(self._renewals[0].due_at if self._renewals else math.inf) as self._sleep:
-                await trio.sleep_forever()
-            due: list[_Renewal] = []
-            while self._renewals and self._renewals[0].due_at <= trio.current_time():
-                due.append(heapq.heappop(self._renewals))
-            await self._for_each(due, self._renew_in_turn)
+            copies = [self._assign(change, unused) for change in changes]
+            used = [copy for copy in dict.fromkeys(copies) if copy is not None]
+            await self._grant_all([copy for copy in used if not copy.id])
+            try:
+                await write(list(map(_attached, changes, copies, strict=True)))
+                break
+            except InvalidRequest as error:
+                if not (used and errors.LEASE_NOT_FOUND.matches(error)):
+                    raise
+            await for_each(used, self._check, self._limits.lease_calls_max)
+            await trio.sleep(self._limits.pause_min_s)
+        for copy in unused:  # only now, or its revocation would delete a key that is about to move
+            copy.in_use.cancel()
+
+    async def check_source(self, key: bytes) -> None:
+        """Read `key` periodically, and suspend the renewals while that fails. Runs until cancelled."""
+
+        async def read() -> None:
+            try:
+                await self._source.get(key, count_only=True)
+            except KeyValueError:
+                self._on_source(answers=False)
+                raise
+            self._on_source(answers=True)
+
+        while True:
+            await trio.sleep(self._limits.source_check_s)
+            if self._by_original:
+                await self._retry("source", read)
 
     async def expired(self) -> set[int]:
         """Wait until copies have expired before their originals, and return the ids of those originals."""
@@ -87,56 +101,90 @@ class LeaseCopies:
         expired, self._expired, self._has_expired = self._expired, set(), trio.Event()
         return expired
 
-    async def _copies_of(self, originals: set[int]) -> dict[int, int]:
-        copies = {original: self._copies[original] for original in originals if original in self._copies}
+    def _assign(self, change: Change, unused: list[_Copy]) -> _Copy | None:
+        """Return the copy for a change's key. Add the key's former copy to `unused` if that was its last."""
+        former, copy = self._by_key.pop(change.key, None), None
+        if isinstance(change, PutRequest) and change.lease:
+            if (copy := self._by_original.get(change.lease)) is None:
+                copy = self._by_original[change.lease] = _Copy(change.lease)
+            self._by_key[change.key] = copy
+            copy.keys += 1
+        if former is not None:
+            former.keys -= 1
+            if not former.keys:
+                self._retire(former)  # the original may have ended, and its id be used for another TTL
+                unused.append(former)
+        return copy
 
-        async def add(original: int) -> None:
-            if ttl_s := await self._ttl_of(original):
-                copies[original] = self._copies[original] = await self._grant(ttl_s)
-                self._schedule(original, copies[original], ttl_s)
+    def _retire(self, copy: _Copy) -> bool:
+        """Let no further key join a copy. Return False if that was so already."""
+        if is_current := self._by_original.get(copy.original) is copy:
+            del self._by_original[copy.original]
+        return is_current
 
-        await self._for_each(originals - copies.keys(), add)
-        if ended := originals - copies.keys():
-            copies |= dict.fromkeys(ended, await self._grant(self._limits.ended_ttl_s))
-        return copies
-
-    async def _renew_in_turn(self, renewal: _Renewal) -> None:
-        if ttl_s := await self._renew(renewal.original, renewal.copy):
-            self._schedule(renewal.original, renewal.copy, ttl_s)
-
-    async def _renew(self, original: int, copy: int) -> int:
-        """Renew a copy, and return its TTL. If it or its original has ended, forget it and return 0."""
-        if self._copies.get(original) != copy:
-            return 0
-        if await self._ttl_of(original):
-            reply = await self._retry("destination", partial(self._destination.lease_keep_alive, copy))
-            if reply.TTL > 0:
-                return reply.TTL
-            self._expired.add(original)
+    def _lose(self, copy: _Copy) -> None:
+        if self._retire(copy):
+            self._expired.add(copy.original)
             self._has_expired.set()
-        if self._copies.get(original) == copy:
-            del self._copies[original]
-        return 0
 
-    async def _ttl_of(self, original: int) -> int:
-        """Return the TTL that a lease of the source was granted; 0 if it has ended."""
-        reply = await self._retry("source", partial(self._source.lease_time_to_live, original))
-        return reply.grantedTTL
+    async def _check(self, copy: _Copy) -> None:
+        found = await self._retry("destination", partial(self._destination.lease_time_to_live, copy.id))
+        if not found.grantedTTL:
+            self._lose(copy)
 
-    async def _grant(self, ttl_s: int) -> int:
-        return (await self._retry("destination", partial(self._destination.lease_grant, ttl_s))).ID
+    async def _grant_all(self, copies: Sequence[_Copy]) -> None:
+        ended: list[_Copy] = []
 
-    def _schedule(self, original: int, copy: int, ttl_s: int) -> None:
-        heapq.heappush(self._renewals, _Renewal(trio.current_time() + _RENEWAL_SHARE * ttl_s, original, copy))
-        self._sleep.deadline = self._renewals[0].due_at
+        async def grant(copy: _Copy) -> None:
+            original = await self._retry("source", partial(self._source.lease_time_to_live, copy.original))
+            if original.grantedTTL:
+                granted, granted_at = await self._grant(original.grantedTTL)
+                copy.id = granted.ID
+                self._nursery.start_soon(self._keep, copy, granted.TTL, granted_at)
+            else:
+                self._retire(copy)
+                ended.append(copy)
 
-    async def _for_each[Value](
-        self, items: Iterable[Value], operate: Callable[[Value], Awaitable[object]]
-    ) -> None:
-        await for_each(items, operate, self._limits.lease_calls_max)
+        await for_each(copies, grant, self._limits.lease_calls_max)
+        if ended:
+            shared, _ = await self._grant(self._limits.ended_ttl_s)
+            for copy in ended:
+                copy.id = shared.ID
+
+    async def _grant(self, ttl_s: int) -> tuple[LeaseGrantResponse, float]:
+        """Return a new lease, and when it was requested."""
+
+        async def attempt() -> tuple[LeaseGrantResponse, float]:
+            requested_at = trio.current_time()
+            return await self._destination.lease_grant(ttl_s), requested_at
+
+        return await self._retry("destination", attempt)
+
+    async def _keep(self, copy: _Copy, ttl_s: int, renewed_at: float) -> None:
+        with copy.in_use:
+            with suppress(LeaseLost):
+                while True:
+                    await self._until_source(answers=True)
+                    async with self._destination.keep_lease(copy.id, ttl_s, granted_at=renewed_at) as lease:
+                        await self._until_source(answers=False)
+                        renewed_at = trio.current_time() + lease.remaining_s - ttl_s
+            self._lose(copy)
+            return
+        async with self._revoking:
+            with suppress(KeyValueError):  # it has no keys, and expires by itself
+                await self._destination.lease_revoke(copy.id)
+
+    def _on_source(self, *, answers: bool) -> None:
+        if answers != self._source_answers:
+            self._source_changed.set()
+            self._source_answers, self._source_changed = answers, trio.Event()
+
+    async def _until_source(self, *, answers: bool) -> None:
+        while self._source_answers != answers:
+            await self._source_changed.wait()
 
 
-def _attached(change: Change, copies: dict[int, int]) -> Change:
-    if isinstance(change, PutRequest) and change.lease:
-        return put_request(change.key, change.value, lease=copies[change.lease])
+def _attached(change: Change, copy: _Copy | None) -> Change:
+    if isinstance(change, PutRequest) and copy is not None:
+        return put_request(change.key, change.value, lease=copy.id)
     return change

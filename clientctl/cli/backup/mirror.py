@@ -6,7 +6,6 @@ from typing import Any, Final
 import click
 lazy import trio
 
-from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.arguments.flags_and_toml import parse_endpoints
 from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.options import INT64, WholeNumber, parse_prefix
@@ -17,7 +16,7 @@ from clientctl.config import MirrorLimits
 lazy from clientctl.cli.connecting import CommandClient
 lazy from clientctl.client import Client
 lazy from clientctl.errors import Compacted, InvalidRequest
-lazy from clientctl.mirror import Mirror
+lazy from clientctl.mirror import Mirror, OtherKeys, OwnSource
 lazy from raftd.shared import errors
 lazy from raftd.shared.settings.sources import Given, respelled
 
@@ -25,7 +24,9 @@ MIRROR_REPORT_S: Final = 30.0
 """How often `make-mirror` prints the number of mirrored keys; the same as etcdctl."""
 
 _PLAINTEXT = "--dest-insecure-transport"
-
+_OWN_SOURCE = (
+    "DESTINATION is the source itself; name the source with --endpoints, or give another --dest-prefix"
+)
 
 _OPERATIONS_MAX = MirrorLimits().operations_max
 
@@ -47,6 +48,9 @@ def _parse_destination(context: click.Context, parameter: click.Parameter, value
     type=INT64,
     default=0,
     help="Replay changes from this revision, and copy only the keys with a lease.",
+)
+@click.option(
+    "--keep-other-keys", is_flag=True, help="Start although DESTINATION has keys that the source lacks."
 )
 @click.option(
     "--max-txn-ops",
@@ -73,17 +77,20 @@ def _make_mirror(
     dest_prefix: bytes,
     no_dest_prefix: bool,
     rev: int,
+    keep_other_keys: bool,
     max_txn_ops: int,
     **dest_settings: Any,
 ) -> int:
     """The number of mirrored keys is shown every 30 seconds. The mirror survives connection and server
     failures without missing a change. The copy of a key with a lease ends with its original, or at most its
-    TTL after the mirror has stopped. Other keys at DESTINATION are left alone.
+    TTL after the mirror has stopped or lost the source.
+
+    Without --rev, it refuses to start if DESTINATION has keys under the prefix that the source lacks: they
+    may have been deleted while no mirror ran.
     """
     if no_dest_prefix and dest_prefix:
         raise click.UsageError("--dest-prefix and --no-dest-prefix exclude each other")
     new_prefix = b"" if no_dest_prefix else dest_prefix or prefix
-    _check_no_loop(settings.endpoints, destination, prefix, new_prefix)
     target = _destination_client(settings, destination, **dest_settings)
 
     async def run(source: Client) -> int:
@@ -95,12 +102,15 @@ def _make_mirror(
                 prefix=prefix,
                 new_prefix=new_prefix,
                 start_revision=rev,
+                keep_other_keys=keep_other_keys or settings.as_etcdctl,
                 leases=not settings.as_etcdctl,
                 limits=MirrorLimits(operations_max=max_txn_ops),
                 say=say,
             )
             try:
                 await until_signal(lambda: race(lambda: _report(mirror), mirror.run))
+            except OwnSource:
+                raise click.UsageError(_OWN_SOURCE) from None
             except InvalidRequest as error:
                 say_error(_explained(error, mirror))
                 return settings.not_done
@@ -139,15 +149,6 @@ def _destination_client(
         raise click.UsageError(f"DESTINATION: {message}") from None
 
 
-def _check_no_loop(
-    source: Sequence[str], destination: Sequence[str], prefix: bytes, new_prefix: bytes
-) -> None:
-    """Raise click's UsageError if the mirror would replicate its own writes in a loop."""
-    is_same = {parse_endpoint(one) for one in source} & {parse_endpoint(one) for one in destination}
-    if is_same and (new_prefix.startswith(prefix) or prefix.startswith(new_prefix)):
-        raise click.UsageError("DESTINATION is the source itself; a copy there needs another --dest-prefix")
-
-
 async def _report(mirror: Mirror) -> None:
     while True:
         await trio.sleep(MIRROR_REPORT_S)
@@ -161,6 +162,11 @@ def _resume_hint(mirror: Mirror) -> str:
 
 
 def _explained(error: InvalidRequest, mirror: Mirror) -> str:
+    if isinstance(error, OtherKeys):
+        return (
+            f"{error.text}; to resume an earlier mirror with its deletions, give --rev; otherwise delete "
+            "such keys at DESTINATION, or give --keep-other-keys"
+        )
     if errors.TOO_MANY_OPERATIONS.matches(error):
         return f"{error.text}: give a smaller --max-txn-ops"
     if not (isinstance(error, Compacted) or errors.COMPACTED.matches(error)):
@@ -172,5 +178,5 @@ def _explained(error: InvalidRequest, mirror: Mirror) -> str:
         )
     return (
         f"the source has compacted revision {mirror.next_revision}, which comes next: start again without "
-        "--rev to copy all keys; those deleted in between stay at the destination until you delete them"
+        "--rev to copy all keys"
     )

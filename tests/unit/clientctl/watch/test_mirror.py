@@ -8,12 +8,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from clientctl import sync
 from clientctl.cli.backup import mirror as mirror_command
 from clientctl.cli.command import race
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import Compacted, InvalidRequest, NotDone
+from clientctl.main import run
 from clientctl.mirror import Mirror, combined
 from clientctl.requests import delete_request, put_request
 from raftd.shared import errors
@@ -26,7 +28,9 @@ from raftd.shared.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchResponse,
 )
+from raftd.testing import Cluster
 from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
+from tests.support.waiting import BOUND_S
 from tests.unit.clientctl.command_line import CommandLine
 from tests.unit.clientctl.servers import Network, Node, Store
 
@@ -42,7 +46,10 @@ class Source:
         self.position = WatchPosition(WatchCreateRequest())
         self.is_over = trio.Event()
 
-    def get_pages(self, key: bytes, *, prefix: bool) -> Source:
+    async def get(self, key: bytes, **_: object) -> RangeResponse:
+        return RangeResponse(header=ResponseHeader(cluster_id=(1 << 64) - 1))
+
+    def get_pages(self, key: bytes, **_: object) -> Source:
         return self
 
     async def __anext__(self) -> RangeResponse:
@@ -231,7 +238,6 @@ async def test_the_count_is_shown_every_half_minute(
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["127.0.0.1:2379"], "DESTINATION is the source itself"),
         (["nowhere"], "expected HOST:PORT"),
         (["127.0.1.1:1", "--dest-prefix", "a", "--no-dest-prefix"], "exclude each other"),
         (
@@ -249,6 +255,30 @@ def test_wrong_usage(clientctl: CommandLine, arguments: Sequence[str], complaint
     assert clientctl("make-mirror", *arguments) == (2, b"")
     assert complaint in clientctl.stderr
     assert clientctl.stderr.count("\n") == 1
+
+
+def test_a_mirror_into_its_source_is_refused_at_any_address(capfd: pytest.CaptureFixture[str]) -> None:
+    with Cluster(3) as cluster:
+        first, second, _ = cluster.endpoints
+        for flags in (
+            [],
+            ["--prefix=a/", "--dest-prefix=a/b/"],
+            ["--prefix=a/", "--no-dest-prefix", "--rev=2"],
+        ):
+            assert run([f"--endpoints={first}", f"--timeout={BOUND_S}", "make-mirror", second, *flags]) == 2
+            assert "DESTINATION is the source itself" in capfd.readouterr().err
+
+
+def test_a_restarted_mirror_names_the_ways_on(capfd: pytest.CaptureFixture[str]) -> None:
+    with Cluster() as cluster, sync.Client(cluster.endpoints, timeout=BOUND_S) as client:
+        for key in "from/a", "from/c", "from/new", "to/a", "to/b", "to/c", "to/z", "unrelated":
+            revision = client.put(key, "").header.revision
+        mirror = "make-mirror", cluster.endpoint, "--prefix=from/", "--dest-prefix=to/"
+        assert run([f"--endpoints={cluster.endpoint}", f"--timeout={BOUND_S}", *mirror]) == 3
+        said = capfd.readouterr().err
+        assert "has 2 keys that the source lacks, such as to/b;" in said
+        assert "--keep-other-keys" in said
+        assert client.get("to/a").header.revision == revision
 
 
 @NEEDS_ETCD

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from clientctl.connection.watch_position import WatchPosition
-from clientctl.errors import InvalidRequest, NotDone
+from clientctl.errors import InvalidRequest, LeaseLost, NotDone
 from clientctl.mirror import Mirror
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -16,6 +16,15 @@ from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 TTL_S = 30
 _IDS = itertools.count(1)
+
+
+class Kept:
+    def __init__(self, scope):
+        self._scope = scope
+
+    @property
+    def remaining_s(self):
+        return self._scope.deadline - trio.current_time()
 
 
 class Cluster:
@@ -38,8 +47,8 @@ class Cluster:
                 Event(type=Event.DELETE, kv={"key": key, "mod_revision": len(self.events) + 2})
             )
 
-    def grant(self, ttl_s=TTL_S, lasts_s=None):
-        self.leases[lease := next(_IDS)] = (
+    def grant(self, ttl_s=TTL_S, lasts_s=None, lease=0):
+        self.leases[lease := lease or next(_IDS)] = (
             ttl_s,
             trio.current_time() + (ttl_s if lasts_s is None else lasts_s),
         )
@@ -58,12 +67,13 @@ class Cluster:
             raise NotDone(errors.UNAVAILABLE, "down")
         self.keys()
 
-    async def get(self, key):
+    async def get(self, key, **_):
+        await self._called()
         return rpc.RangeResponse(header=self.header)
 
-    async def get_pages(self, key, prefix):
+    async def get_pages(self, key, **_):
         self.keys()
-        yield rpc.RangeResponse(header=self.header, kvs=self.pairs.values())
+        yield rpc.RangeResponse(header=self.header, kvs=[self.pairs[key] for key in sorted(self.pairs)])
 
     def watch(self, key, start_revision, **_):
         self.position, self._next = WatchPosition(rpc.WatchCreateRequest()), start_revision
@@ -76,9 +86,9 @@ class Cluster:
         self._next += len(events)
         return [rpc.WatchResponse(header=self.header, events=events)]
 
-    async def lease_grant(self, ttl_s):
+    async def lease_grant(self, ttl_s, lease_id=0):
         await self._called()
-        return rpc.LeaseGrantResponse(ID=self.grant(ttl_s))
+        return rpc.LeaseGrantResponse(ID=self.grant(ttl_s, lease=lease_id), TTL=ttl_s)
 
     async def lease_time_to_live(self, lease):
         await self._called()
@@ -89,6 +99,28 @@ class Cluster:
         if ttl_s := self.leases.get(lease, [0])[0]:
             self.leases[lease] = ttl_s, trio.current_time() + ttl_s
         return rpc.LeaseKeepAliveResponse(TTL=ttl_s)
+
+    async def lease_revoke(self, lease):
+        await self._called()
+        self.leases.pop(lease, None)
+
+    @asynccontextmanager
+    async def keep_lease(self, lease, ttl_s, *, granted_at):
+        async def renew():
+            while True:
+                await trio.sleep_until(kept.deadline - 2 * ttl_s / 3)
+                try:
+                    kept.deadline = trio.current_time() + (await self.lease_keep_alive(lease)).TTL
+                except NotDone:
+                    await trio.sleep(1)
+
+        with trio.CancelScope(deadline=granted_at + ttl_s) as kept:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(renew)
+                yield Kept(kept)
+                nursery.cancel_scope.cancel()
+        if kept.cancelled_caught:
+            raise LeaseLost(errors.NOT_FOUND, "lost")
 
     async def execute_txn(self, request):
         await self._called()
@@ -165,7 +197,7 @@ async def test_a_resumed_mirror_takes_over_the_keys_with_a_lease(source, copies,
     async with mirroring(source, copies, start_revision=first.next_revision):
         await trio.sleep(3 * TTL_S)
         assert copies.keys() == {b"plain", b"held"}
-    assert [event.kv.key for event in copies.events] == [b"plain", b"held", b"held"]
+    assert [event.kv.key for event in copies.events] == [b"held", b"plain", b"held"]
 
 
 async def test_a_key_whose_lease_has_already_ended_is_not_left_behind(source, copies, autojump_clock):
@@ -175,13 +207,49 @@ async def test_a_key_whose_lease_has_already_ended_is_not_left_behind(source, co
     assert [event.type for event in copies.events if event.kv.key == b"brief"] == [Event.PUT, Event.DELETE]
 
 
-async def test_a_refused_renewal_ends_the_mirror_with_that_error(source, copies, autojump_clock):
-    async def refuse(lease):
-        raise InvalidRequest(errors.PERMISSION_DENIED, "denied")
+async def test_a_short_outage_of_the_source_costs_no_copy(source, copies, autojump_clock):
+    async with mirroring(source, copies):
+        for source.is_up in [False, True] * 5:
+            await trio.sleep(TTL_S / 2)
+    assert len(copies.events) == 2
 
-    copies.lease_keep_alive = refuse
-    with pytest.raises(InvalidRequest, match="denied"):
+
+async def test_a_copy_that_somebody_revokes_comes_back_and_is_reported(source, copies, autojump_clock):
+    said = []
+    async with mirroring(source, copies, say=said.append):
+        copies.leases.clear()
+        await trio.sleep(TTL_S)
+        assert copies.keys() == source.keys()
+    assert ["not renewed in time" in line for line in said] == [True]
+
+
+@pytest.mark.parametrize("pause_s", [0, 2], ids=["in one batch", "later"])
+async def test_a_reused_id_gets_a_copy_with_its_new_ttl(source, copies, autojump_clock, pause_s):
+    async with mirroring(source, copies):
+        lease = source.pairs[b"held"].lease
+        source.delete(b"held")
+        if pause_s:
+            await trio.sleep(pause_s)
+        source.put(b"second", source.grant(5, lasts_s=1000, lease=lease))
+        await trio.sleep(2)
+        assert [ttl_s for ttl_s, _ in copies.leases.values()] == [5]
+        assert copies.keys() == {b"plain", b"second"}
+
+
+async def test_a_key_that_moves_to_another_lease_is_never_absent(source, copies, autojump_clock):
+    async with mirroring(source, copies):
+        source.put(b"held", source.grant(lasts_s=1000))
+        await trio.sleep(3 * TTL_S)
+        assert (len(copies.keys()), len(copies.leases)) == (2, 1)
+    assert {event.type for event in copies.events} == {Event.PUT}
+
+
+async def test_other_keys_are_refused_unless_they_are_to_be_kept(source, copies, autojump_clock):
+    copies.put(b"other")
+    with pytest.raises(InvalidRequest, match="a key that the source lacks: other"):
         await Mirror(source, copies).run()
+    async with mirroring(source, copies, keep_other_keys=True):
+        assert copies.keys() == {b"other", b"plain", b"held"}
 
 
 async def test_a_refused_write_ends_the_mirror_with_that_error(source, copies, autojump_clock):
@@ -193,8 +261,12 @@ async def test_a_refused_write_ends_the_mirror_with_that_error(source, copies, a
         await Mirror(source, copies).run()
 
 
-async def test_a_copy_is_renewed_a_few_times_in_its_ttl(source, copies, autojump_clock):
+async def test_a_renewal_takes_no_call_at_the_source(source, copies, autojump_clock):
     copies.lease_keep_alive = AsyncMock(side_effect=copies.lease_keep_alive)
+    source.lease_time_to_live = AsyncMock(side_effect=source.lease_time_to_live)
     async with mirroring(source, copies):
         await trio.sleep(TTL_S)
     assert 2 <= copies.lease_keep_alive.await_count <= 4
+    assert [call.args for call in source.lease_time_to_live.await_args_list[1:]] == [
+        (source.pairs[b"held"].lease,)
+    ]
