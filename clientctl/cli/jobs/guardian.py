@@ -1,62 +1,112 @@
-"""Kills the running jobs if this program dies without a chance to, as by SIGKILL. Only on Linux.
+"""Starts the commands of `lock` and `watch`, and kills them if clientctl dies, as by SIGKILL.
 
-An idle shell outside this program's process group waits for the end of its input. The kernel's own signal at
-a parent's death would reach only a command itself, and not the programs that it has started.
+It runs as a script, without the package, and forks a guardian for each command. The guardian is the command's
+parent and, on Linux, adopts each descendant whose own parent ends, so none gets out of its reach. It leaves
+clientctl's session, in order to survive a SIGKILL to the process group. `launcher.py` is the other end.
 """
 
+import ctypes
+import marshal
 import os
-import subprocess
+import select
+import signal
+import socket
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
 
-import trio
-
-from clientctl.cli.jobs import processes
-
-_KILL_AT_THE_END: Final = """
-trap '' HUP INT QUIT TERM USR1 USR2
-while read -r line; do jobs=$line; done
-[ -z "$jobs" ] || exec "$0" -P -c "$1" $jobs
-"""
-_KILL: Final = f"import sys, {processes.__name__} as processes; processes.kill_with_descendants(sys.argv[1:])"
+_PR_SET_CHILD_SUBREAPER = 36
 
 
-class Guardian:
-    """Where there is no shell, it does nothing."""
+def serve(control: socket.socket) -> None:
+    """Take requests of one byte. One that carries a socket starts a job; any other is answered with the
+    signals that have reached this process since the last, and a zero."""
+    control.set_inheritable(False)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # guardians leave no zombies
+    while (request := socket.recv_fds(control, 1, 1))[0]:
+        if not (descriptors := request[1]):
+            pending = [signal.sigwait([number]) for number in signal.sigpending() - {signal.SIGCHLD}]
+            control.sendall(bytes([*pending, 0]))
+            continue
+        with socket.socket(fileno=descriptors[0]) as link:
+            link.set_inheritable(False)
+            if not os.fork():
+                control.close()
+                _guard(link, mask)
+                os._exit(0)
 
-    def __init__(self) -> None:
-        self._shell: trio.Process | None = None
 
-    @property
-    def pids(self) -> set[int]:
-        """The id of the child, if it runs."""
-        return {self._shell.pid} if self._shell is not None and self._shell.poll() is None else set()
+def _guard(link: socket.socket, mask: Iterable[int]) -> None:
+    """Run the command that `link` names. Report its process id or a negated errno, the guardian's id, and
+    later its exit status, a line each. End at a byte from clientctl; if that dies, kill the job."""
+    command, environment = marshal.load(link.makefile("rb"))
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+    woken, wake = os.pipe()
+    os.set_blocking(wake, False)
+    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+    try:
+        ignored_by_python = signal.SIGPIPE, signal.SIGXFSZ
+        pid = os.posix_spawnp(command[0], command, environment, setsigmask=mask, setsigdef=ignored_by_python)
+    except OSError as error:
+        _report(link, -(error.errno or 1))
+        return
+    session, running = os.getsid(0), {pid}
+    os.setsid()
+    _report(link, pid)
+    _report(link, os.getpid())
+    while link.fileno() not in select.select([link.fileno(), woken], [], [])[0]:
+        os.read(woken, 1)
+        with suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] in running:
+                    running.clear()
+                    _report(link, os.waitstatus_to_exitcode(ended[1]))
+    with suppress(ConnectionError):
+        if link.recv(1):
+            return
+    _kill_all(running, session)
 
-    async def start(self) -> None:
-        if processes.ADOPTS_ORPHANS:
-            with suppress(OSError):
-                self._shell = await trio.lowlevel.open_process(
-                    ["/bin/sh", "-c", _KILL_AT_THE_END, sys.executable, _KILL],
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.DEVNULL,
-                    stderr=subprocess.DEVNULL,
-                    env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-                    start_new_session=True,
-                )
 
-    def guard(self, roots: Iterable[tuple[int, int]]) -> None:
-        """Replace the processes to kill with their descendants. Each is given by its id and its start."""
-        if self._shell is not None and self._shell.stdin is not None:
-            line = " ".join(f"{pid}:{started}" for pid, started in roots)
-            with suppress(OSError):  # somebody has killed or stopped it
-                # The pipe has a descriptor, which its declared type lacks.
-                os.write(self._shell.stdin.fileno(), f"{line}\n".encode())  # type: ignore[attr-defined]
+def _report(link: socket.socket, number: int) -> None:
+    with suppress(ConnectionError):  # the next read notices it
+        link.sendall(b"%d\n" % number)
 
-    async def stop(self) -> None:
-        if self._shell is not None and self._shell.stdin is not None:
-            self._shell.kill()
-            with trio.CancelScope(shield=True):
-                await self._shell.stdin.aclose()
-                await self._shell.wait()
+
+def _kill_all(command: set[int], session: int) -> None:
+    """Kill one generation after another: the children of a dead child become the guardian's own."""
+    children = _children()
+    spared = {pid for pid in children - command if os.getsid(pid) != session}  # daemons
+    generation = (children | command) - spared
+    while generation:
+        for pid in generation:
+            try:
+                os.kill(pid, signal.SIGKILL)
+            except PermissionError:
+                spared.add(pid)
+        # Not for each in turn: one that hangs in the kernel would shelter the children of the others.
+        with suppress(ChildProcessError):
+            if generation - spared:
+                os.wait()
+                while os.waitpid(-1, os.WNOHANG)[0]:
+                    pass
+        generation = _children() - spared
+
+
+def _children() -> set[int]:
+    """Return this process's children, living or not; none without /proc."""
+    found = set()
+    with suppress(OSError):
+        for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+            with suppress(ChildProcessError):
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+                found.add(pid)
+    return found
+
+
+if __name__ == "__main__":
+    with suppress(ConnectionError, EOFError):  # clientctl has died
+        serve(socket.socket(fileno=int(sys.argv[1])))

@@ -1,23 +1,20 @@
 """Finds the processes that a command has started.
 
-On Linux, this program adopts those whose parents end. Elsewhere, only those are found that still have a known
+On Linux, its guardian adopts those whose parents end. Elsewhere, only those are found that still have a known
 parent, and on Windows none.
 """
 
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
-lazy import ctypes
 
 from raftd.shared.systems import IS_WINDOWS
 
-ADOPTS_ORPHANS: Final = sys.platform == "linux" and not IS_WINDOWS
-_PR_SET_CHILD_SUBREAPER: Final = 36
+_IS_LINUX: Final = sys.platform == "linux" and not IS_WINDOWS
 
 
 class Process(NamedTuple):
@@ -30,30 +27,24 @@ class Process(NamedTuple):
     started: int = 0
 
 
-def adopt_orphans() -> None:
-    """Become the parent of the descendants that lose theirs, if the system allows that."""
-    if ADOPTS_ORPHANS:
-        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
-
-
 def reap_orphans(own_children: Collection[int]) -> None:
-    """Collect the exit statuses of adopted processes, which would otherwise remain as zombies."""
+    """Collect the exit statuses of the orphans that this program gets as the first process of a container."""
     with suppress(ChildProcessError):
-        while ADOPTS_ORPHANS and (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)):
+        while _IS_LINUX and (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)):
             if ended.si_pid in own_children:
                 return
             os.waitpid(ended.si_pid, 0)
 
 
 def start_of(pid: int) -> int:
-    """Return `Process.started` of a child that has not been waited for."""
-    return process.started if ADOPTS_ORPHANS and (process := _read(pid)) else 0
+    """Return `Process.started` of a process; 0 if it has gone."""
+    return process.started if _IS_LINUX and (process := _read(pid)) else 0
 
 
 def all_processes() -> list[Process]:
     """Return this machine's processes. Blocks."""
     with suppress(OSError):
-        if ADOPTS_ORPHANS:
+        if _IS_LINUX:
             return [it for name in os.listdir("/proc") if name.isdecimal() and (it := _read(int(name)))]
         if not IS_WINDOWS:
             command = ["ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="]
@@ -63,16 +54,13 @@ def all_processes() -> list[Process]:
     return []
 
 
-def children_since(started: int, processes: Iterable[Process]) -> set[int]:
-    """Return this program's children, own or adopted, that are no older than `started`. Daemons, which have
-    sessions of their own, are left out."""
-    if not ADOPTS_ORPHANS:
+def adopted_by(guardians: Collection[int], processes: Iterable[Process]) -> set[int]:
+    """Return the children of these guardians. Daemons, which have sessions of their own, are left out."""
+    if not _IS_LINUX:
         return set()
-    ours = os.getpid(), os.getsid(0)
+    session = os.getsid(0)
     return {
-        process.pid
-        for process in processes
-        if (process.parent, process.session) == ours and process.started >= started
+        process.pid for process in processes if process.parent in guardians and process.session == session
     }
 
 
@@ -86,27 +74,6 @@ def with_descendants(roots: Collection[int], processes: Collection[Process]) -> 
             process for process in processes if process.parent in found and process.pid not in found
         ]
     return list(found.values())
-
-
-def kill_with_descendants(roots: Collection[str]) -> None:
-    """Kill the processes that are given as "PID:STARTED", and all their descendants."""
-    stopped: set[int] = set()
-    while True:
-        everything = all_processes()
-        living = {process.pid for process in everything if f"{process.pid}:{process.started}" in roots}
-        found = {process.pid for process in with_descendants(living | stopped, everything)}
-        if found <= stopped:
-            break
-        # The child of a killed process could not be found any more, whereas a stopped one starts no others.
-        _signal_each(found - stopped, signal.SIGSTOP)
-        stopped |= found
-    _signal_each(stopped, signal.SIGKILL)
-
-
-def _signal_each(pids: Iterable[int], number: int) -> None:
-    for pid in pids:
-        with suppress(OSError):  # it has ended, or belongs to another user
-            os.kill(pid, number)
 
 
 def _read(pid: int) -> Process | None:

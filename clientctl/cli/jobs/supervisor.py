@@ -17,8 +17,7 @@ import trio
 
 from clientctl.cli.command import race
 from clientctl.cli.jobs import processes
-from clientctl.cli.jobs.guardian import Guardian
-from clientctl.cli.jobs.signal_witness import SignalWitness
+from clientctl.cli.jobs.launcher import Command, GuardedCommand, Launcher
 from clientctl.cli.output.streams import COMMAND_NOT_RUN, say
 from raftd.shared.systems import IS_WINDOWS
 
@@ -26,8 +25,6 @@ KILL_AFTER_S: Final = 5.0
 """The time between SIGTERM and SIGKILL for a job that must stop, as after the loss of its lock."""
 KILLING_S: Final = 30.0
 """How long SIGKILL is repeated; it has no effect on another user's process."""
-SIGNAL_SPREAD_S: Final = 0.1
-"""How long a sender such as systemd may take to signal each process of a group."""
 POLL_S: Final = 0.1
 """How often the processes that a command has left behind are looked up, while they are waited for."""
 REAP_S: Final = 1.0
@@ -48,12 +45,9 @@ class Supervisor:
         self.stop_signal = 0
         self.kill_at = math.inf
         """When jobs that are being terminated get SIGKILL at the latest, on Trio's clock."""
-        self._guardian = Guardian()
-        self._stdin = subprocess.DEVNULL if as_etcdctl else None
-        self._witness = SignalWitness()
-        self._outside_witness = SignalWitness(in_own_group=True)
-        self._commands: dict[trio.Process, int] = {}
-        """The command of each unfinished job, and when it started."""
+        self._launcher = Launcher(stdin=subprocess.DEVNULL if as_etcdctl else None)
+        self._commands: set[Command] = set()
+        """The command of each unfinished job."""
         self._known: set[tuple[int, int]] = set()
         """The id and the start of each process that the jobs had when they were last looked up."""
         self._starting = trio.Lock()
@@ -75,17 +69,14 @@ class Supervisor:
         if not IS_WINDOWS:  # if a parent has left it ignored, the kernel discards the commands' exit statuses
             handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
-            processes.adopt_orphans()
-            await self._guardian.start()
-            await self._witness.start(numbers)
-            await self._outside_witness.start(numbers)
+            await self._launcher.start()
             return await race(self._until_stopped, operate)
         finally:
             with trio.CancelScope(shield=True):
                 await self._terminate()
-            await self._guardian.stop()
-            await self._witness.stop()
-            await self._outside_witness.stop()
+                for process in [*self._commands]:
+                    self._forget(process, kills=True)
+                await self._launcher.stop()
             for number, handler in handlers.items():
                 signal.signal(number, handler)
 
@@ -95,28 +86,28 @@ class Supervisor:
         await self._halt_if_stopping()
         try:
             async with self._starting:
-                process = await trio.lowlevel.open_process(
-                    command, stdin=self._stdin, env={**os.environ, **variables}, close_fds=IS_WINDOWS
-                )
-                self._commands[process] = processes.start_of(process.pid)
-                self._tell_guardian()
+                process = await self._launcher.launch(command, {**os.environ, **variables})
+                self._commands.add(process)
+                self._known.add((process.pid, processes.start_of(process.pid)))
         except OSError as error:
             return COMMAND_NOT_RUN, f"{command[0]}: {error.strerror}"
         status = await process.wait()
         # What a command leaves behind when it exits by itself is meant to keep running.
         if self.stop_signal or status < 0:
             await self._wait_for_the_rest()
-        del self._commands[process]
-        self._tell_guardian()
+        self._forget(process, kills=False)
         self._changed.set()
         await self._halt_if_stopping()
         if status < 0:
             return 128 - status, f"signal {-status}"
         return status, f"exit status {status}" if status else ""
 
-    def _tell_guardian(self) -> None:
-        commands = {(process.pid, started) for process, started in self._commands.items()}
-        self._guardian.guard(commands | self._known if commands else ())
+    def _forget(self, process: Command, *, kills: bool) -> None:
+        self._commands.remove(process)
+        if not self._commands:
+            self._known.clear()
+        if isinstance(process, GuardedCommand):
+            process.close(kills=kills)
 
     async def _halt_if_stopping(self) -> None:
         if self.stop_signal:
@@ -136,24 +127,22 @@ class Supervisor:
             async with self._starting:
                 if self.stop_signal and not self._commands:
                     return
-                helpers = self._witness.pids | self._outside_witness.pids | self._guardian.pids
-                processes.reap_orphans({process.pid for process in self._commands} | helpers)
-            if self._received:
+                processes.reap_orphans({self._launcher.process.pid} if self._launcher.process else ())
                 await self._pass_on_signals()
             with trio.move_on_after(REAP_S):
                 await self._changed.wait()
 
     async def _pass_on_signals(self) -> None:
+        # It asks even without a signal, so that one which reached the launcher alone cannot hide a later one.
         received = self._received.copy()
-        await trio.sleep(SIGNAL_SPREAD_S)
-        # On Windows, Ctrl-C reaches all programs of a console.
-        delivered: set[int] = {signal.SIGINT} if IS_WINDOWS else await self._witness.signals()
-        delivered_to_all = delivered if IS_WINDOWS else await self._outside_witness.signals()
-        self._received -= received | delivered
-        for number in received - delivered:
-            await self._send(number)
-        for number in delivered - delivered_to_all:  # programs such as `timeout` leave the process group
-            await self._send(number, except_group=os.getpgrp())
+        of_group = await self._launcher.group_signals()
+        received |= of_group & self._received
+        self._received -= received
+        for number in received:
+            if number not in of_group:
+                await self._send(number)
+            elif not IS_WINDOWS:  # programs such as `timeout` leave the process group
+                await self._send(number, except_group=os.getpgrp())
 
     async def _wait_for_the_rest(self) -> None:
         with trio.move_on_after(EXPLAIN_WAIT_AFTER_S):
@@ -193,8 +182,8 @@ class Supervisor:
         everything = await trio.to_thread.run_sync(processes.all_processes)
         own = [process.pid for process in commands if process.poll() is None]
         known = {process.pid for process in everything if (process.pid, process.started) in self._known}
-        adopted = processes.children_since(min(commands.values()), everything) - self._witness.pids
+        guardians = {process.guardian for process in commands if isinstance(process, GuardedCommand)} - {0}
+        adopted = processes.adopted_by(guardians, everything)
         found = processes.with_descendants({*own, *known, *adopted}, everything)
         self._known = {(process.pid, process.started) for process in found}
-        self._tell_guardian()
         return own + [process.pid for process in found if not process.has_ended and process.pid not in own]

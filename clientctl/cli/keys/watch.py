@@ -109,8 +109,8 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
     """The range is from KEY up to but excluding RANGE_END. The watch runs until interrupted.
 
     A command after "--" is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
-    ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment. The watch resumes after a lost connection without
-    missing an event.
+    ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment; the revision is the event's. The watch resumes
+    after a lost connection without missing an event.
 
     With -i, each line of standard input starts a watch ("watch KEY --prefix") or requests "progress".
     """
@@ -148,7 +148,9 @@ async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jo
             write(b"progress notify: %d\n" % response.header.revision)
         _show(settings, response)
         for event in response.events if command else ():
-            if not await _run(jobs, command, response.header.revision, event):
+            # etcdctl passes the header's revision, after which a script that resumes would skip events.
+            revision = response.header.revision if settings.as_etcdctl else event.kv.mod_revision
+            if not await _run(jobs, command, revision, event):
                 return NEGATIVE
 
 

@@ -7,10 +7,10 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
+from itertools import islice
 
 import pytest
 
-from clientctl.cli.jobs.processes import all_processes, with_descendants
 from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.support.processes.commands import patient_environment
@@ -99,17 +99,10 @@ def test_a_job_keeps_its_status_if_the_parent_ignores_a_signal(start, ignored, s
     assert start(*LOCK, "--", "sh", "-c", script, prelude=prelude).wait(BOUND_S) == 7
 
 
-def kill_each(pid, number):
-    """Signal every process, as systemd does. clientctl is last, so the test's speed does not matter."""
-    for process in reversed(with_descendants({pid}, all_processes())):
-        os.kill(process.pid, number)
-
-
-@pytest.mark.parametrize("send", [os.killpg, kill_each])
-def test_a_job_in_its_own_process_group_gets_a_signal_once(start, send):
+def test_a_job_in_its_own_process_group_gets_a_signal_once(start):
     holder = start(*LOCK, "--", sys.executable, "-c", f"import os; os.setpgrp(){WORKER}")
     until_started(holder)
-    send(holder.pid, signal.SIGTERM)
+    os.killpg(holder.pid, signal.SIGTERM)
     assert select.select([holder.stderr], [], [], BOUND_S)[0]
     assert next_signal(holder) == signal.SIGTERM
     for _ in range(2):
@@ -148,6 +141,52 @@ def test_a_whole_job_dies_with_clientctl(client, start, command):
     until_started(holder)
     holder.send_signal(signal.SIGKILL)
     assert holder.stdout.read() == b""  # it ends with the last process that has it open
+
+
+SCRIPTS = {
+    "orphan": 'exec 3<&0; ("$@" <&3 &); exec cat >/dev/null',
+    "own group": 'timeout 1h "$@"; echo finished',
+    "own session": 'setsid --wait "$@"; echo finished',  # a daemon, if its parent dies with the group
+}
+
+
+@pytest.mark.parametrize(
+    ("send", "script"), [*((os.kill, it) for it in SCRIPTS), (os.killpg, "orphan"), (os.killpg, "own group")]
+)
+def test_no_part_of_a_job_outlives_clientctl(start, send, script):
+    holder = start(*LOCK, "--", "sh", "-c", SCRIPTS[script], "sh", sys.executable, "-c", WORKER)
+    until_started(holder)
+    send(holder.pid, signal.SIGKILL)
+    assert select.select([holder.stdout], [], [], BOUND_S)[0]
+    assert holder.stdout.read() == b""
+
+
+def test_a_daemon_outlives_clientctl(start):
+    script = 'exec 3<&0; (setsid sh -c "$0" <&3 2>&- &); echo detached; exec sleep inf'
+    holder = start(*LOCK, "--", "sh", "-c", script, "read line; echo started; exec cat")
+    assert holder.stdout.readline() == b"detached\n"
+    os.write(holder.stdin.fileno(), b"\n")
+    until_started(holder)
+    holder.kill()
+    assert holder.stderr.read() == b""  # the command and its guardian have ended
+    holder.stdin.write(b"alive")
+    holder.stdin.close()
+    assert holder.stdout.read() == b"alive"
+
+
+def test_a_command_that_cannot_be_started(start):
+    holder = start(*LOCK, "--", "/absent")
+    assert holder.communicate()[1] == b"Error: /absent: No such file or directory\n"
+
+
+@pytest.mark.parametrize("name", [(), ("etcdctl",)], ids=["clientctl", "etcdctl"])
+def test_the_command_of_watch_gets_the_revision_of_its_event(client, start, name):
+    revisions = [client.put("revised", value).header.revision for value in "abc"]
+    watcher = start(
+        *name, "watch", "revised", f"--rev={revisions[0]}", "--", "printenv", "ETCD_WATCH_REVISION"
+    )
+    given = islice((int(line) for line in watcher.stdout if line.strip().isdigit()), 3)
+    assert list(given) == ([revisions[-1]] * 3 if name else revisions)
 
 
 def test_watch_outlasts_its_command(client, start):
