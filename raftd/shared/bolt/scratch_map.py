@@ -43,16 +43,18 @@ class ScratchMap:
 
 
 @contextmanager
-def scratch_map(directory: Path | None = None) -> Iterator[ScratchMap]:
+def scratch_map(directory: Path | None = None, *, has_large_values: bool = False) -> Iterator[ScratchMap]:
     """Provide an empty map, in a file that has no name and so cannot outlast the process. By default it is in
     TMPDIR or /var/tmp; Windows allows no other `directory`. The block raises OSError if the file fails."""
+    # A table without row ids is smaller and faster, but reads a row's whole value to compare its key.
+    layout = "" if has_large_values else "WITHOUT ROWID"
     try:
         with tempfile.NamedTemporaryFile(dir=directory) if directory else nullcontext() as file:
             database = sqlite3.connect(file.name if file else "", check_same_thread=False)
         with closing(database):
             database.executescript(
                 f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{CACHE_KIB}; "
-                "BEGIN; CREATE TABLE map (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID"
+                f"BEGIN; CREATE TABLE map (key BLOB PRIMARY KEY, value BLOB) {layout}"
             )
             yield ScratchMap(database)
     except sqlite3.OperationalError as error:

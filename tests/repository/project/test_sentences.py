@@ -26,6 +26,7 @@ READERS = {
     "bench/generator/grpcio_channel.py": "grpcio",
     "clientctl/connection/watch_stream.py": "etcd",
     "clientctl/cli/command.py": "the names of commands",
+    "clientctl/cli/keys/bulk/json_stream.py": "msgspec",
     "clientctl/cli/target.py": "the names of commands",
     "clientctl/tools/users/passwords.py": "etcd",
     "clientctl/tools/remedies.py": "the names of commands",

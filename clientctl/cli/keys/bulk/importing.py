@@ -19,10 +19,12 @@ from clientctl.cli.passwords import password_of
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import BULK_CALLS_MAX, TXN_OPERATIONS
+lazy from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused
+lazy from clientctl.cli.keys.bulk.comparing import State, compare_all
 lazy from clientctl.cli.keys.bulk.key_files import BadFile, Record, place_of, records_in
-lazy from clientctl.cli.keys.bulk.loading import Batch, Loader, Refused, State
+lazy from clientctl.cli.keys.bulk.loading import Loader, Tally, put_bytes
 lazy from clientctl.client import Client
-lazy from clientctl.errors import KeyValueError
+lazy from clientctl.errors import KeyValueError, OutcomeUnknown
 lazy from clientctl.recipes.concurrent_calls import for_each
 lazy from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
 
@@ -38,10 +40,12 @@ _TTL_AND_NUMBER: Final = Struct("qq")
     "--format",
     type=click.Choice(("jsonl", "etcdctl", "object"), case_sensitive=False),
     default="jsonl",
-    help="The output of `export`, that of `get -w json`, or one JSON object of keys and values.",
+    help="The records of `export` or Consul, the output of `get -w json`, or an object of keys and values.",
 )
 @click.option("--prefix", callback=parse_prefix, help="Put this before each key.")
-@click.option("--overwrite", is_flag=True, help="Replace the values that differ.")
+@click.option(
+    "--overwrite", is_flag=True, help="Replace the keys that differ, in value or in whether they expire."
+)
 @click.option("--dry-run", is_flag=True, help="List the new and the different keys, and change nothing.")
 def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite: bool, dry_run: bool) -> int:
     """All of them are checked before the first is written. No key is deleted, and an equal one is left alone.
@@ -52,21 +56,26 @@ def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite
     if file == "-" and sys.stdin is None:
         raise click.UsageError("standard input is closed")
     password_of(settings)  # on standard input, it comes first
+    job = _Import(overwrites=overwrite)
     try:
-        with scratch_map() as scratch, click.open_file(file, "rb") as stream:
-            job = _Import(scratch, overwrites=overwrite)
-            job.read(stream, format, prefix)
+        with scratch_map(has_large_values=True) as scratch, click.open_file(file, "rb") as stream:
+            job.read(stream, format, prefix, scratch)
             return with_client(settings, job.compare if dry_run else job.run, writes=not dry_run)
-    except (BadFile, OSError) as error:
-        raise InvalidInput(f"{error}; nothing was changed") from None
     except Refused as refused:
         where = f"{place_of(refused.record, format)}, {quoted(refused.record.key[:200])}"
-        say_error(f"{where}: {refused.text}; {job.progress()}")
+        say_error(f"{where}: {refused.text}; {job.progress(can_resume=False)}")
         return NOT_DONE
-    except KeyValueError as error:
+    except KeyValueError as error:  # some are OSErrors too
+        failure = OutcomeUnknown.from_status(error.as_status()) if job.tally.in_doubt else error
         if job.has_begun_writing:
-            error.add_note(f"So far, {job.progress()}.")
-        raise
+            failure.add_note(f"So far, {job.progress()}.")
+        raise failure from None
+    except (BadFile, OSError, MemoryError) as error:
+        cause = "out of memory" if isinstance(error, MemoryError) else str(error)
+        if not job.has_begun_writing:
+            raise InvalidInput(f"{cause}; {job.progress()}") from None
+        say_error(f"{cause}; {job.progress()}")
+        return NOT_DONE
     except Interrupted:
         raise Interrupted(f"interrupted; {job.progress()}") from None
 
@@ -74,16 +83,17 @@ def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite
 class _Import:
     """The records of a file, kept on disk in the order of their keys, and how far they have been written."""
 
-    def __init__(self, scratch: ScratchMap, *, overwrites: bool) -> None:
-        self._scratch = scratch
+    _scratch: ScratchMap
+
+    def __init__(self, *, overwrites: bool) -> None:
         self._overwrites = overwrites
         self._count = 0
-        self._written: Counter[State] = Counter()
+        self.tally = Tally()
         self.has_begun_writing = False
 
-    def read(self, file: IO[bytes], format: str, prefix: bytes) -> None:
+    def read(self, file: IO[bytes], format: str, prefix: bytes, scratch: ScratchMap) -> None:
         """Raises BadFile or OSError."""
-        leased = 0
+        self._scratch, leased = scratch, 0
         for record in records_in(file, format):
             if not (key := prefix + record.key):
                 raise BadFile(f"{place_of(record, format)}: the key is empty")
@@ -98,48 +108,43 @@ class _Import:
 
     async def compare(self, client: Client) -> int:
         """List the keys that an import would write, and return the exit status."""
-        loader, found = Loader(client, overwrites=False), Counter[State]()
+        calls, states = Calls(client), Counter[State]()
         for batch in self._batches():
-            found.update(states := await loader.states_of(batch))
-            due = [
-                (record, state)
-                for record, state in zip(batch, states, strict=True)
-                if state is not State.EQUAL
-            ]
-            if due:
-                write_line("\n".join(f"{state}\t{printable(record.key)}" for record, state in due))
-        say(", ".join(f"{found[state]:,} {state}" for state in State))
-        return DONE if found[State.EQUAL] == self._count else NEGATIVE
+            found = await compare_all(calls, batch)
+            states.update(one.state for one in found)
+            if due := [one for one in found if one.state is not State.EQUAL]:
+                write_line("\n".join(f"{one.state}\t{printable(one.record.key)}" for one in due))
+        say(", ".join(f"{states[state]:,} {state}" for state in State))
+        return DONE if states[State.EQUAL] == self._count else NEGATIVE
 
     async def run(self, client: Client) -> int:
         """Check all records, then write them, and return the exit status."""
-        loader = Loader(client, overwrites=self._overwrites)
+        loader = Loader(Calls(client), self.tally, overwrites=self._overwrites)
         largest: list[Record] = []
 
         async def check(batch: Batch) -> None:
             if due := await loader.check(batch):
-                largest[:] = [max((*largest, *due), key=lambda record: len(record.key) + len(record.value))]
-
-        async def write(batch: Batch) -> None:
-            self._written.update(await loader.write(batch))
+                largest[:] = [max((*largest, *due), key=put_bytes)]
 
         await self._for_each_batch("Checking", check)
         if largest:
-            await loader.check_writing(largest, with_values=True)
+            await loader.check_size(largest[0])
             self.has_begun_writing = True
-            await self._for_each_batch("Writing ", write)
-        created, replaced = self._written[State.NEW], self._written[State.DIFFERENT]
+            await self._for_each_batch("Writing ", loader.write)
+        created, replaced = self.tally.states[State.NEW], self.tally.states[State.DIFFERENT]
         write_line(
             f"{created:,} created, {replaced:,} replaced, {self._count - created - replaced:,} unchanged"
         )
+        if unconfirmed := self.tally.unconfirmed:
+            say(f"Keys that count as written, but whose reply was lost: {unconfirmed:,}. They are in place.")
         return DONE
 
-    def progress(self) -> str:
+    def progress(self, *, can_resume: bool = True) -> str:
         """Say how far the import has come."""
         if not self.has_begun_writing:
             return "nothing was changed"
-        counts = f"{self._written.total():,} of {self._count:,}"
-        return f"at least {counts} keys are in place, and the same command finishes the import"
+        counts = f"at least {self.tally.states.total():,} of {self._count:,} keys are in place"
+        return f"{counts}, and the same command finishes the import" if can_resume else counts
 
     async def _for_each_batch(self, label: str, operate: Callable[[Batch], Awaitable[None]]) -> None:
 

@@ -1,33 +1,29 @@
 """Reads the files that `import` takes. The guide to clients describes them."""
 
-import codecs
-import json
+import io
 import re
 from collections.abc import Iterator
-from itertools import chain, islice
 from typing import IO, Annotated, Final, NamedTuple
 
 import msgspec
 
-from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
+from clientctl.cli.keys.bulk.json_stream import READ_BYTES, JsonStream, Truncated
+from raftd.shared.encoding.text_files import NOT_UTF_8
 
-IMPORT_LINE_BYTES_MAX: Final = 64 << 20
-"""The longest line of `import`: the largest value that a node can take, with an escape for each byte."""
-IMPORT_DOCUMENT_BYTES_MAX: Final = 512 << 20
-"""The largest file in a format that `import` has to hold in memory."""
+VALUE_BYTES_MAX: Final = 16 << 20
+"""Twice what a node can be set to take, and more than etcd recommends."""
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 """The longest TTL that servers grant."""
 
-_BEGINNINGS: Final = {
-    "etcdctl": re.compile(rb'\s*\{\s*"header"\s*:\s*\{\s*"(cluster_id|revision)"'),
-    "jsonl": re.compile(rb'\s*\{\s*"((key|value)(_base64)?|ttl|error)"\s*:.*\}\s*$', re.MULTILINE),
-    "object": re.compile(rb"\s*\{"),
-}
-"""How each format begins, the most specific first. They only choose the advice for a file that is refused."""
-_NEXT_MEMBER: Final = re.compile(r'\s*[{,]\s*("[^"\\]*+(?:\\.[^"\\]*+)*+")\s*:\s*')
+_TOO_LARGE: Final = f"a key or a value has more than {VALUE_BYTES_MAX >> 20} MiB"
+_HEADER: Final = rb'\s*\{\s*"(cluster_id|member_id|revision|raft_term)"'
+_REPLY: Final = re.compile(rb'"header"\s*:' + _HEADER)
+_RECORDS: Final = re.compile(rb'\s*(\[|\{\s*"((key|value)(_base64)?|ttl|flags|error)")')
+_COMPRESSED: Final = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd", b"PK\x03\x04")
+_OTHER_REPLIES: Final = frozendict(deleted="del", prev_kvs="del", succeeded="txn", responses="txn")
 
 
-class BadFile(Exception):
+class BadFile(ValueError):
     """The text says what is wrong, and where."""
 
 
@@ -41,24 +37,28 @@ class Record(NamedTuple):
     """Its line or, in the format of etcdctl, its position."""
 
 
-class _Line(msgspec.Struct, forbid_unknown_fields=True):
-    key: str | None = None
+class _Entry(msgspec.Struct, forbid_unknown_fields=True):
+    """A record of `export` or, with `flags`, of `consul kv export`."""
+
+    key: msgspec.Raw = msgspec.Raw()
     key_base64: bytes | None = None
-    value: str | None = None
+    value: msgspec.Raw = msgspec.Raw()
     value_base64: bytes | None = None
     ttl: Annotated[int, msgspec.Meta(ge=1, le=LEASE_TTL_S_MAX)] | None = None
+    flags: int | None = None
     error: str | None = None
 
 
 class _Pair(msgspec.Struct):
     key: bytes
     value: bytes = b""
-    lease: int | str = 0
+    lease: float | str = 0
+    mod_revision: float | str = 0
 
 
-class _Range(msgspec.Struct):
-    header: msgspec.Raw
-    kvs: list[_Pair] = []
+_decode_entry: Final = msgspec.json.Decoder(_Entry).decode
+_decode_pair: Final = msgspec.json.Decoder(_Pair).decode
+_decode_string: Final = msgspec.json.Decoder(str).decode
 
 
 def place_of(record: Record, format: str) -> str:
@@ -66,98 +66,120 @@ def place_of(record: Record, format: str) -> str:
 
 
 def records_in(file: IO[bytes], format: str) -> Iterator[Record]:
-    """Yield the keys of a file. Raises BadFile or OSError."""
-    lines = iter(lambda: file.readline(IMPORT_LINE_BYTES_MAX + 1), b"")
-    start = b""
-    for line in lines:
-        start += line
-        if line.removeprefix(codecs.BOM_UTF8).strip():
-            break
-    start, has_read = start.removeprefix(codecs.BOM_UTF8), False
-    if not start.strip():  # which is all that a pipe holds if its export could not start
+    """Yield the keys of a file. Only the end shows that they are all it should have. Raises BadFile or
+    OSError."""
+    stream = JsonStream(file)
+    if not stream.peek():  # which is all that a pipe holds if its export could not start
         raise BadFile("the input is empty")
-    if start.strip() == b"{":  # the file is indented, as by jq, so the next lines show its kind
-        start += b"".join(islice(lines, 2))
-    if b"\0" in start:
-        raise BadFile(f"the file {NOT_UTF_8}")
-    likely = next((name for name, pattern in _BEGINNINGS.items() if pattern.match(start)), None)
     try:
-        if format == "jsonl":
-            records = _of_lines(chain(start.split(b"\n", start.count(b"\n", 0, -1)), lines))
-        elif len(content := start + file.read(IMPORT_DOCUMENT_BYTES_MAX)) > IMPORT_DOCUMENT_BYTES_MAX:
-            raise BadFile(
-                f"the file has more than {IMPORT_DOCUMENT_BYTES_MAX >> 20} MiB; use the format of export"
-            )
-        elif format == "etcdctl":
-            records = _of_etcdctl(content)
-        elif likely == "etcdctl":
-            raise BadFile("the file has a header")
-        else:
-            records = _of_object(content)
-        for record in records:
-            has_read = True
+        for record in _READERS[format](stream):
+            if max(len(record.key), len(record.value)) > VALUE_BYTES_MAX:
+                raise ValueError(_TOO_LARGE)
             yield record
-    except BadFile as bad:
-        if has_read or likely == format:
-            raise
-        advice = f"it looks like a file for --format {likely}" if likely else "no --format reads such a file"
-        raise BadFile(f"{bad}; {advice}") from None
+    except ValueError as error:
+        cause = f"it {NOT_UTF_8}" if isinstance(error, UnicodeError) else error
+        where = "" if isinstance(error, BadFile) else f"line {stream.line}: "
+        raise BadFile(_explained(f"{where}{cause}", stream.head, format)) from None
 
 
-def _of_lines(lines: Iterator[bytes]) -> Iterator[Record]:
-    decode = msgspec.json.Decoder(_Line).decode
-    for number, text in enumerate(lines, 1):
-        try:
-            if len(text) > IMPORT_LINE_BYTES_MAX:
-                raise ValueError(f"it has more than {IMPORT_LINE_BYTES_MAX >> 20} MiB")
-            # Files that were concatenated may each begin with a mark.
-            if not (text := text.removeprefix(codecs.BOM_UTF8).strip()):
-                continue
-            if (line := decode(text)).error is not None:
-                raise ValueError(line.error)
-            key, value = (
-                _either("key", line.key, line.key_base64),
-                _either("value", line.value, line.value_base64),
-            )
-        except (ValueError, msgspec.DecodeError) as error:
-            raise BadFile(f"line {number}: {error}") from None
-        yield Record(key, value, line.ttl or 0, number)
+def _of_records(stream: JsonStream) -> Iterator[Record]:
+    is_empty = True
+    while first := stream.peek():
+        for _ in stream.items() if first == b"[" else [None]:
+            is_empty, line = False, stream.line
+            yield _record(_decode_entry(stream.value()), line)
+    if is_empty:  # as `jq --slurp` prints an empty input
+        raise BadFile("the input is empty")
 
 
-def _either(name: str, text: str | None, data: bytes | None) -> bytes:
-    if (text is None) == (data is None):
+def _record(entry: _Entry, line: int) -> Record:
+    if entry.error is not None:
+        raise ValueError(entry.error)
+    if entry.flags:
+        raise ValueError("keys here cannot keep Consul's flags; jq '.[].flags = 0' drops them")
+    key = _either("key", entry.key, entry.key_base64)
+    value = _either("value", entry.value, entry.value_base64)
+    if entry.flags is not None:
+        value = msgspec.json.decode(entry.value, type=bytes)
+    return Record(key, value, entry.ttl or 0, line)
+
+
+def _either(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
+    is_absent = (text := bytes(member)) in (b"", b"null")  # jq prints null for a misspelt name
+    if is_absent == (data is None):
         raise ValueError(f'it needs one of "{name}" and "{name}_base64"')
-    return text.encode() if text is not None else data or b""
+    return _bytes_of(text) if data is None else data
 
 
-def _of_etcdctl(content: bytes) -> Iterator[Record]:
+def _bytes_of(text: bytes) -> bytes:
+    """Return what a JSON value is stored as: a string's content, or else its text on one line."""
+    if not text.startswith(b'"'):
+        return msgspec.json.format(text, indent=0).decode().encode()
+    if len(text) - 5 * text.count(b"\\") > VALUE_BYTES_MAX + 2:  # a str may take four times its text
+        raise ValueError(_TOO_LARGE)
+    return _decode_string(text).encode()
+
+
+def _of_etcdctl(stream: JsonStream) -> Iterator[Record]:
+    number, has_values, has_revisions, summary = 0, False, False, {}
+    for name in stream.members():
+        if name == "kvs":
+            for _ in stream.items():
+                pair, number = _decode_pair(stream.value()), number + 1
+                has_values |= bool(pair.value)
+                has_revisions |= bool(pair.mod_revision)
+                yield Record(pair.key, pair.value, 0 if pair.lease in (0, "0") else None, number)
+        elif name in ("header", "count", "more"):
+            summary[name] = bytes(stream.value()).strip().strip(b'"')
+        elif name in _OTHER_REPLIES:
+            raise BadFile(f"this is the output of `{_OTHER_REPLIES[name]}`, not of `get`")
+        else:
+            raise ValueError(f'the output of `get -w json` has no member "{name[:200]}"')
+    _check_end(stream)
+    if "header" not in summary:
+        raise BadFile("this is not the output of `get -w json`, which has a header")
+    if summary.get("more") == b"true":
+        raise BadFile('this is only a part of the keys ("more": true); run `get` without --limit')
+    if not number and summary.get("count", b"0") != b"0":
+        raise BadFile("the keys are counted but missing; run `get` without --count-only")
+    # Only what a server has printed can be a listing.
+    if number and not has_values and (has_revisions or "count" in summary):
+        raise BadFile("no key has a value, as with `get --keys-only`; if they are empty, use `export`")
+
+
+def _of_object(stream: JsonStream) -> Iterator[Record]:
+    for name in stream.members():
+        line, text = stream.line, bytes(stream.value())
+        if name == "header" and re.match(_HEADER, text):
+            raise ValueError("this is the header of a server's reply")
+        yield Record(name.encode(), _bytes_of(text), 0, line)
+    _check_end(stream)
+
+
+def _check_end(stream: JsonStream) -> None:
+    if stream.peek():
+        raise ValueError("the file goes on after its object")
+
+
+_READERS: Final = frozendict(jsonl=_of_records, etcdctl=_of_etcdctl, object=_of_object)
+
+
+def _explained(failure: str, head: bytes, format: str) -> str:
+    """Return the message for a file that has failed, which may be of another kind than `format`."""
+    head, is_whole = head.removeprefix(b"\xef\xbb\xbf"), len(head) < READ_BYTES
+    if head.startswith(_COMPRESSED):
+        return "the file is compressed; decompress it first, as in `zcat FILE | clientctl import -`"
+    if b"\0" in head:
+        return f"the file {NOT_UTF_8}"
+    if head.lstrip()[:1] not in b"{[":
+        return f"{failure}; no --format reads such a file"
+    likely = "jsonl" if _RECORDS.match(head) else "etcdctl" if _REPLY.search(head) else "object"
+    if likely == format:
+        return failure
     try:
-        pairs = msgspec.json.decode(content, type=_Range).kvs
-    except (ValueError, RecursionError, msgspec.DecodeError) as error:
-        raise BadFile(f"the file is not the output of `get -w json`: {error}") from None
-    for number, pair in enumerate(pairs, 1):
-        yield Record(pair.key, pair.value, None if pair.lease else 0, number)
-
-
-def _of_object(content: bytes) -> Iterator[Record]:
-    """Takes the members one by one, because a parsed object has lost its lines, its repeated names and the
-    digits of its numbers."""
-    decode, position, number = json.JSONDecoder().raw_decode, 0, 1
-    try:
-        if not isinstance(json.loads(text := decode_text(content)), dict):
-            raise BadFile("the file is not a JSON object")
-        while member := _NEXT_MEMBER.match(text, position):
-            number += text.count("\n", position, member.start(1))
-            value, position = decode(text, member.end())
-            if not isinstance(value, str):
-                value = msgspec.json.format(text[member.end() : position], indent=0)
-            yield Record(json.loads(member[1]).encode(), value.encode(), 0, number)
-            number += text.count("\n", member.start(1), position)
-    except json.JSONDecodeError as error:
-        raise BadFile(f"line {error.lineno}: {error.msg}") from None
-    except (UnicodeEncodeError, RecursionError, msgspec.DecodeError) as error:
-        raise BadFile(f"line {number}: {error}") from None
-    except UnicodeError:
-        raise BadFile(f"the file {NOT_UTF_8}") from None
-    except ValueError as error:  # an integer of thousands of digits
-        raise BadFile(str(error)) from None
+        for _ in _READERS[likely](JsonStream(io.BytesIO(head))):
+            pass
+    except ValueError as error:
+        if is_whole or not isinstance(error, Truncated):
+            return f"{failure}; --format {likely} fails too: {error}"
+    return f"{failure}; it looks like a file for --format {likely}"

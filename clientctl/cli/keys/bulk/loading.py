@@ -1,175 +1,172 @@
-"""Compares the records of an import with a cluster, and writes them.
+"""Checks the records of an import, and writes them.
 
-Each step takes a batch of records in the order of their keys, and treats the range from the first key to the
-last as a whole, which is much cheaper than key by key. That range may be too full, be forbidden in part, or
-change meanwhile, and the server's limits may be lower than usual. In each case, the batch is split in two.
+A transaction writes a batch if none of its keys has changed since they were compared, which also makes a
+retry harmless. If it fails, each half of the batch is compared and tried again.
 """
 
+import math
+import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
-from enum import StrEnum
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
+from clientctl.cli.keys.bulk.batch_leases import BatchLeases, random_lease_id
+from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused, TooLarge, halves
+from clientctl.cli.keys.bulk.comparing import Found, State, compare_all, compare_one
 from clientctl.cli.keys.bulk.key_files import Record
-from clientctl.client import Client
-from clientctl.config import ROUND_PAUSE_S
-from clientctl.errors import InvalidRequest, KeyValueError, NotDone
+from clientctl.errors import InvalidRequest
+from clientctl.recipes.queue import positions
 from clientctl.requests import compare, put_request, range_request, txn_request
 from raftd.shared import errors
-from raftd.shared.pb.rpc_pb2 import Compare
+from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest
 
 IMPORT_ATTEMPTS_MAX: Final = 100
-"""How often `import` tries to write a key while others write it, or keys beside it."""
-IMPORT_RETRY_S: Final = 60.0
-"""How long `import` waits for a cluster that has stopped answering."""
+"""How often `import` tries to write a key while others write it."""
 
-Batch = Sequence[Record]
-
-_SPLITTING_CODES: Final = (errors.INVALID_ARGUMENT, errors.PERMISSION_DENIED, errors.RESOURCE_EXHAUSTED)
+_LEASE_BYTES: Final = 10
+"""What a random lease adds to a put."""
+_JOB: Final = re.compile(rb"/jobs/(%b)\Z" % positions.PATTERN)
 _DIFFERS: Final = (
-    "the cluster has a different value; --dry-run lists all such keys, and --overwrite replaces them"
+    "the cluster has a different value, or only one of the two expires; --dry-run lists all such keys, and "
+    "--overwrite replaces them"
+)
+_OVERTAKEN: Final = (
+    "new jobs would overtake this one, whose place in its queue is a revision that this cluster has not "
+    "reached; leave the queue out, or move it with `snapshot save` and a restore"
 )
 
 
-class State(StrEnum):
-    """How a record compares with the cluster."""
-
-    NEW = "new"
-    DIFFERENT = "different"
-    EQUAL = "equal"
+def put_bytes(record: Record) -> int:
+    """Return the size of a record's put, but for the few bytes of its lengths."""
+    return len(record.key) + len(record.value) + (_LEASE_BYTES if record.ttl else 0)
 
 
-class _Found(NamedTuple):
-    """The states of a batch's records, which include all changes up to `revision`."""
+class Tally:
+    """What an import has done."""
 
-    states: list[State]
-    revision: int
-    is_one_range: bool
+    def __init__(self) -> None:
+        self.states: Counter[State] = Counter()
+        """The states in which the keys that are in place were found."""
+        self.in_doubt: dict[bytes, State] = {}
+        """The same for the keys whose write has an unknown outcome."""
+        self.unconfirmed = 0
+        """How many of those were then found in place. They count as written, although others may have."""
 
+    def doubt(self, due: Sequence[Found]) -> None:
+        self.in_doubt.update((one.record.key, one.state) for one in due)
 
-class Refused(NotDone):
-    """A record cannot be imported."""
-
-    record: Record
-
-
-def _refusal(record: Record, code: int, text: str) -> Refused:
-    refused = Refused(code, text)
-    refused.record = record
-    return refused
+    def count(self, in_place: Sequence[Found]) -> None:
+        for record, state, _ in in_place:
+            if (earlier := self.in_doubt.pop(record.key, None)) and state is State.EQUAL:
+                state = earlier
+                self.unconfirmed += 1
+            self.states[state] += 1
 
 
 class Loader:
     """The methods raise `Refused`, or the client's errors."""
 
-    def __init__(self, client: Client, *, overwrites: bool) -> None:
-        self._client = client
+    def __init__(self, calls: Calls, tally: Tally, *, overwrites: bool) -> None:
+        self._calls = calls
+        self._client = calls.client
+        self._tally = tally
         self._overwrites = overwrites
-        self._has_answered = False
-
-    async def states_of(self, batch: Batch) -> list[State]:
-        """Compare records with the cluster."""
-        return (await self._read(batch)).states
 
     async def check(self, batch: Batch) -> Batch:
         """Return the records that have to be written, once it is clear that their keys may be."""
-        if due := self._due(batch, await self.states_of(batch)):
-            await self.check_writing(due)
+        if due := [one.record for one in self._due(await compare_all(self._calls, batch))]:
+            await self._check_order_of_jobs(due)
+            await self._check_permission(due)
         return due
 
-    async def check_writing(self, batch: Batch, *, with_values: bool = False) -> None:
-        """Have the server judge these puts, in a branch of a transaction that never runs."""
-        puts = [put_request(record.key, record.value if with_values else b"") for record in batch]
-        request = txn_request([compare(batch[0].key, "mod", "<", 0)], puts, [])
-        if await self._call_for(batch, partial(self._client.execute_txn, request)) is None:
-            for half in _halves(batch):
-                await self.check_writing(half, with_values=with_values)
-
-    async def write(self, batch: Batch) -> Counter[State]:
-        """Give the keys their values, and return the states in which they were found."""
-        found = await self._read(batch)
-        await self._write(batch, found, IMPORT_ATTEMPTS_MAX)
-        return Counter(found.states)
-
-    async def _read(self, batch: Batch) -> _Found:
-        request = range_request(*_span(batch), limit=2 * len(batch))
-        reply = await self._call_for(batch, partial(self._client.execute_range, request))
-        if reply is None or reply.more:
-            first, second = [await self._read(half) for half in _halves(batch)]
-            return _Found(first.states + second.states, first.revision, is_one_range=False)
-        values = {pair.key: pair.value for pair in reply.kvs}
-        states = [
-            State.NEW if key not in values else State.EQUAL if values[key] == value else State.DIFFERENT
-            for key, value, _, _ in batch
-        ]
-        return _Found(states, reply.header.revision, is_one_range=True)
-
-    def _due(self, batch: Batch, states: list[State]) -> Batch:
-        if State.DIFFERENT in states and not self._overwrites:
-            raise _refusal(batch[states.index(State.DIFFERENT)], errors.ABORTED, _DIFFERS)
-        return [record for record, state in zip(batch, states, strict=True) if state is not State.EQUAL]
-
-    async def _write(self, batch: Batch, found: _Found, attempts_left: int) -> None:
-        if not (due := self._due(batch, found.states)):
-            return
-        if not attempts_left:
-            raise _refusal(due[0], errors.ABORTED, "another program keeps writing it")
-        leases = {0: 0}
-        for ttl in {record.ttl for record in due if record.ttl}:
-            leases[ttl] = (await self._call(partial(self._client.lease_grant, ttl))).ID
-        # A server reads all keys in a condition's range, while other writes wait.
-        parts = [due] if found.is_one_range else [[record] for record in due]
-        # These also make the retry harmless, if a first attempt has succeeded unnoticed.
-        conditions = [_is_untouched(part, found.revision) for part in parts]
-        puts = [put_request(record.key, record.value, lease=leases[record.ttl or 0]) for record in due]
-        reply = await self._call_for(
-            due, partial(self._client.execute_txn, txn_request(conditions, puts, []))
-        )
-        if reply is None or not reply.succeeded:
-            for half in _halves(due):
-                await self._write(half, await self._read(half), attempts_left - 1)
-
-    async def _call_for[Value](self, batch: Batch, call: Callable[[], Awaitable[Value]]) -> Value | None:
-        """Make a call about these records. Return None if it is refused, but may work for fewer."""
+    async def check_size(self, record: Record) -> None:
+        """Have the server judge a put of this record's size, which then fails for lack of its lease."""
+        value = record.value if record.ttl else record.value[:-_LEASE_BYTES]
+        request = put_request(record.key, value, lease=random_lease_id())
         try:
-            return await self._call(call)
-        except NotDone as error:
-            if error.code not in _SPLITTING_CODES or errors.NO_SPACE.matches(error):
+            await self._calls.make_for([record], partial(self._client.execute_put, request))
+        except InvalidRequest as error:
+            if not errors.LEASE_NOT_FOUND.matches(error):
                 raise
-            if len(batch) == 1:
-                raise _refusal(batch[0], error.code, error.text) from None
-            return None
 
-    async def _call[Value](self, call: Callable[[], Awaitable[Value]]) -> Value:
-        """Once the cluster has answered, outlast a failover that takes longer than one call's timeout."""
-        deadline = trio.current_time() + IMPORT_RETRY_S
-        while True:
-            try:
-                reply = await call()
-            except KeyValueError as error:
-                is_refusal = isinstance(error, InvalidRequest) or error.code == errors.RESOURCE_EXHAUSTED
-                is_final = is_refusal and not errors.TOO_MANY_REQUESTS.matches(error)
-                if is_final or not self._has_answered or trio.current_time() > deadline:
-                    raise
-                await trio.sleep(ROUND_PAUSE_S)
-            else:
-                self._has_answered = True
-                return reply
+    async def write(self, batch: Batch, attempts: int = 0, ttl_min_s: int = 0) -> None:
+        """Give the keys their values, and add them to the tally. The other arguments are for retries."""
+        found = await compare_all(self._calls, batch)
+        self._tally.count([one for one in found if one.state is State.EQUAL])
+        if not (due := self._due(found)):
+            return
+        if attempts == IMPORT_ATTEMPTS_MAX:
+            raise Refused(due[0].record, "another program keeps writing it")
+        records, began_at = [one.record for one in due], trio.current_time()
+        leases = BatchLeases(self._calls, {record.ttl for record in records if record.ttl}, ttl_min_s)
+        is_written = False
+        try:
+            await leases.grant()
+            is_written = await self._try_writing(due, leases.ids)
+        except InvalidRequest as error:
+            if not errors.LEASE_NOT_FOUND.matches(error):
+                raise
+            # The transaction took longer than a lease lasts. A key may expire late, but never early.
+            took_s = math.ceil(trio.current_time() - began_at)
+            ttl_min_s = 2 * min(took_s, max(ttl_min_s, min(leases.ids)))
+        finally:
+            if leases.ids and not is_written:
+                await leases.revoke_unused()
+        for half in [] if is_written else halves(records):
+            await self.write(half, attempts + 1, ttl_min_s)
 
+    def _due(self, found: Sequence[Found]) -> Sequence[Found]:
+        for one in found:
+            if one.state is State.DIFFERENT and not self._overwrites:
+                raise Refused(one.record, _DIFFERS)
+        return [one for one in found if one.state is not State.EQUAL]
 
-def _span(batch: Batch) -> tuple[bytes, bytes | None]:
-    return batch[0].key, batch[-1].key + b"\0" if len(batch) > 1 else None
+    async def _check_order_of_jobs(self, batch: Batch) -> None:
+        jobs = [(job[1], record) for record in batch if (job := _JOB.search(record.key))]
+        if ready := [job for job in jobs if job[0] < positions.DELAYED_START]:
+            position, record = max(ready)
+            reply = await self._calls.make(
+                partial(self._client.execute_range, range_request(record.key, count_only=True))
+            )
+            if position > positions.first_position(reply.header.revision + 1):
+                raise Refused(record, _OVERTAKEN)
 
+    async def _check_permission(self, batch: Batch) -> None:
+        """Have the server judge puts of these keys, in a branch of a transaction that never runs."""
+        if len(batch) == 1:  # its key may be too long for a transaction
+            await self.check_size(batch[0]._replace(value=b"", ttl=0))
+            return
+        never, puts = compare(batch[0].key, "mod", "<", 0), [put_request(record.key, b"") for record in batch]
+        if await self._calls.transact(batch, txn_request([never], puts)) is None:
+            for half in halves(batch):
+                await self._check_permission(half)
 
-def _is_untouched(batch: Batch, revision: int) -> Compare:
-    condition = compare(batch[0].key, "mod", "<", revision + 1)
-    condition.range_end = _span(batch)[1] or b""
-    return condition
+    async def _try_writing(self, due: Sequence[Found], leases: Mapping[int, int]) -> bool:
+        request, doubt = TxnRequest(), partial(self._tally.doubt, due)
+        for (key, value, ttl, _), _, revision in due:
+            # Built in place: `txn_request` copies each part twice.
+            request.compare.add(key=key, target=Compare.MOD, mod_revision=revision)
+            request.success.add(request_put={"key": key, "value": value, "lease": leases.get(ttl or 0, 0)})
+        try:
+            reply = await self._calls.transact([one.record for one in due], request, doubt)
+        except TooLarge:
+            due = [await self._put(due[0], request, doubt)]
+        else:
+            if reply is None or not reply.succeeded:
+                return False
+        self._tally.count(due)
+        return True
 
-
-def _halves(batch: Batch) -> list[Batch]:
-    middle = len(batch) // 2
-    return [batch[:middle], batch[middle:]] if middle else [batch]
+    async def _put(self, due: Found, request: TxnRequest, doubt: Callable[[], None]) -> Found:
+        """Send a transaction's only put by itself, since it fits only without the condition. Return what it
+        has replaced."""
+        put = partial(self._client.execute_put, request.success[0].request_put)
+        reply = await self._calls.make_for([due.record], put, doubt)
+        assert reply is not None
+        try:
+            return await compare_one(self._calls, due.record, reply.header.revision - 1)
+        except InvalidRequest:  # that revision is compacted
+            return due

@@ -1,29 +1,71 @@
 """`export` and `import`, against a node in memory."""
 
+import base64
 import codecs
+import errno
+import gzip
+import io
 import itertools
 import json
+import os
+import tracemalloc
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from clientctl.cli.keys.bulk import export, loading
+from clientctl.cli.keys.bulk import calls, export_output, json_stream, key_files, loading
+from clientctl.cli.output import streams
+from clientctl.config import LeaseLimits
 from clientctl.main import run
+from clientctl.recipes.queue import positions
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.session.messages import Kind
 from tests.unit.clientctl.servers import Store
 
 # Without sessions, every call passes `Node.unary`.
 pytestmark = pytest.mark.parametrize("clientctl", ["etcd"], indirect=True)
 
 DATA = st.binary() | st.text().map(str.encode)
+KEYS = st.dictionaries(
+    DATA.filter(bool), st.tuples(DATA, st.none() | st.integers(2, 5)), min_size=1, max_size=8
+)
 
 
 @pytest.fixture(autouse=True)
 def without_pauses(monkeypatch):
-    monkeypatch.setattr(loading, "ROUND_PAUSE_S", 0)
+    monkeypatch.setattr(calls, "LeaseLimits", lambda: LeaseLimits(renewal_pause_min_s=0))
+
+
+@pytest.fixture
+def leases(clientctl, monkeypatch):
+    """Have the node serve leases. Return the TTL of each that exists."""
+    node, unary, ttls = clientctl.node, clientctl.node.unary, {}
+
+    def serve(method, request):
+        match method:
+            case "LeaseGrant":
+                reply = node.write(Kind.LEASE_GRANT, request, rpc.LeaseGrantResponse())
+                ttls[request.ID] = request.TTL
+                return reply
+            case "LeaseRevoke":
+                ttls.pop(request.ID, None)
+                return node.write(Kind.LEASE_REVOKE, request, rpc.LeaseRevokeResponse())
+            case "LeaseTimeToLive":
+                keys = [key for key, pair in pairs(clientctl).items() if pair.lease == request.ID]
+                ttl = ttls.get(request.ID, 0)
+                return rpc.LeaseTimeToLiveResponse(TTL=ttl or -1, grantedTTL=ttl, keys=keys)
+        return unary(method, request)
+
+    monkeypatch.setattr(node, "unary", serve)
+    return ttls
+
+
+def expiring(**ttls):
+    return "\n".join(json.dumps({"key": key, "value": "v", "ttl": ttl}) for key, ttl in ttls.items()).encode()
 
 
 def lines(**values):
@@ -44,6 +86,24 @@ def values(clientctl):
     return {key.decode(): pair.value.decode() for key, pair in pairs(clientctl).items()}
 
 
+def export_of(clientctl, leases, wanted):
+    """Return the export of a cluster with these values and TTLs, and leave an empty cluster."""
+    clientctl.node.store = Store()
+    for lease, (key, (value, ttl)) in enumerate(wanted.items(), 1):
+        if ttl:
+            clientctl.node.unary("LeaseGrant", rpc.LeaseGrantRequest(ID=lease, TTL=ttl))
+        clientctl.node.unary("Put", rpc.PutRequest(key=key, value=value, lease=lease if ttl else 0))
+    status, exported = clientctl("export", "", "--leased")
+    assert status == 0
+    clientctl.node.store = Store()
+    leases.clear()
+    return exported
+
+
+def read(content, format="jsonl"):
+    return [record[:3] for record in key_files.records_in(io.BytesIO(content), format)]
+
+
 def intercept(clientctl, monkeypatch, before):
     """Call `before` ahead of each call. It gets the puts of a transaction, and whether they can run."""
     unary = clientctl.node.unary
@@ -51,7 +111,10 @@ def intercept(clientctl, monkeypatch, before):
     def intercepted(method, request):
         if method == "Txn":
             puts = [operation.request_put for operation in request.success]
-            before(puts, request.compare[0].mod_revision > 0)
+            if any(put.key for put in puts):
+                before(puts, request.compare[0].result == rpc.Compare.EQUAL)
+        elif method == "Put":
+            before([request], not request.lease)
         return unary(method, request)
 
     monkeypatch.setattr(clientctl.node, "unary", intercepted)
@@ -59,20 +122,38 @@ def intercept(clientctl, monkeypatch, before):
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=40, deadline=None)
-@given(st.dictionaries(DATA.filter(bool), DATA, min_size=1, max_size=8))
-def test_any_keys_and_values_survive_the_round_trip(clientctl, wanted):
-    clientctl.node.store = Store()
-    for key, value in wanted.items():
-        clientctl.node.unary("Put", rpc.PutRequest(key=key, value=value))
-    status, exported = clientctl("export", "")
-    assert (status, exported.count(b"\n")) == (0, len(wanted))
-    clientctl.node.store = Store()
-    assert clientctl("import", "-", stdin=exported) == (
-        0,
-        b"%d created, 0 replaced, 0 unchanged\n" % len(wanted),
-    )
-    assert {key: pair.value for key, pair in pairs(clientctl).items()} == wanted
-    assert clientctl("export", "") == (0, exported)
+@given(KEYS)
+def test_any_keys_values_and_ttls_survive_the_round_trip(clientctl, leases, wanted):
+    exported = export_of(clientctl, leases, wanted)
+    assert exported.count(b"\n") == len(wanted)
+    counts = b"%d created, 0 replaced, 0 unchanged\n" % len(wanted)
+    assert clientctl("import", "-", stdin=exported) == (0, counts)
+    assert {key: (it.value, leases.get(it.lease)) for key, it in pairs(clientctl).items()} == wanted
+    assert set(leases) <= {pair.lease for pair in pairs(clientctl).values()}
+    assert clientctl("export", "", "--leased") == (0, exported)
+    assert clientctl("import", "-", "--dry-run", stdin=exported) == (0, b"")
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=40, deadline=None)
+@given(KEYS, st.data())
+def test_a_damaged_file_gives_what_it_now_means_or_nothing(clientctl, leases, wanted, data):
+    whole = export_of(clientctl, leases, wanted)
+    start = data.draw(st.integers(0, len(whole)))
+    rest = data.draw(st.just(b"") | st.binary(max_size=2).map(lambda new: new + whole[start + 1 :]))
+    damaged = whole[:start] + rest
+    if (status := clientctl("import", "-", stdin=damaged)[0]) == 2:
+        assert (pairs(clientctl), leases) == ({}, {})
+        return
+    meant, text = {}, damaged.decode().strip()
+    while text:
+        record, end = json.JSONDecoder().raw_decode(text)
+        key, value = (
+            record[name].encode() if name in record else base64.b64decode(record[f"{name}_base64"])
+            for name in ("key", "value")
+        )
+        meant[key], text = (value, record.get("ttl")), text[end:].strip()
+    assert status == 0
+    assert {key: (it.value, leases.get(it.lease)) for key, it in pairs(clientctl).items()} == meant
 
 
 def test_text_stays_readable_and_in_order(clientctl):
@@ -107,12 +188,46 @@ def test_nothing_is_imported_from_a_failed_or_killed_export(clientctl, monkeypat
 def test_no_write_of_an_export_but_the_last_leaves_complete_lines(clientctl, monkeypatch):
     clientctl("import", "-", stdin=lines(**{f"k{number:03}": "}" * number for number in range(150)}))
     whole, writes = clientctl("export", "")[1], []
-    monkeypatch.setattr(export, "write", writes.append)
-    monkeypatch.setattr(export, "_ATOMIC_WRITE_BYTES", 16, raising=False)
+    monkeypatch.setattr(export_output, "write", writes.append)
+    monkeypatch.setattr(export_output, "_ATOMIC_WRITE_BYTES", 16)
     clientctl("export", "")
     assert (b"".join(writes), max(map(len, writes))) == (whole, 16)
     for end in itertools.accumulate(map(len, writes[:-1])):
         assert b"\n" not in whole[end - 1 : end + 1]
+
+
+@pytest.mark.parametrize("earlier", [b"", lines(old="1")], ids=["new", "appended"])
+@pytest.mark.parametrize("room", [0, 1, 95, 96, 319])
+def test_nothing_is_imported_from_an_export_that_filled_its_disk(
+    clientctl, monkeypatch, tmp_path, earlier, room
+):
+    clientctl("import", "-", stdin=lines(**many(10, "vv")))
+    assert len(clientctl("export", "")[1]) == 10 * 32
+    (path := tmp_path / "keys").write_bytes(earlier)
+    write = os.write
+
+    def write_what_fits(descriptor, data):
+        if not os.path.samestat(os.fstat(descriptor), path.stat()):
+            return write(descriptor, data)
+        if not (left := len(earlier) + room - path.stat().st_size):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return write(descriptor, data[:left])
+
+    with path.open("a") as file, monkeypatch.context() as patch:
+        patch.setattr("sys.stdout", file)
+        patch.setattr(os, "write", write_what_fits)
+        patch.setattr(export_output, "write", write_spooled)
+        assert run(["export", ""]) == 3
+    assert path.read_bytes().startswith(earlier)
+    if room or not earlier:
+        assert clientctl("import", str(path)) == (2, b"")
+        assert ("incomplete" if room else "empty") in clientctl.stderr
+
+
+def write_spooled(data):
+    """Write through `os.write`, also outside of the client's block."""
+    with streams.spooled():
+        streams.write(data)
 
 
 FILES = {
@@ -146,10 +261,73 @@ def test_a_file_of_another_kind_names_its_flag(clientctl, given, right):
 
 @pytest.mark.parametrize("given", ["jsonl", "object"])
 def test_the_output_of_etcdctl_is_recognized_when_it_is_indented(clientctl, given):
-    indented = json.dumps(json.loads(FILES["etcdctl"]), indent=2).encode()
+    indented = json.dumps(json.loads(FILES["etcdctl"]), indent=2, sort_keys=True).encode()
     assert clientctl("import", "-", f"--format={given}", stdin=indented) == (2, b"")
     assert "--format etcdctl" in clientctl.stderr
     assert clientctl("import", "-", "--format=etcdctl", stdin=indented)[0] == 0
+
+
+PAIR = {"key": "YQ==", "value": "NQ=="}
+
+
+def dump(**members):
+    return json.dumps({"header": {"revision": 1}, **members}).encode()
+
+
+@pytest.mark.parametrize("read_bytes", [17, 18, 19, 1000])
+@pytest.mark.parametrize(
+    ("format", "content"),
+    [
+        ("jsonl", b'{\n  "key": "a",\n  "value": "5"\n}\n'),
+        ("jsonl", b'[] \xef\xbb\xbf[{"value": 5, "key": "a"}]'),
+        ("jsonl", b'[\n\t{\n\t\t"key": "a",\n\t\t"flags": 0,\n\t\t"value": "NQ=="\n\t}\n]\n'),
+        ("etcdctl", dump(kvs=[PAIR | {"lease": "0"}], more=False, count="1")),
+        ("object", b'{"a"' + b" " * 99 + b":5}"),
+    ],
+    ids=["indented", "arrays", "Consul", "defaults", "spaces"],
+)
+def test_json_as_people_have_it_is_read_only_if_whole(clientctl, monkeypatch, format, content, read_bytes):
+    monkeypatch.setattr(json_stream, "READ_BYTES", read_bytes)
+    assert read(content, format) == [(b"a", b"5", 0)]
+    for end in range(len(content.rstrip())):
+        with pytest.raises(key_files.BadFile):
+            read(content[:end], format)
+
+
+def test_a_value_may_span_two_reads(clientctl, monkeypatch):
+    for read_bytes in range(17, 80):
+        monkeypatch.setattr(json_stream, "READ_BYTES", read_bytes)
+        content = rb'{"a": -1.50e+300000000000000000000, "b": "\ud83d\ude00\ud83d\ude00", "c": true}'
+        assert [value for _, value, _ in read(content, "object")] == [
+            b"-1.50e+300000000000000000000",
+            "\U0001f600".encode() * 2,
+            b"true",
+        ]
+
+
+@pytest.mark.parametrize(
+    ("format", "start", "filler"),
+    [("jsonl", b'{"key": "', b"x"), ("object", b'{"a": [', b"[],"), ("etcdctl", b"", b"\n")],
+)
+def test_memory_does_not_grow_with_a_bad_file(clientctl, monkeypatch, format, start, filler):
+    monkeypatch.setattr(json_stream, "VALUE_TEXT_BYTES_MAX", 1 << 18)
+    content = start + filler * (4 << 20)
+    tracemalloc.start()
+    try:
+        with pytest.raises(key_files.BadFile, match=r"more than|empty"):
+            read(content, format)
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypatch):
+    def fail(_):
+        raise MemoryError
+
+    monkeypatch.setattr(json_stream, "_skip", fail)
+    assert clientctl("import", "-", stdin=lines(a="1")) == (2, b"")
+    assert "out of memory; nothing was changed" in clientctl.stderr
 
 
 @pytest.mark.parametrize(
@@ -159,8 +337,25 @@ def test_the_output_of_etcdctl_is_recognized_when_it_is_indented(clientctl, give
         ("jsonl", b"\n\n" + lines(a="1") + lines(a="1"), 'line 4: the key "a" is repeated'),
         ("jsonl", lines(a="1", **{"": "2"}), "line 2: the key is empty"),
         ("jsonl", lines(a="1") + b'{"key": "b"}', 'line 2: it needs one of "value"'),
-        ("jsonl", lines(a="1", b=2), "line 2: Expected `str"),
-        ("jsonl", lines(a="1", b="\ud800"), "line 2: "),
+        ("jsonl", lines(a="1", b=None), 'line 2: it needs one of "value"'),
+        ("jsonl", lines(a="1", b="\ud800"), r"line 2: \ud800 is half of a surrogate pair"),
+        ("jsonl", lines(a="\ud800 and so on", b="1"), r"line 1: \ud800 is half of a surrogate pair"),
+        ("jsonl", lines(a="\udc00", b="1"), r"line 1: \udc00 is half of a surrogate pair"),
+        ("jsonl", lines(a="\U0001f600")[:-2], "line 1: the file is cut off"),
+        ("jsonl", gzip.compress(lines(a="1")), "the file is compressed"),
+        ("jsonl", b"[]", "the input is empty"),
+        ("jsonl", b'[{"key": "a", "flags": 7, "value": ""}]', "cannot keep Consul's flags"),
+        ("jsonl", b'[{"key": "a", "flags": 0, "value": "?"}]', "Invalid base64"),
+        ("etcdctl", dump(kvs=[{"key": "YQ=="}], count=1), "--keys-only"),
+        ("etcdctl", dump(kvs=[{"key": "YQ==", "value": "", "mod_revision": "2"}]), "--keys-only"),
+        ("etcdctl", dump(kvs=[PAIR], more=True, count=2), "--limit"),
+        ("etcdctl", dump(count="2"), "--count-only"),
+        ("etcdctl", dump(deleted=1, prev_kvs=[PAIR]), "the output of `del`"),
+        ("etcdctl", dump(responses=[{"kvs": [PAIR]}]), "the output of `txn`"),
+        ("etcdctl", dump(kvs=[PAIR]) * 2, "goes on after its object"),
+        ("jsonl", dump(kvs=[PAIR], more=True), "--limit"),
+        ("object", b'{"a": {"b": -Infinity}}', "Infinity is no JSON value"),
+        ("object", b'{"a": ["\xe9"]}', "UTF-8"),
         (
             "jsonl",
             lines(a="1") + b'{"key": "b", "value": "", "tll": 5}',
@@ -173,9 +368,9 @@ def test_the_output_of_etcdctl_is_recognized_when_it_is_indented(clientctl, give
         ("object", b"\xef\xbb\xbf\r\n", "the input is empty"),
         ("jsonl", b"a,1\n", "no --format reads such a file"),
         ("object", b'{"a": 1,\n"b": {\n},\n"a": 2}', 'line 4: the key "a" is repeated'),
-        ("object", b'{"a": 1,\n"b": NaN}', "line 2: "),
+        ("object", b'{"a": 1,\n"b": NaN}', "line 2: NaN is no JSON value"),
         ("object", b'{"a": ' + b"[" * 100_000, "line 1: "),
-        ("object", b"[]", "not a JSON object"),
+        ("object", b"[]", "expected '{'"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -197,14 +392,14 @@ def test_what_the_cluster_would_refuse_is_found_before_the_first_write(clientctl
         for put in puts:
             if trouble == "forbidden" and put.key == b"k0270":
                 raise errors.PERMISSION_DENIED_ERROR.status()
-            if trouble == "oversized" and len(put.value) > 10:
+            if trouble == "oversized" and put.ByteSize() > 100:
                 raise errors.REQUEST_TOO_LARGE.status()
 
     if trouble == "different":
         clientctl("put", "k0270", "other")
     before = pairs(clientctl)
     intercept(clientctl, monkeypatch, judge)
-    assert clientctl("import", "-", stdin=lines(**many(300) | {"k0270": "v" * 11})) == (3, b"")
+    assert clientctl("import", "-", stdin=lines(**many(300) | {"k0270": "v" * 92})) == (3, b"")
     assert clientctl.stderr.startswith('Error: line 271, "k0270": ')
     assert clientctl.stderr.endswith("; nothing was changed\n")
     assert pairs(clientctl) == before
@@ -222,18 +417,120 @@ def test_equal_keys_keep_their_revisions_and_others_stay(clientctl):
     assert (clientctl("import", "-", "--dry-run", stdin=file), pairs(clientctl)) == ((0, b""), after)
 
 
-def test_no_condition_covers_the_many_keys_between_two_of_the_file(clientctl, monkeypatch):
-    clientctl("import", "-", stdin=lines(**many(20)))
-    unary, compared = clientctl.node.unary, set()
+@pytest.mark.parametrize("others", [1, 20])
+def test_the_values_of_other_keys_are_not_fetched(clientctl, monkeypatch, others):
+    clientctl("import", "-", stdin=lines(**many(others, "large"), y="1", z="1"))
+    unary, traffic = clientctl.node.unary, []
 
     def recording(method, request):
-        if method == "Txn":
-            compared.update((condition.key, condition.range_end) for condition in request.compare)
-        return unary(method, request)
+        traffic.extend((request, unary(method, request)))
+        return traffic[-1]
 
     monkeypatch.setattr(clientctl.node, "unary", recording)
-    assert clientctl("import", "-", stdin=lines(a="1", z="2")) == (0, b"2 created, 0 replaced, 0 unchanged\n")
-    assert compared == {(b"a", b""), (b"z", b"")}
+    counts = b"1 created, 2 replaced, 0 unchanged\n"
+    assert clientctl("import", "-", "--overwrite", stdin=lines(a="1", y="2", z="3")) == (0, counts)
+    assert "large" not in str(traffic)
+    assert not any(it.range_end for request in traffic for it in getattr(request, "compare", ()))
+
+
+@pytest.mark.parametrize("others", [{}, {"w": 9, "x": None, "y": 9}], ids=["alone", "in a batch"])
+@pytest.mark.parametrize(("had", "wanted"), [(None, 5), (5, None), (5, 7)])
+def test_a_key_that_expires_differs_from_one_that_does_not(clientctl, leases, others, had, wanted):
+    clientctl("import", "-", stdin=expiring(a=had, **others))
+    file, differs = expiring(a=wanted, **others), not (had and wanted)
+    assert clientctl("import", "-", "--dry-run", stdin=file) == (differs, b"different\ta\n" * differs)
+    assert clientctl("import", "-", stdin=file)[0] == 3 * differs
+    assert clientctl("import", "-", "--overwrite", stdin=file)[0] == 0
+    assert leases.get(pairs(clientctl)[b"a"].lease) == (wanted if differs else had)
+
+
+def test_a_transaction_may_take_longer_than_the_ttl_of_its_keys(clientctl, leases, monkeypatch):
+    now = 0
+
+    def take_ten_seconds(puts, can_run):
+        nonlocal now
+        if can_run:
+            now += 10
+            for lease in [lease for lease in {put.lease for put in puts} if leases.get(lease, 99) <= 10]:
+                unary("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
+
+    monkeypatch.setattr(loading, "trio", SimpleNamespace(current_time=lambda: now))
+    unary = intercept(clientctl, monkeypatch, take_ten_seconds)
+    counts = b"3 created, 0 replaced, 0 unchanged\n"
+    assert clientctl("import", "-", stdin=expiring(a=2, b=600, c=None)) == (0, counts)
+    assert [leases.get(pair.lease) for pair in pairs(clientctl).values()] == [16, 600, None]
+    assert len(leases) == 2
+
+
+@pytest.mark.parametrize("trouble", ["rival", "no space", "lost replies"])
+def test_no_unused_lease_stays_behind(clientctl, leases, monkeypatch, trouble):
+    unary, seen = clientctl.node.unary, []
+
+    def troubled(method, request):
+        is_write = method == "Txn" and any(it.request_put.lease for it in request.success)
+        if is_write and trouble == "no space":
+            raise errors.NO_SPACE.status()
+        if is_write and trouble == "rival":
+            unary("Put", rpc.PutRequest(key=b"a", value=b"rival"))
+        reply = unary(method, request)
+        if trouble == "lost replies" and (is_write or method == "LeaseGrant") and request not in seen:
+            seen.append(request)
+            raise Status(errors.UNAVAILABLE, "the connection was lost")
+        return reply
+
+    monkeypatch.setattr(clientctl.node, "unary", troubled)
+    assert clientctl("import", "-", stdin=expiring(a=5, b=6))[0] == (0 if trouble == "lost replies" else 3)
+    assert set(leases) == {pair.lease for pair in pairs(clientctl).values()} - {0}
+    assert len(leases) == (2 if trouble == "lost replies" else 0)
+
+
+@pytest.mark.parametrize("large", ["key", "value", "leased value"])
+@pytest.mark.parametrize("excess", [0, 1])
+def test_whatever_a_put_takes_is_imported(clientctl, leases, monkeypatch, large, excess):
+    key, value = ("z" * 600_000, "v" * 20) if large == "key" else ("z", "v" * 600_000)
+    ttl = 5 if large == "leased value" else None
+    limit = (
+        rpc.PutRequest(key=key.encode(), value=value.encode(), lease=2**62 if ttl else 0).ByteSize() - excess
+    )
+    unary = clientctl.node.unary
+
+    def limited(method, request):
+        if request.ByteSize() > limit:
+            raise errors.REQUEST_TOO_LARGE.status()
+        return unary(method, request)
+
+    monkeypatch.setattr(clientctl.node, "unary", limited)
+    file = lines(a="1") + json.dumps({"key": key, "value": value, "ttl": ttl}).encode()
+    assert clientctl("import", "-", stdin=file)[0] == 3 * excess
+    assert values(clientctl) == ({} if excess else {"a": "1", key: value})
+
+
+@pytest.mark.parametrize(
+    ("rivals", "counts"),
+    [(b"2", b"2 created, 0 replaced, 1 unchanged"), (b"x", b"2 created, 1 replaced, 0 ")],
+)
+def test_the_counts_leave_out_what_a_rival_did(clientctl, monkeypatch, rivals, counts):
+    def rival(puts, can_run):
+        if can_run and not pairs(clientctl):
+            unary("Put", rpc.PutRequest(key=b"b", value=rivals))
+
+    unary = intercept(clientctl, monkeypatch, rival)
+    assert clientctl("import", "-", "--overwrite", stdin=lines(a="1", b="2", c="3"))[1].startswith(counts)
+
+
+@pytest.mark.parametrize(
+    ("position", "status"),
+    [
+        (positions.ready_position(2, 0), 0),
+        (positions.ready_position(3, 0), 3),
+        (positions.delayed_position(9, 9), 0),
+    ],
+    ids=["reached", "ahead", "delayed"],
+)
+def test_a_job_that_new_ones_would_overtake_is_refused(clientctl, position, status):
+    clientctl("put", "other", "1")
+    assert clientctl("import", "-", stdin=lines(a="1", **{f"q/jobs/{position.decode()}": "j"}))[0] == status
+    assert ("snapshot" in clientctl.stderr, len(pairs(clientctl))) == ((True, 1) if status else (False, 3))
 
 
 @pytest.mark.parametrize(
@@ -248,6 +545,7 @@ def test_a_rival_write_is_replaced_only_with_overwrite(clientctl, monkeypatch, k
     unary = intercept(clientctl, monkeypatch, rival)
     assert clientctl("import", "-", *flags, stdin=lines(a="1", b="2", c="3"))[0] == status
     assert values(clientctl)["b"] == value
+    assert "the same command" not in clientctl.stderr
 
 
 def test_an_import_gives_way_to_a_rival_that_never_stops(clientctl, monkeypatch):
@@ -265,9 +563,9 @@ def test_an_import_ends_in_an_outage_that_lasts(clientctl, monkeypatch):
         if can_run:
             raise Status(errors.UNAVAILABLE, "the connection was lost")
 
-    monkeypatch.setattr(loading, "IMPORT_RETRY_S", 0)
+    monkeypatch.setattr(calls, "IMPORT_RETRY_S", 0)
     intercept(clientctl, monkeypatch, fail)
-    assert clientctl("import", "-", stdin=lines(a="1"))[0] != 0
+    assert clientctl("import", "-", stdin=lines(a="1"))[0] == 4
     assert "the connection was lost" in clientctl.stderr
 
 
@@ -278,7 +576,7 @@ def test_lower_limits_and_lost_replies_fail_nothing(clientctl, monkeypatch):
         if method == "Txn" and len(request.success) > 50:
             raise errors.TOO_MANY_OPERATIONS.status()
         reply = unary(method, request)
-        if method == "Txn" and next(calls) % 3 == 0:
+        if method == "Txn" and any(it.request_put.key for it in request.success) and next(calls) % 3 == 0:
             raise Status(errors.UNAVAILABLE, "the connection was lost")
         return reply
 
@@ -288,6 +586,7 @@ def test_lower_limits_and_lost_replies_fail_nothing(clientctl, monkeypatch):
         b"300 created, 0 replaced, 0 unchanged\n",
     )
     assert [pair.version for pair in pairs(clientctl).values()] == [1] * 300
+    assert "whose reply was lost" in clientctl.stderr
 
 
 def test_the_same_command_finishes_a_failed_import(clientctl, monkeypatch):

@@ -1,0 +1,71 @@
+"""Compares the records of an import with a cluster, and fetches the values of no other keys."""
+
+from collections.abc import Sequence
+from enum import StrEnum
+from functools import partial
+from typing import NamedTuple
+
+from clientctl.cli.keys.bulk.calls import Batch, Calls, halves
+from clientctl.cli.keys.bulk.key_files import Record
+from clientctl.requests import range_request, txn_request
+from raftd.shared.pb.kv_pb2 import KeyValue
+
+
+class State(StrEnum):
+    """How a record compares with the cluster. An equal key has its value, and expires only if it does."""
+
+    NEW = "new"
+    DIFFERENT = "different"
+    EQUAL = "equal"
+
+
+class Found(NamedTuple):
+    """A record's state, and the revision that has last changed its key, or 0 if there is no such key."""
+
+    record: Record
+    state: State
+    revision: int
+
+
+async def compare_all(calls: Calls, batch: Batch) -> list[Found]:
+    """Return the state of each record. They are in the order of their keys. Raises `Refused`, or the client's
+    errors."""
+    if len(batch) == 1:
+        return [await compare_one(calls, batch[0])]
+    if (pairs := await _read_as_range(calls, batch)) is None:
+        request = txn_request([], [range_request(record.key) for record in batch])
+        if (reply := await calls.transact(batch, request)) is None:
+            return [one for half in halves(batch) for one in await compare_all(calls, half)]
+        pairs = [pair for answer in reply.responses for pair in answer.response_range.kvs]
+    by_key = {pair.key: pair for pair in pairs}
+    return [_found(record, by_key.get(record.key)) for record in batch]
+
+
+async def compare_one(calls: Calls, record: Record, revision: int = 0) -> Found:
+    """Return a record's state, by default at the current revision."""
+    read = partial(calls.client.execute_range, range_request(record.key, revision=revision))
+    reply = await calls.make_for([record], read)
+    assert reply is not None
+    return _found(record, reply.kvs[0] if reply.kvs else None)
+
+
+async def _read_as_range(calls: Calls, batch: Batch) -> Sequence[KeyValue] | None:
+    """Read from the first key to the last, which is much cheaper than key by key. Return None if other keys
+    lie between them, or the range is forbidden in part."""
+    keys = {record.key for record in batch}
+    for keys_only in (True, False):
+        request = range_request(batch[0].key, batch[-1].key + b"\0", limit=len(batch), keys_only=keys_only)
+        reply = await calls.make_for(batch, partial(calls.client.execute_range, request))
+        if reply is None or reply.more or not keys.issuperset(pair.key for pair in reply.kvs):
+            return None
+        if not reply.kvs:
+            return []
+    assert reply is not None
+    return reply.kvs
+
+
+def _found(record: Record, pair: KeyValue | None) -> Found:
+    if pair is None:
+        return Found(record, State.NEW, 0)
+    is_equal = pair.value == record.value and bool(pair.lease) == bool(record.ttl)
+    return Found(record, State.EQUAL if is_equal else State.DIFFERENT, pair.mod_revision)

@@ -1,0 +1,80 @@
+"""Writes the lines of an export so that `import` refuses them unless they are all there.
+
+The format has no end mark, so whole lines look like a whole export. Until the end, every write therefore
+stops within a line, which is what a killed export leaves. One that fails adds a line that says so.
+"""
+
+import os
+import select
+import stat
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, Self
+
+from clientctl.cli.output.streams import NotShown, write
+
+_LINE_END: Final = b"}\n"
+_INCOMPLETE: Final = b'{"error": "the export has failed here, so it is incomplete"}\n'
+_ATOMIC_WRITE_BYTES: Final = getattr(select, "PIPE_BUF", 4096)
+"""A pipe takes this much whole or not at all. It could take a larger write just up to the end of a line."""
+
+
+class ExportOutput:
+    """Standard output for the length of a block. The export is complete if that ends without an exception.
+    Raises `NotShown`."""
+
+    def __enter__(self) -> Self:
+        self._held_back = b""
+        self._file = _OutputFile.if_any()
+        return self
+
+    def add(self, lines: Sequence[bytes]) -> None:
+        """Write lines, which are JSON objects without a newline."""
+        if not lines:
+            return
+        data = (self._held_back + b"\n".join(lines)).removesuffix(b"}")
+        start, self._held_back = 0, _LINE_END
+        while start < len(data):
+            end = start + _ATOMIC_WRITE_BYTES
+            if (line_end := data.find(_LINE_END, end - len(_LINE_END), end + 1)) >= 0:
+                end = line_end
+            write(data[start:end])
+            start = end
+
+    def __exit__(self, _: object, failure: BaseException | None, __: object) -> None:
+        is_cut = isinstance(failure, NotShown)
+        try:
+            if not is_cut:
+                write(self._held_back + (b"" if failure is None else _INCOMPLETE))
+        except NotShown:
+            is_cut = True
+            if failure is None:
+                raise
+        finally:
+            if self._file is not None:
+                self._file.close(is_cut=is_cut)
+
+
+class _OutputFile:
+    """The regular file behind standard output. A full disk can cut it anywhere, also after a line."""
+
+    @classmethod
+    def if_any(cls) -> Self | None:
+        with suppress(OSError, ValueError):  # a program may have replaced the stream by one in memory
+            if sys.stdout is not None and stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+                return cls(sys.stdout.fileno())
+        return None
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = os.dup(descriptor)  # a failed `write` closes the original
+        self._earlier_bytes = os.fstat(descriptor).st_size
+
+    def close(self, *, is_cut: bool) -> None:
+        """If the export `is_cut`, take it back, which makes room for the line that says so."""
+        with suppress(OSError):  # the failure that has cut it is reported
+            if is_cut:
+                os.ftruncate(self._descriptor, self._earlier_bytes)
+                os.lseek(self._descriptor, 0, os.SEEK_END)
+                os.write(self._descriptor, _INCOMPLETE)
+        os.close(self._descriptor)
