@@ -30,8 +30,13 @@ function addressed(encoded) {
   }
 }
 
+function revisionIn(text) {  // empty for the present, which etcd calls revision 0
+  if (!/^\d{0,18}$/.test(text)) throw new Error("This address names no revision: that must be a number.");
+  return text.replace(/^0+/, "");
+}
+
 async function showAddressed() {
-  const asked = new URLSearchParams(location.hash.slice(1)), revision = asked.get("rev") || "";
+  const asked = new URLSearchParams(location.hash.slice(1)), revision = revisionIn(asked.get("rev") || "");
   const bytes = addressed(asked.get("key") || asked.get("in") || ""), end = addressed(asked.get("to") || "");
   separator = asked.get("by") ?? "/";
   $("separator").value = nameOf(separator);
@@ -48,6 +53,7 @@ async function showAddressed() {
     } catch (error) {
       if (error.name !== "AbortError") leaveView();  // nothing would keep it current
       if (error.code !== PERMISSION_DENIED) throw error;
+      if (!hasUsers) await untilAnswered(() => learnAccess(bytes));  // authentication may have been enabled since
     }
   }
   say("You may not read this.");

@@ -1,17 +1,28 @@
 // Changes of one key. Each ends as done, not done or unknown, and is refused if the key has been written meanwhile.
 //
-// A browser may send a request again by itself if its connection breaks. So a failed comparison proves nothing about who
-// has written, and the key itself is consulted.
+// A browser sends a request again by itself if its connection breaks, and the reply is about the last copy only. So unless
+// that reports success, the outcome is taken from the key's history.
 
-const DONE = "done", NOT_DONE = "not-done", UNKNOWN = "unknown";
+const DONE = "done", REFUSED = "refused", UNKNOWN = "unknown";
 const REFUSED_CODES = [3, 5, 7, 9, 11, 12, 16];  // gRPC's codes for a request that is invalid or forbidden
+const TOO_MANY_REQUESTS = "etcdserver: too many requests";
+const SIGNED_OUT = "You are not signed in. Try again to sign in and go on.";
+
+function outcomeOf(error) {  // REFUSED if no earlier copy of the request can still take effect
+  if (isOutage(error) || error.message === TOO_MANY_REQUESTS) return UNKNOWN;
+  return (error.outcome ? error.outcome === "not-done" : REFUSED_CODES.includes(error.code)) ? REFUSED : UNKNOWN;
+}
 
 async function change(path, request) {  // it outlasts the view, because its outcome must be told
-  try {
-    return { outcome: DONE, reply: await call(path, request) };
-  } catch (error) {
-    const isNotDone = error.outcome ? error.outcome === NOT_DONE : REFUSED_CODES.includes(error.code);
-    return { outcome: isNotDone ? NOT_DONE : UNKNOWN, error };
+  for (;;) {
+    try {
+      return { outcome: DONE, reply: await call(path, request) };
+    } catch (error) {
+      if (!wantsUser(error)) return { outcome: outcomeOf(error), error };
+      needUser();
+      if (!await askUser()) throw error;
+      show();
+    }
   }
 }
 
@@ -29,7 +40,8 @@ function changeDialog({ act, ...options }) {
     try {
       message = await act(tell, (hash) => { next = hash; });
     } catch (error) {
-      tell(`${told.replace(/ [^.]*…$/, "")} It was not checked: ${error.name === "AbortError" ? "the view has changed" : reasonOf(error)}.`);
+      const reason = error.name === "AbortError" ? "the view has changed" : reasonOf(error);
+      tell(`${told.replace(/ ?[^.]*…$/, "")} ${wantsUser(error) ? SIGNED_OUT : `It was not checked: ${reason}.`}`.trim());
     }
     if (!message) return false;
     if (location.hash === opened) {
@@ -41,21 +53,35 @@ function changeDialog({ act, ...options }) {
   } });
 }
 
-async function tellRefusal(tell, what, error) {
-  if (wantsUser(error)) {
-    setToken("");
-    if (await askUser()) show();
-  }
-  tell(`Nothing was ${what}: ${reasonOf(error)}.`);
-}
-
 async function readAgain(key, tell, doubt) {  // returns the key as it is now
   tell(`${doubt} Reading the key again …`);
   return (await untilAnswered(() => range(key, ""))).pairs[0];
 }
 
 function doubtOf(what, { outcome, error }) {
-  return outcome === UNKNOWN ? `It is not known whether this was ${what}: ${reasonOf(error)}.` : "The key has been written meanwhile.";
+  if (outcome === DONE) return "The key has been written meanwhile.";
+  return outcome === REFUSED ? `This was refused: ${reasonOf(error)}.` : `It is not known whether this was ${what}: ${reasonOf(error)}.`;
+}
+
+// The change that has replaced a version of a key, with `isDeleted`; null if it is compacted.
+async function successorOf({ key, mod_revision: revision }) {
+  let found = null;
+  const isWhole = await replay(key, "", Number(revision) + 1, (pair, isDeleted) => {
+    found ??= { ...pair, isDeleted };
+    return true;
+  });
+  return isWhole ? found : null;
+}
+
+// Whether a put that `isOurs` has replaced the version `base`, or else has created the key after `absentAt`; null if that is compacted.
+async function wasSaved(key, base, absentAt, isOurs) {
+  if (base) {
+    const next = await successorOf(base);
+    return next && !next.isDeleted && isOurs(next);
+  }
+  let isFound = false;
+  const isWhole = await replay(key, "", absentAt + 1, (pair, isDeleted) => (isFound ||= !isDeleted && pair.version === "1" && isOurs(pair)));
+  return isFound || (isWhole ? false : null);
 }
 
 function unchangedNow() {  // the write may yet take effect
@@ -72,59 +98,84 @@ function whyNotEditable(value) {
   return text.split(/\r\n|\r|\n/).join(lineEndOf(text)) === text ? "" : "A browser would change this value's line ends";
 }
 
+function escapesNote(name) {  // a backslash in a typed name may not be meant as an escape
+  const meanings = { "\\t": "a tab", "\\n": "a line feed", "\\r": "a carriage return" };
+  const escapes = new Set(name.split(ESCAPE).filter((part, at) => at % 2 && part !== "\\\\"));
+  const told = [...escapes].map((it) => `${it} stands for ${meanings[it] ?? (it[1] === "x" ? "one byte" : "one character")}`);
+  return told.length ? `In this name, ${told.join(", and ")}. For a backslash, type two.` : "";
+}
+
+// Tries to save a draft once. Its `base` is the version to replace, `leases` are those that it was ever sent with, and `absentAt`
+// has a revision before the first attempt, for each new key. Returns the last message if it is over.
+async function save(draft, key, value, ttl, tell) {
+  const { base, leases, absentAt } = draft, revision = base?.mod_revision ?? "0";
+  tell("Saving …");
+  if (!base && !absentAt.has(key)) {
+    const { reply, error } = await change("kv/range", { key: btoa(key), count_only: true });
+    if (error) return tell(`Nothing was saved: ${reasonOf(error)}.`);
+    absentAt.set(key, Number(reply.header.revision));
+  }
+  const grant = Number(ttl) ? await change("lease/grant", { TTL: ttl }) : null;
+  if (grant?.error) return tell(`Nothing was saved: ${reasonOf(grant.error)}.`);
+  const lease = grant ? grant.reply.ID : base?.lease;
+  leases.add(lease);
+  const result = await changeIfUnchanged(key, revision, { request_put: { key: btoa(key), value: btoa(value), lease } });
+  if (result.reply?.succeeded) return "Saved.";
+  const isOurs = (pair) => pair.value === value && leases.has(pair.lease);
+  const doubt = doubtOf("saved", result), present = await readAgain(key, tell, doubt);
+  const isUnchanged = (present?.mod_revision ?? "0") === revision, isThere = present && !isUnchanged && isOurs(present);
+  const isSaved = isThere || (base && isUnchanged ? false : await wasSaved(key, base, absentAt.get(key), isOurs));
+  const mayYetBe = result.outcome === UNKNOWN && isUnchanged && !isSaved;
+  if (grant && !mayYetBe && present?.lease !== lease) await change("lease/revoke", { ID: lease });  // if that fails, it expires
+  if (isThere) return "Saved: the key has this value now.";
+  if (isSaved) return `Saved, but this key has been ${present ? "written" : "deleted"} since.`;
+  if (mayYetBe) return tell(`${doubt} ${unchangedNow()} It is safe to save again.`);
+  const start = isSaved === null ? "It is not known whether this was saved: the history is compacted. Besides," : "Nothing was saved:";
+  if (isUnchanged) return tell(`${start} ${result.error ? reasonOf(result.error) : "this key was there for a moment"}.`);
+  if (draft.isNew) return tell(`${start} this key is there already.`);
+  draft.base = present;
+  if (present) return tell(`${start} this key has been written meanwhile. Above is how yours differs.`);
+  return tell(`${start} this key was deleted meanwhile. Saving it now creates it again${base.lease ? ", without its lease" : ""}.`);
+}
+
 function edit(key, original) {
   const name = make("input", { value: nameOf(key), required: true, spellcheck: false, autocomplete: "off" });
+  const escapes = make("p", { ariaLive: "polite" });
   const ttl = make("input", { id: "ttl", inputMode: "numeric", pattern: "[0-9]*", placeholder: "never" });
   const area = make("textarea", { value: original ? textOf(original.value) : "", spellcheck: false, ariaLabel: "Value" });
   const lineEnd = lineEndOf(original?.value ?? ""), before = area.value, changes = make("div", { ariaLive: "polite" });
+  const draft = { base: original, isNew: !original, leases: new Set(), absentAt: new Map() };
   const valueNow = () => bytesOf(area.value.replaceAll("\n", lineEnd));
-  const compareNow = () => changes.replaceChildren(...(original ? [difference(base?.value ?? null, valueNow())] : []));
-  const leases = new Set();  // those that were sent with a value
-  let base = original;       // what a save replaces
+  const compareNow = () => changes.replaceChildren(...(original ? [difference(draft.base?.value ?? null, valueNow())] : []));
   area.oninput = compareNow;
+  name.oninput = () => setText(escapes, escapesNote(name.value));
   async function act(tell, goTo) {
-    const target = original ? key : bytesOfName(name.value), value = valueNow(), revision = base?.mod_revision ?? "0";
-    tell("Saving …");
-    const grant = !original && Number(ttl.value) ? await change("lease/grant", { TTL: ttl.value }) : null;
-    if (grant?.error) return tellRefusal(tell, "saved", grant.error);
-    const lease = grant ? grant.reply.ID : base?.lease;
-    const dropLease = () => grant && change("lease/revoke", { ID: lease });  // if that fails, it expires
-    leases.add(lease);
-    const result = await changeIfUnchanged(target, revision, { request_put: { key: btoa(target), value: btoa(value), lease } });
+    const target = original ? key : bytesOfName(name.value);
     goTo(linkTo("key", target));
-    if (result.reply?.succeeded) return "Saved.";
-    if (result.outcome === NOT_DONE) {
-      dropLease();
-      return tellRefusal(tell, "saved", result.error);
-    }
-    const doubt = doubtOf("saved", result), present = await readAgain(target, tell, doubt);
-    const isUnchanged = (present?.mod_revision ?? "0") === revision;
-    if (result.outcome === UNKNOWN && isUnchanged) return tell(`${doubt} ${unchangedNow()} It is safe to save again.`);
-    if (present?.lease !== lease) await dropLease();
-    if (present?.value === value && leases.has(present.lease)) return "Saved: the key has this value now.";
-    const start = result.outcome === UNKNOWN ? `${doubt} Besides,` : "Nothing was saved:";
-    if (!original) return tell(`${start} this key is there already.`);
-    const without = base?.lease ? ", without its lease" : "";
-    base = present;
-    compareNow();
-    if (present) return tell(`${start} this key has been written meanwhile. Above is how yours differs.`);
-    return tell(`${start} this key was deleted meanwhile. Saving it now creates it again${without}.`);
+    const message = await save(draft, target, valueNow(), ttl.value, tell);
+    if (draft.base !== original) compareNow();
+    return message;
   }
-  const fields = original ? [] : [make("label", {}, "Key ", name), make("label", {}, "Delete it after seconds ", ttl)];
+  const fields = original ? [] : [make("label", {}, "Key ", name), escapes, make("label", {}, "Delete it after seconds ", ttl)];
   const title = original ? ["Edit ", nameView(key)] : ["New key"];
   return changeDialog({ title, parts: [...fields, area, changes], verb: "Save", act, hasText: () => area.value !== before });
 }
 
-function remove({ key, value, mod_revision: revision }) {
+function remove(pair) {
+  const { key, value, mod_revision: revision } = pair;
   async function act(tell) {
     tell("Deleting …");
     const result = await changeIfUnchanged(key, revision, { request_delete_range: { key: btoa(key) } });
     if (result.reply?.succeeded) return "Deleted. Its history is kept.";
-    if (result.outcome === NOT_DONE) return tellRefusal(tell, "deleted", result.error);
     const doubt = doubtOf("deleted", result), present = await readAgain(key, tell, doubt);
     if (!present) return "Deleted: the key is gone now.";
-    if (present.mod_revision === revision) return tell(`${doubt} ${unchangedNow()} It is safe to delete it again.`);
-    return `${result.outcome === UNKNOWN ? `${doubt} Besides,` : "Nothing was deleted:"} this key has been written meanwhile. This is what it is now.`;
+    if (present.mod_revision === revision) {
+      return tell(result.outcome === REFUSED ? `Nothing was deleted: ${reasonOf(result.error)}.` : `${doubt} ${unchangedNow()} It is safe to delete it again.`);
+    }
+    const next = present.create_revision === pair.create_revision ? present : await successorOf(pair);
+    if (next?.isDeleted) return "Deleted, but this key has been created again since.";
+    const start = next ? "Nothing was deleted:" : "It is not known whether this was deleted: the history is compacted. Besides,";
+    return `${start} this key has been written meanwhile. This is what it is now.`;
   }
   const parts = [make("p", {}, "This will delete 1 key, with this value:"), valueView(value)];
   return changeDialog({ title: ["Delete ", nameView(key), "?"], parts, verb: "Delete", isDestructive: true, act });

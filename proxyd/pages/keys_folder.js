@@ -32,21 +32,29 @@ async function folderSize(name) {
 
 function detailsLoader(revision) {
   // Sizes and previews can be costly, so they are fetched one at a time, and only for rows that come into view.
-  const { signal } = leaving, entries = new Map(), failed = new Set();
+  const { signal } = leaving, entries = new Map(), dueAt = new Map();  // when rows are to be loaded again
   let queue = Promise.resolve();
-  async function fill(row, { name, changed }) {
+  async function fill(row, { name, changed }, askedAt) {
     signal.throwIfAborted();
     if (changed) {
       const { pairs: [pair] } = await range(name, "", revision ? { revision } : {});
       if (!pair) return;
       row.querySelector(".size").textContent = byteSize(pair.value.length);
       row.querySelector(".preview").textContent = previewOf(pair.value);
-    } else if (!revision) row.querySelector(".size").textContent = await folderSize(name);
+    } else if (!revision) {
+      // Nothing in a folder's entry shows that its size has changed. One that is costly is measured rarely, and dated.
+      const size = await folderSize(name), pauseMs = REFRESH_TIMES * (Date.now() - askedAt);
+      if (row.className === "deleted") return;
+      setText(row.querySelector(".size"), size);
+      if (pauseMs > REFRESH_MAX_MS) row.querySelector(".size").append(make("div", { className: "muted" }, `at ${new Date().toLocaleTimeString()}`));
+      dueAt.set(row, Date.now() + pauseMs);
+    }
   }
   const observer = new IntersectionObserver((seen) => {
     for (const { target: row } of seen.filter((it) => it.isIntersecting)) {
       observer.unobserve(row);
-      queue = queue.then(() => fill(row, entries.get(row))).catch((error) => isOutage(error) && failed.add(row));  // the list reports it
+      const askedAt = Date.now();
+      queue = queue.then(() => fill(row, entries.get(row), askedAt)).catch((error) => isOutage(error) && dueAt.set(row, 0));  // the list reports it
     }
   });
   signal.addEventListener("abort", () => observer.disconnect());
@@ -55,9 +63,8 @@ function detailsLoader(revision) {
       entries.set(row, entry);
       observer.observe(row);
     },
-    retry() {
-      for (const row of failed) observer.observe(row);
-      failed.clear();
+    reload() {
+      for (const [row, at] of dueAt) if (at <= Date.now() && dueAt.delete(row)) observer.observe(row);
     },
   };
 }
@@ -67,9 +74,12 @@ function listOf(prefix, revision, readPage) {
   const rows = make("tbody"), shown = new Map(), details = detailsLoader(revision);
   const state = make("p", { className: "muted", textContent: "Looking …" });
   const more = button("Show more", async () => {
+    const last = rows.lastChild;
     more.disabled = true;
     await untilAnswered(() => inTurn(add)).finally(() => { more.disabled = false; });
+    (last?.nextSibling ?? rows.lastChild)?.querySelector("a").focus({ preventScroll: true });
   });
+  rows.onclick = () => history.replaceState({ rows: shown.size, scrollY }, "");  // for the way back
   const rest = make("p", { className: "muted", hidden: true }, "There are more keys. ", more);
   let [boundary, isBegun, turn] = ["", false, Promise.resolve()];
   function inTurn(work) {  // both kinds of read move the boundary
@@ -98,11 +108,13 @@ function listOf(prefix, revision, readPage) {
     state.textContent = "There is no such key.";
   }
   async function add() {
-    for (const wanted = shown.size + PAGE; shown.size < wanted && (boundary || !isBegun);) {
+    const former = isBegun ? null : history.state;
+    for (const wanted = former?.rows ?? shown.size + PAGE; shown.size < wanted && (boundary || !isBegun);) {
       const page = await readPage(boundary);
       for (const entry of page.entries) put(entry, null);
       endAt(page.next);
     }
+    if (former) scrollTo(0, former.scrollY);
   }
   async function compare() {
     const present = new Map(), isBefore = (name, end) => !end || name < end;
@@ -112,7 +124,8 @@ function listOf(prefix, revision, readPage) {
       for (const entry of page.entries) present.set(entry.name, entry);
       end = page.next;
     } while (end && isBefore(end, boundary) && present.size < shown.size + PAGE);  // a bulk load may have come in between
-    if (!end || !isBefore(end, boundary)) end = boundary;
+    const hasMore = end || [...present.keys()].some((name) => !isBefore(name, boundary));
+    if (hasMore && (!end || !isBefore(end, boundary))) end = boundary;
     let below = null;
     for (const name of [...new Set([...shown.keys(), ...present.keys()])].sort().reverse()) {
       const row = shown.get(name), entry = present.get(name);
@@ -127,7 +140,7 @@ function listOf(prefix, revision, readPage) {
       below = shown.get(name);
     }
     endAt(end);
-    details.retry();
+    details.reload();
   }
   return { view: make("section", {}, state, make("table", {}, rows), rest), refresh: () => inTurn(isBegun && !revision ? compare : add) };
 }
@@ -161,6 +174,17 @@ function showRange(first, end, revision) {
   return keepListed(list, revision);
 }
 
+function covers(ranges, first, end) {  // whether the ranges together have all these keys; an end is as in etcd's requests
+  let next = first || "\0";
+  for (const range of ranges.toSorted((one, other) => (one.name < other.name ? -1 : 1))) {
+    if (range.name > next) break;
+    if (range.end === "\0") return true;
+    const after = range.end || `${range.name}\0`;
+    if (after > next) next = after;
+  }
+  return end !== "\0" && next >= (end || `${first}\0`);
+}
+
 async function showPermitted(bytes, revision) {  // instead of keys that the person may not read
   const note = make("p", {}, "You may not read all of this.");
   $("shown").replaceChildren(pathOf(bytes, revision), note);
@@ -172,10 +196,12 @@ async function showPermitted(bytes, revision) {  // instead of keys that the per
     const { roles = [] } = await read("auth/user/get", { name: user });
     return (await Promise.all(roles.map((role) => read("auth/role/get", { role })))).flatMap(({ perm = [] }) => perm);
   });
-  const rows = permissions.filter(({ permType: kind }) => kind !== "WRITE").map(({ permType: kind, key = "", range_end: encoded = "" }) => {
-    const name = atob(key), end = atob(encoded), isRange = end && end !== endOf(name);
+  const ranges = permissions.map(({ permType: kind = "READ", key = "", range_end: end = "" }) => ({ kind, name: atob(key), end: atob(end) }));
+  const readable = new Map(ranges.filter(({ kind }) => kind !== "WRITE").map((it) => [JSON.stringify([it.name, it.end]), it]));
+  const rows = [...readable.values()].map(({ name, end }) => {
+    const isRange = end && end !== endOf(name), isWritable = covers(ranges.filter(({ kind }) => kind !== "READ"), name, end);
     const link = make("a", { href: linkTo(end ? "in" : "key", name, revision, isRange ? end : "") }, ...(isRange ? rangeName(name, end) : [nameView(name)]));
-    return [name, make("tr", {}, make("td", {}, link), make("td", { textContent: kind === "READWRITE" ? "read and write" : "read" }))];
+    return [name, make("tr", {}, make("td", {}, link), make("td", { textContent: isWritable ? "read and write" : "read" }))];
   }).sort(([one], [other]) => (one < other ? -1 : 1)).map(([, row]) => row);
   note.append(rows.length ? " These are the keys that you may read:" : ` The user ${user} may read no keys.`);
   if (rows.length) $("shown").append(make("section", {}, make("table", {}, make("tbody", {}, ...rows))));

@@ -15,11 +15,10 @@ async function range(key, end, options = {}) {
   return { pairs, more: Boolean(found.more), count: Number(found.count || 0), revision: Number(found.header.revision) };
 }
 
-async function follow(key, end, filters, take, caughtUp, compacted) {
+async function follow(key, end, filters, take, caughtUp, compacted, { since = 1, signal = leaving.signal } = {}) {
   // Calls `take` with each event there is, for as long as the view is there, and `caughtUp` after those of the past.
   // `compacted` receives the first revision that has any. For one key, `take` has what it was then, too.
-  const { signal } = leaving;
-  for (let since = 1, pauseMs = 0; ;) {
+  for (let pauseMs = 0; ;) {
     signal.throwIfAborted();
     await visibleAfter(pauseMs);
     pauseMs = PAUSE_MS;
@@ -61,6 +60,22 @@ async function follow(key, end, filters, take, caughtUp, compacted) {
       watch.abort();
     }
   }
+}
+
+// Calls `take` with the events from `since` up to now, or until it returns true. Returns false if a compaction has hidden some.
+async function replay(key, end, since, take) {
+  const over = new AbortController(), signal = AbortSignal.any([leaving.signal, over.signal]);
+  let [isWhole, hasTaken] = [true, false];
+  function taking(...event) {
+    hasTaken = true;
+    if (take(...event)) over.abort();
+  }
+  // A key whose version at the compaction is older than `since` has lost no event.
+  const compacted = () => { isWhole &&= !end && !hasTaken; };
+  await follow(key, end, undefined, taking, () => over.abort(), compacted, { since, signal }).catch((error) => {
+    if (!over.signal.aborted) throw error;
+  });
+  return isWhole;
 }
 
 function refusalOf(reason) {  // etcd cancels a watch with the text of a Go error

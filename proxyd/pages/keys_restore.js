@@ -2,6 +2,8 @@
 
 const EFFECTS = ["deleted", "changed", "created"];  // the most harmful first
 
+let isComparing = false;  // a second click must not open a second dialog
+
 async function planOf(asked, progress) {  // for each effect, the number of keys and the first of them
   const plan = { count: 0, leased: 0, seen: "0", ...Object.fromEntries(EFFECTS.map((effect) => [effect, { count: 0, names: [] }])) };
   for (let key = asked.key; key;) {
@@ -36,6 +38,21 @@ function planView(plan, revision) {
   });
 }
 
+async function restoredOf(asked, plan) {  // how many keys were next changed as planned; null if the history does not tell
+  const names = new Set(EFFECTS.flatMap((effect) => plan[effect].names)), next = new Map();
+  if (names.size < plan.count) return null;
+  const isWhole = await replay(atob(asked.key), atob(asked.range_end), Number(plan.seen) + 1, ({ key, value }, isDeleted) => {
+    if (names.has(key) && !next.has(key)) next.set(key, isDeleted ? null : value);
+  });
+  if (!isWhole) return null;
+  let count = 0;
+  for (const [name, value] of next) {
+    const { pairs: [past] } = await untilAnswered(() => range(name, "", { revision: asked.past_revision }));
+    if (value === (past?.value ?? null)) count++;
+  }
+  return count;
+}
+
 async function carryOut(asked, plan, tell) {  // returns the last message, unless nothing has happened
   let [restored, result] = [0, null];
   for (let key = asked.key; key; key = result.reply?.next) {
@@ -44,17 +61,24 @@ async function carryOut(asked, plan, tell) {  // returns the last message, unles
     restored += Number(result.reply?.reverted || 0);
   }
   if (restored === plan.count) return "Restored.";
-  if (result.outcome === NOT_DONE && !restored) return tellRefusal(tell, "restored", result.error);
-  const start = `Restored ${number.format(restored)} of ${keys(plan.count)}.`;
-  if (result.outcome === NOT_DONE) return `${start} The others are as they were: ${reasonOf(result.error)}.`;
-  const doubt = result.outcome === UNKNOWN ? `It is not known whether more were: ${reasonOf(result.error)}.` : "The others had been written meanwhile.";
-  const { count } = await planOf(asked, () => tell(`${start} ${doubt} Comparing again …`));
-  return count ? `${start} ${doubt} Still to restore: ${keys(count)}.` : "Restored: no key differs now.";
+  const soFar = (count) => `Restored ${count} of ${keys(plan.count)}.`, atLeast = `at least ${number.format(restored)}`;
+  const reason = result.error && reasonOf(result.error);
+  const doubt = {
+    [DONE]: "The others had been written meanwhile.", [REFUSED]: `The rest was refused: ${reason}.`, [UNKNOWN]: `It is not known whether more were: ${reason}.`,
+  }[result.outcome];
+  const { count } = await planOf(asked, () => tell(`${soFar(atLeast)} ${doubt} Comparing again …`));
+  if (!count) return "Restored: no key differs now.";
+  const known = await restoredOf(asked, plan);
+  if (known === plan.count) return `Restored, but ${keys(count)} ${count === 1 ? "has" : "have"} been written since.`;
+  if (known === 0 && result.outcome === REFUSED) return tell(`Nothing was restored: ${reason}.`);
+  return `${soFar(known === null ? atLeast : number.format(known))} ${doubt} Still to restore: ${keys(count)}.`;
 }
 
 async function restore(key, end, revision, onlyDeleted = false, withLeased = false) {
+  if (isComparing || document.querySelector("dialog[open]")) return;
+  isComparing = true;
   const asked = { key: btoa(key || "\0"), range_end: btoa(end), past_revision: revision, only_deleted: onlyDeleted, in_parts: true, with_leased: withLeased };
-  const plan = await planOf(asked, (count) => say(count ? `Comparing … ${keys(count)} so far` : "Comparing …"));
+  const plan = await planOf(asked, (count) => say(count ? `Comparing … ${keys(count)} so far` : "Comparing …")).finally(() => { isComparing = false; });
   const include = button("Include them, without their leases", () => {
     include.closest("dialog")?.close();
     return restore(key, end, revision, onlyDeleted, true);
@@ -62,6 +86,7 @@ async function restore(key, end, revision, onlyDeleted = false, withLeased = fal
   const leftOut = plan.leased ? [`Left out: ${keys(plan.leased)} with a lease. A lock that comes back is never released. `, include] : [];
   if (!plan.count) {
     $("say").replaceChildren(...(plan.leased ? leftOut : [onlyDeleted ? "All of it is there again." : "It is the same now."]));
+    include.focus({ preventScroll: true });
     return;
   }
   say("");

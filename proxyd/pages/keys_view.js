@@ -76,13 +76,18 @@ function showOutage(reason) {
   $("shown").classList.toggle("old", Boolean(reason));
 }
 
+function needUser() {  // the session has ended, or authentication has been enabled
+  hasUsers = $("readonly").hidden = true;
+  setToken("");
+}
+
 async function attempt(act) {
   try {
     await act();
   } catch (error) {
     if (error.name === "AbortError") return;
     if (wantsUser(error)) {
-      setToken("");
+      needUser();
       leaveView();
     }
     say(wantsUser(error) ? "Sign in to see the keys." : sentence(reasonOf(error)));

@@ -4,6 +4,8 @@ const NAME_CHARACTERS = 300;
 const UNSEEN = /[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2423\u2800]/u;  // with the sign for a space, and the blank of Braille
 const ESCAPE = /(\\(?:x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U00(?:0[0-9a-fA-F]|10)[0-9a-fA-F]{4}|[\\tnr]))/;
 const SHORT_ESCAPES = { "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r" };
+const RTL_WORD = String.raw`(?:[\p{L}&&[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]]\p{M}*)+`;
+const RIGHT_TO_LEFT = new RegExp(`(${RTL_WORD}(?: ${RTL_WORD})*)`, "v");
 const graphemes = new Intl.Segmenter();
 
 function textOf(bytes) {
@@ -71,9 +73,11 @@ function checksumOf(bytes) {  // FNV-1a
 
 function nameView(bytes) {  // a very long name lacks its middle; opened, it is whole in the field for the prefix
   const name = nameOf(bytes), characters = [...name], kept = NAME_CHARACTERS / 6;
-  // In text that runs from right to left, an escape would be torn apart unless it is isolated.
-  const parts = (text) => text.split(ESCAPE).map((part, at) => (at % 2 ? make("bdi", { dir: "ltr", className: "escape" }, part) : part));
-  if (characters.length <= NAME_CHARACTERS) return make("bdi", {}, ...parts(name));
-  const gap = make("i", { dir: "ltr", className: "escape" }, ` … ${bytes.length} bytes, checksum ${checksumOf(bytes)} … `);
-  return make("bdi", {}, ...parts(characters.slice(0, kept).join("")), gap, ...parts(characters.slice(-kept).join("")));
+  const runs = (text) => text.split(RIGHT_TO_LEFT).map((part, at) => (at % 2 ? make("bdi", { dir: "rtl" }, part) : part));
+  const parts = (text) => text.split(ESCAPE).flatMap((part, at) => (at % 2 ? make("span", { className: "escape" }, part) : runs(part)));
+  // A name runs from left to right, except within such words. Otherwise different names could be drawn in the same order.
+  const view = (...children) => make("bdi", { className: "name" }, ...children);
+  if (characters.length <= NAME_CHARACTERS) return view(...parts(name));
+  const gap = make("i", { className: "escape" }, ` … ${bytes.length} bytes, checksum ${checksumOf(bytes)} … `);
+  return view(...parts(characters.slice(0, kept).join("")), gap, ...parts(characters.slice(-kept).join("")));
 }

@@ -91,7 +91,7 @@ function backupAge(seconds) {
 
 function showFacts() {
   const { counters, term, revision, cluster_id, version, proxy, quorum } = status;
-  const known = (value) => `${count.format(value)}${quorum.answering ? "" : ", when last heard"}`;
+  const known = (value) => (value ? `${count.format(value)}${quorum.answering ? "" : ", when last heard"}` : "unknown");
   const facts = {
     "Quorum": quorum.verdict, "Term": known(term), "Revision": known(revision),
     "Leaders seen": count.format(counters.leader_changes), "Watches": count.format(counters.watches),

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import asynccontextmanager
+from itertools import permutations
 
 import pytest
 import trio
@@ -407,10 +408,11 @@ async def test_a_session_that_ends_takes_no_text_away(tmp_path):
         await change_password(address, "new")
         await browser.click_in_dialog("Save")
         await browser.until_true("document.querySelector('dialog [type=password]') !== null")
-        await sign_in(browser, "ann", "new")
-        await browser.until_true(says("Sign out ann"))
-        assert await browser.evaluate("document.querySelector('textarea').value") == "a long text"
+        await browser.click_in_dialog("Cancel")
+        await browser.until_true("document.querySelectorAll('dialog').length === 1")
         await browser.click_in_dialog("Save")
+        await browser.until_true("document.querySelector('dialog [type=password]') !== null")
+        await sign_in(browser, "ann", "new")
         await browser.until_true(says("Saved."))
         async with Client([address], user="root", password="pw") as root:
             assert (await root.get("w/1")).kvs[0].value == b"a long text"
@@ -489,6 +491,10 @@ async def test_names_and_addresses_that_are_odd(tmp_path):
         await browser.until_true(says("of the space"))
         await browser.evaluate("location.hash = '#key=%%%'")
         await browser.until_true(says("This address names no key"))
+        await browser.evaluate("location.hash = '#rev=abc'")
+        await browser.until_true(says("This address names no revision"))
+        await browser.evaluate("location.hash = '#rev=0'")
+        await browser.until_true(f"{says('What was deleted here')} && !{says('as of')}")
 
 
 async def test_lists_say_that_there_is_more(tmp_path):
@@ -677,6 +683,119 @@ async def test_a_key_with_an_odd_name_is_created_under_that_name(tmp_path):
         await browser.click_in_dialog("Save")
         await browser.until_true(says("Saved."))
         assert [pair.key for pair in (await client.get("", prefix=True)).kvs] == [b"one\ntwo\\n "]
+
+
+async def test_an_escape_in_a_new_name_is_pointed_out(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, _):
+        await browser.click("New key")
+        await browser.fill("dialog input", r"app/CORP\tom")
+        assert await browser.evaluate(says(r"\t stands for a tab"))
+        await browser.fill("dialog input", r"app/CORP\\tom")
+        assert not await browser.evaluate(says("stands for"))
+
+
+AS_DRAWN = """[...document.querySelectorAll('#shown a.key')].map((link) => {
+  const drawn = [], walker = document.createTreeWalker(link, NodeFilter.SHOW_TEXT), range = new Range();
+  while (walker.nextNode()) [...walker.currentNode.data].forEach((letter, at) => {
+    range.setStart(walker.currentNode, at);
+    range.setEnd(walker.currentNode, at + 1);
+    drawn.push([range.getBoundingClientRect().x, letter]);
+  });
+  return drawn.sort(([one], [other]) => one - other).map(([, letter]) => letter).join('');
+})"""
+
+
+async def test_names_in_both_directions_are_drawn_differently(tmp_path):
+    names = {"".join(parts) for parts in permutations(["config", "-", "שלום", "1"])}
+    async with a_page(tmp_path) as (browser, client):
+        await put_all(client, [*names])
+        await looking_until(browser, f"document.querySelectorAll('#shown a.key').length === {len(names)}")
+        drawn = await browser.evaluate(AS_DRAWN)
+        assert len(set(drawn)) == len(names)
+        assert all("שלום"[::-1] in name for name in drawn)
+
+
+async def test_a_restore_opens_once_and_skips_a_key_that_is_deleted_meanwhile(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        for value in "old", "new":
+            await client.put("k", value)
+        await go_to(browser, "key", "k", "&rev=2")
+        await browser.until_true(says("Restore this"))
+        await browser.evaluate(
+            "for (const _ of [1, 2]) document.querySelector('#shown .actions button').click()"
+        )
+        await browser.until_true(says("This will create 0 keys"))
+        await client.delete("k")
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored 0 of 1 key. The others had been written meanwhile."))
+        assert not await client.get("k")
+        assert not await browser.evaluate("document.querySelector('dialog') !== null")
+
+
+async def test_a_long_list_keeps_its_place_and_its_messages_in_view(tmp_path):
+    count = "document.querySelectorAll('#shown a.key').length"
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await put_all(client, [f"a/{number:03}" for number in range(700)])
+        await client.put("a/lock", "", lease=(await client.lease_grant(1000)).ID)
+        await client.delete("a/lock")
+        await go_to(browser, "in", "a/")
+        first = await browser.until_true(f"{says('There are more keys.')} && {count}")
+        await browser.click("Show more")
+        await browser.until_true(f"document.activeElement.textContent === '{first:03}'")
+        loaded = await browser.evaluate(count)
+        await browser.click(f"{first:03}")
+        await browser.until_true(says("History, newest first"))
+        await browser.evaluate("history.back()")
+        await browser.until_true(f"{count} === {loaded} && {says('There are more keys.')}")
+        await browser.click("What was deleted here")
+        await browser.evaluate("scrollTo(0, document.body.scrollHeight)")
+        await browser.click("Restore")
+        await browser.until_true(says("Left out: 1 key"))
+        assert await browser.evaluate(
+            "scrollY > 0 && document.querySelector('#say').getBoundingClientRect().top >= 0"
+        )
+        await client.delete(f"a/{loaded:03}", range_end="a0")
+        await looking_until(browser, f"!{says('There are more keys.')}")
+
+
+async def test_the_size_of_a_folder_follows_its_values(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("a/k", "v")
+        await looking_until(browser, "document.querySelector('td.size')?.textContent")
+        await client.put("a/k", bytes(500_000))
+        await looking_until(
+            browser, f"{says('500 kB')} || {says('at ')} && !!document.querySelector('.size div')"
+        )
+
+
+async def test_a_long_kind_fits_a_phone(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put(
+            "k", json.dumps({"apiVersion": "x" * 80, "kind": "Y" * 80, "metadata": {"name": "z"}})
+        )
+        await as_a_phone(browser)
+        await go_to(browser, "key", "k")
+        await browser.until_true(says("Kubernetes:"))
+        assert await browser.evaluate("document.documentElement.scrollWidth") == 360
+
+
+async def test_an_open_page_offers_to_sign_in_and_joins_the_permissions_of_roles(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await browser.until_true(says("There is no such key."))
+        address, span = await browser.evaluate("location.host"), {"key": b"a/", "range_end": b"a0"}
+        await with_users(client, [{"permType": "READ", **span}, {"permType": "READ", "key": b"b"}])
+        async with Client([address], user="root", password="pw") as root:
+            for kind in "READ", "WRITE":
+                grant = auth.AuthRoleGrantPermissionRequest(name=kind, perm={"permType": kind, **span})
+                await root.call_once(AUTH["RoleAdd"], auth.AuthRoleAddRequest(name=kind))
+                await root.call_once(AUTH["RoleGrantPermission"], grant)
+                await root.call_once(
+                    AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="ann", role=kind)
+                )
+        await looking_until(browser, says("Sign in to see the keys."))
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "pw")
+        await browser.until_true(rows("a/: read and write", "b: read"))
 
 
 async def test_a_refused_key_leaves_no_lease(tmp_path):

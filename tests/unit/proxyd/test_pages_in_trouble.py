@@ -2,6 +2,7 @@
 
 import json
 from contextlib import asynccontextmanager, closing, suppress
+from itertools import product
 
 import pytest
 import trio
@@ -124,6 +125,79 @@ async def test_a_change_that_the_browser_sends_again_is_not_taken_for_anothers(t
             "/^(Saved|Deleted|Restored)[.:]/.test(document.querySelector('#say').innerText)"
         )
         assert not network.path
+
+
+RESEND = """{
+  const send = fetch;
+  window.fetch = async (url, options) => {
+    if (!url.endsWith(PATH)) return send(url, options);
+    window.fetch = send;
+    await (await send(url, options)).text();
+    await new Promise((resolve) => { window.sendCopy = resolve; });
+    const headers = { outcome: "not-done" };
+    return REFUSAL ? Response.json(REFUSAL, { status: 503, headers }) : send(url, options);
+  };
+}"""
+"""Loses the reply to the next request to PATH. After `sendCopy()`, the copy gets REFUSAL, or else is sent."""
+COPIES = {
+    "sent": None,
+    "no leader": {"code": 14, "message": "etcdserver: no leader"},
+    "no space": {"code": 8, "message": "etcdserver: mvcc: database space exceeded"},
+}
+WRITTEN_SINCE = {
+    "Save": "Saved, but this key has been written since.",
+    "Delete": "Deleted, but this key has been created again since.",
+    "Restore": "Restored, but 1 key has been written since.",
+}
+
+
+async def confirm_and_lose_the_reply(browser, verb, copy):
+    script = RESEND.replace("PATH", json.dumps(PATHS[verb].decode()[1:]))
+    await browser.evaluate("window.sendCopy = null;" + script.replace("REFUSAL", json.dumps(COPIES[copy])))
+    await browser.click_in_dialog(verb)
+    await browser.until_true("!!window.sendCopy")
+
+
+@pytest.mark.parametrize("verb", PATHS)
+async def test_the_outcome_of_a_resent_change_is_that_of_its_first_copy(tmp_path, verb):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        for copy, has_rival in product(COPIES, [False, True]):
+            revision = (await client.put("k", "old")).header.revision
+            await go_to(browser, "key", "k")
+            await browser.until_true(says(f"Changed\nrevision {revision}"))
+            await begin_to(verb, browser)
+            await confirm_and_lose_the_reply(browser, verb, copy)
+            if has_rival:
+                await client.put("k", "theirs")
+            await browser.evaluate("sendCopy()")
+            await browser.until_true("!document.querySelector('dialog')")
+            said = await browser.evaluate("document.querySelector('#say').innerText")
+            expected = {WRITTEN_SINCE[verb]} if has_rival else {FOUND_DONE[verb], "Restored."}
+            assert said in expected, (copy, has_rival)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_resent_new_key_keeps_its_lease(tmp_path, is_deleted):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        await go_to(browser, "key", "new")
+        await browser.click("Create")
+        await browser.fill("#ttl", "1000")
+        await confirm_and_lose_the_reply(browser, "Save", "no leader")
+        if is_deleted:
+            await client.delete("new")
+        await browser.evaluate("sendCopy()")
+        await browser.until_true(says("Saved, but this key has been deleted" if is_deleted else "Saved:"))
+        assert bool(await client.get("new")) == bool((await client.leases()).leases) != is_deleted
+
+
+async def test_an_outcome_that_is_compacted_stays_unknown(tmp_path):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        await begin_to("Save", browser)
+        await confirm_and_lose_the_reply(browser, "Save", "sent")
+        await client.put("k", "theirs")
+        await client.compact((await client.put("other")).header.revision)
+        await browser.evaluate("sendCopy()")
+        await browser.until_true(says("It is not known whether this was saved: the history is compacted."))
 
 
 async def test_a_save_whose_request_is_lost_can_be_repeated(tmp_path):
