@@ -125,23 +125,21 @@ def header_only(revision: int) -> bytes:
     """Return a serialized response (PutResponse, …) that holds only `header.revision`."""
     if revision < len(_LOW_SEVEN_BITS):
         return bytes((_HEADER_TAG, 2, _REVISION_TAG, revision))
-    before, after = _around_low_bits(revision >> 7)
+    before, after = _around_low_bits(revision >> 7, b"")
     return before + _LOW_SEVEN_BITS[revision & 0x7F] + after
 
 
 def headers_only(first: int, count: int, node_fields: bytes = b"") -> list[bytes]:
     """Return `header_only` of `count` successive revisions, each with these `NodeFields.serialized`."""
-    fields = _node_fields(node_fields)
     bodies: list[bytes] = []
-    revision, end = first, first + count
-    while revision < min(end, len(_LOW_SEVEN_BITS)):
-        bodies.append(fields.added_to(header_only(revision)))
-        revision += 1
-    while revision < end:
-        before, after = _around_low_bits(revision >> 7)
-        before, low = fields.added_to(before), revision & 0x7F
-        bodies += [before + bits + after for bits in _LOW_SEVEN_BITS[low : low + end - revision]]
-        revision = first + len(bodies)
+    before = after = b""
+    for revision in range(first, first + count):
+        if revision < len(_LOW_SEVEN_BITS):
+            bodies.append(_node_fields(node_fields).added_to(header_only(revision)))
+            continue
+        if not (after and revision & 0x7F):
+            before, after = _around_low_bits(revision >> 7, node_fields)
+        bodies.append(before + _LOW_SEVEN_BITS[revision & 0x7F] + after)
     return bodies
 
 
@@ -150,10 +148,10 @@ _LOW_SEVEN_BITS: Final = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
 
 
 @lru_cache(maxsize=16)
-def _around_low_bits(high_bits: int) -> tuple[bytes, bytes]:
+def _around_low_bits(high_bits: int, node_fields: bytes) -> tuple[bytes, bytes]:
     """Return the prefix and suffix that 128 successive revisions share."""
     after = varint(high_bits)
-    return bytes((_HEADER_TAG, 2 + len(after), _REVISION_TAG)), after
+    return _node_fields(node_fields).added_to(bytes((_HEADER_TAG, 2 + len(after), _REVISION_TAG))), after
 
 
 class NodeFields:
