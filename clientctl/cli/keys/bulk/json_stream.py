@@ -78,7 +78,8 @@ class JsonStream:
             self._take(closing)
             return
         while True:
-            self.peek()
+            if self.peek() == closing:
+                raise ValueError("invalid JSON: trailing comma")
             yield
             if self._take(b",", closing) == closing:
                 return

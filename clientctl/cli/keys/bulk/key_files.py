@@ -113,10 +113,10 @@ def _either(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
 
 def _bytes_of(text: bytes) -> bytes:
     """Return what a JSON value is stored as: a string's content, or else its text on one line."""
-    if not text.startswith(b'"'):
-        return msgspec.json.format(text, indent=0).decode().encode()
     if len(text) - 5 * text.count(b"\\") > VALUE_BYTES_MAX + 2:  # a str may take four times its text
         raise ValueError(_TOO_LARGE)
+    if not text.startswith(b'"'):
+        return msgspec.json.format(text, indent=0).decode().encode()
     return _decode_string(text).encode()
 
 

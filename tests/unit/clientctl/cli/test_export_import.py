@@ -321,6 +321,19 @@ def test_memory_does_not_grow_with_a_bad_file(clientctl, monkeypatch, format, st
         tracemalloc.stop()
 
 
+@pytest.mark.parametrize("value", ['"\U0001f600%s"', '["\U0001f600%s"]'], ids=["string", "array"])
+def test_a_value_past_the_limit_is_refused_before_it_is_decoded(clientctl, monkeypatch, value):
+    monkeypatch.setattr(key_files, "VALUE_BYTES_MAX", 1 << 18)
+    content = f'{{"a": {value % ("x" * (1 << 20))}}}'.encode()
+    tracemalloc.start()
+    try:
+        with pytest.raises(key_files.BadFile, match="has more than"):
+            read(content, "object")
+        assert tracemalloc.get_traced_memory()[1] < 4 * len(content)
+    finally:
+        tracemalloc.stop()
+
+
 def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypatch):
     def fail(_):
         raise MemoryError
@@ -343,6 +356,7 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
         ("jsonl", lines(a="\udc00", b="1"), r"line 1: \udc00 is half of a surrogate pair"),
         ("jsonl", lines(a="\U0001f600")[:-2], "line 1: the file is cut off"),
         ("jsonl", gzip.compress(lines(a="1")), "the file is compressed"),
+        ("object", b'{"a": 1,\n}', "line 2: invalid JSON: trailing comma"),
         ("jsonl", b"[]", "the input is empty"),
         ("jsonl", b'[{"key": "a", "flags": 7, "value": ""}]', "cannot keep Consul's flags"),
         ("jsonl", b'[{"key": "a", "flags": 0, "value": "?"}]', "Invalid base64"),
