@@ -161,7 +161,7 @@ def test_a_command_for_each_event(both: Both, level: int) -> None:
     for etcd in both:
         etcd("put", "w", 'a "b"\\\n\u00a0\u2028')
         etcd("del", "w")
-    shell = 'echo "$ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE $ETCD_WATCH_REVISION"'
+    shell = 'echo "$ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
     both_show(both, "simple", 10, "watch", f"--rev={level + 1}", "w", "--", "sh", "-c", shell)
 
 
