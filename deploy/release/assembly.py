@@ -37,10 +37,11 @@ UNUSED: Final = (
 )
 SHARED: Final = (
     *("*.service", "*.timer", "*.conf", "examples/*.toml", "requirements.txt"),
-    *("configure.sh", "renew-certificates.sh", "rolling-restart.sh", "grafana", "nginx", "prometheus"),
+    *("renew-certificates.sh", "rolling-restart.sh", "grafana", "nginx", "prometheus"),
 )
 """What a machine gets of `deploy`, besides the installer."""
-INSTALLER: Final = ("install.sh", "machine.sh")
+INSTALLER: Final = ("install.sh", "configure.sh", "machine.sh")
+"""These share the functions of the last, so all come from this checkout, also for a release of another."""
 LAUNCHER: Final = "#!{home}/bin/python -s\nfrom {module} import {function}\n\n{function}()\n"
 """It names its own release: /opt/raftd/venv may link to another one before the program has imported all."""
 MODIFIED_AT: Final = 315532800

@@ -5,14 +5,18 @@ import importlib.metadata
 import os
 import platform
 import re
+import runpy
 import subprocess
+import sys
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.repository.deploy.stack import DEPLOY
+from tests.support.programs import LAST, unpack_release
 from tests.support.small_release import DAMAGES, small_release
 from tests.support.waiting import BOUND_S
 
@@ -91,6 +95,18 @@ def test_the_two_units_of_the_proxy_differ_only_for_nginx() -> None:
     assert [line for line in template if not line.startswith(own)] == [
         line for line in one if not line.startswith(own)
     ]
+
+
+def test_the_scripts_of_a_rollback_fit_each_other(tmp_path: Path) -> None:
+    """Its archive has this checkout's machine.sh, and the last release's other files."""
+    with patch.dict(sys.modules, dict.fromkeys(("rattler", "rattler.exceptions"), Mock())):
+        assembly = runpy.run_path(str(DEPLOY / "release/assembly.py"))
+    assembly["_add_shared_files"](unpack_release(LAST, tmp_path, ("deploy",)), share := tmp_path / "share")
+    for script in share.glob("*.sh"):
+        if "machine.sh" in script.read_text():
+            assert script.read_text() == (DEPLOY / script.name).read_text()
+    done = subprocess.run([share / "configure.sh", tmp_path], capture_output=True, text=True, check=False)
+    assert "is not a machine's folder" in done.stderr
 
 
 def run(*arguments: str) -> str:
