@@ -45,7 +45,7 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 from raftd.shared.tasks.future import Future
 
 JOBS_PAUSE_MAX_S: Final = 0.05
-"""If there are fewer, it pauses for a random time instead, up to this long."""
+"""A client that has too few free jobs to avoid its rivals pauses for a random time, up to this long."""
 JOBS_WATCH_LAG_S: Final = 0.5
 """A wait for a job that is shorter than this reads the queue before it times out, and does not rely on the
 watch alone."""
