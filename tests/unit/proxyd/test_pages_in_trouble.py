@@ -3,6 +3,7 @@
 import json
 from contextlib import asynccontextmanager, closing, suppress
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -312,6 +313,15 @@ async def test_both_pages_over_a_lost_quorum(tmp_path):
         for follower in followers:
             members.start(follower)
         await browser.until_true(f"{rows('k: revision 2')} && {says('New key')} && {IS_CURRENT}")
+
+
+async def test_a_proxy_that_has_heard_no_node_shows_no_term(tmp_path):
+    with closing(PortGuard()) as ports:
+        absent = SimpleNamespace(all=[SimpleNamespace(address=f"127.0.0.1:{ports.take_free()}")])
+        async with address_of(absent, "proxy") as address, a_browser(tmp_path) as browser:
+            await browser.open(f"http://{address}/status")
+            await browser.until_true(says("No node has answered yet"))
+            assert not await browser.evaluate(says("Term"))
 
 
 async def import_certificate(profile, files):
