@@ -16,12 +16,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 _PR_SET_CHILD_SUBREAPER = 36
+_SIGSET_BYTES = 128
 
 
 def serve(control: socket.socket) -> None:
     """Take requests of one byte. One that carries a socket starts a job; any other is answered with the
     signals that have reached this process since the last, and a zero."""
     control.set_inheritable(False)
+    clientctl = os.getppid()
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # guardians leave no zombies
     while (request := socket.recv_fds(control, 1, 1))[0]:
@@ -33,11 +35,11 @@ def serve(control: socket.socket) -> None:
             link.set_inheritable(False)
             if not os.fork():
                 control.close()
-                _guard(link, mask)
+                _guard(link, mask, clientctl)
                 os._exit(0)
 
 
-def _guard(link: socket.socket, mask: Iterable[int]) -> None:
+def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
     """Run the command that `link` names. Report its process id or a negated errno, the guardian's id, and
     later its exit status, a line each. End at a byte from clientctl; if that dies, kill the job."""
     command, environment = marshal.load(link.makefile("rb"))
@@ -58,8 +60,13 @@ def _guard(link: socket.socket, mask: Iterable[int]) -> None:
     os.setsid()
     _report(link, pid)
     _report(link, os.getpid())
-    while link.fileno() not in select.select([link.fileno(), woken], [], [])[0]:
-        os.read(woken, 1)
+    sources = [link.fileno(), woken]
+    if sys.platform == "linux":  # readable while a blocked signal is pending
+        sources.append(ctypes.CDLL(None).signalfd(-1, b"\xff" * _SIGSET_BYTES, 0))
+    while link.fileno() not in (ready := select.select([it for it in sources if it >= 0], [], [])[0]):
+        if woken in ready:
+            os.read(woken, 1)
+        _pass_on_signals(pid, session, clientctl)
         with suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] in running:
@@ -69,6 +76,18 @@ def _guard(link: socket.socket, mask: Iterable[int]) -> None:
         if link.recv(1):
             return
     _kill_all(running, session)
+
+
+def _pass_on_signals(command: int, session: int, clientctl: int) -> None:
+    """Give clientctl the signals that the job has sent to its parent, as by `kill $PPID`. Only Linux names
+    their senders. Whoever else signals a guardian, as systemd does, signals clientctl too."""
+    if sys.platform == "linux":
+        while sent := signal.sigtimedwait(signal.valid_signals() - {signal.SIGCHLD}, 0):
+            with suppress(ProcessLookupError):  # a subshell or /bin/kill has ended already
+                if sent.si_pid != command and os.getsid(sent.si_pid) != session:
+                    continue
+            with suppress(ProcessLookupError):
+                os.kill(clientctl, sent.si_signo)
 
 
 def _report(link: socket.socket, number: int) -> None:

@@ -19,6 +19,9 @@ ANSWER_S: Final = 10.0
 """How long the program may take to name its signals."""
 
 _PROGRAM: Final = Path(__file__).with_name("guardian.py")
+_RUN_PROGRAM: Final = "import os; exec(open(os.environ['GUARDIAN'], 'rb').read())"
+"""With the path in its command line, the program would match `pkill -f clientctl`. It would take that signal
+for one to the whole process group, and the commands would never get it."""
 
 
 class GuardedCommand:
@@ -86,8 +89,10 @@ class Launcher:
         self._control.setblocking(False)
         with theirs:
             theirs.set_inheritable(True)
-            command = [sys.executable, "-I", "-S", str(_PROGRAM), str(theirs.fileno())]
-            self.process = await trio.lowlevel.open_process(command, stdin=self._stdin, close_fds=False)
+            command = [sys.executable, "-I", "-S", "-c", _RUN_PROGRAM, str(theirs.fileno())]
+            self.process = await trio.lowlevel.open_process(
+                command, stdin=self._stdin, close_fds=False, env={**os.environ, "GUARDIAN": str(_PROGRAM)}
+            )
         await self.group_signals()
 
     async def launch(self, command: Sequence[str], environment: Mapping[str, str]) -> Command:

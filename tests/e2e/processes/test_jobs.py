@@ -8,9 +8,11 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from itertools import islice
+from pathlib import Path
 
 import pytest
 
+from clientctl.cli.jobs.processes import all_processes, with_descendants
 from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.support.processes.commands import patient_environment
@@ -97,6 +99,34 @@ def test_a_job_gets_a_signal_once_and_keeps_the_lock_until_it_ends(client, start
 def test_a_job_keeps_its_status_if_the_parent_ignores_a_signal(start, ignored, script):
     prelude = f"signal.signal(signal.{ignored}, signal.SIG_IGN)"
     assert start(*LOCK, "--", "sh", "-c", script, prelude=prelude).wait(BOUND_S) == 7
+
+
+def test_a_job_gets_a_signal_that_is_sent_to_every_process_named_clientctl(start):
+    holder = start(*LOCK, *SCRIPT)
+    until_started(holder)
+    for process in reversed(with_descendants({holder.pid}, all_processes())):  # as by `pkill -f clientctl`
+        if b"clientctl" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
+            os.kill(process.pid, signal.SIGTERM)
+    assert select.select([holder.stderr], [], [], BOUND_S)[0]
+    assert next_signal(holder) == signal.SIGTERM
+
+
+@pytest.mark.parametrize("script", ["kill $PPID", "(kill $PPID)", "kill $PPID; exec sleep inf"])
+def test_a_command_ends_watch_by_a_signal_to_its_parent(client, start, script):
+    watcher = start(
+        "watch", "key", f"--rev={client.put('key', '').header.revision}", "--", "sh", "-c", script
+    )
+    assert watcher.wait(BOUND_S) == -signal.SIGTERM
+
+
+def test_a_guardian_passes_on_no_signal_from_outside_its_job(start):
+    holder = start(*LOCK, "--", sys.executable, "-c", f"import os; print(os.getppid()){WORKER}")
+    guardian = int(holder.stdout.readline())
+    until_started(holder)
+    os.kill(guardian, signal.SIGTERM)  # systemd, which does so, signals clientctl itself
+    for _ in range(2):
+        holder.send_signal(signal.SIGUSR1)
+        assert next_signal(holder) == signal.SIGUSR1
 
 
 def test_a_job_in_its_own_process_group_gets_a_signal_once(start):
