@@ -191,7 +191,7 @@ def test_services_and_renewal_do_without_the_machines_python(site):
     site.reboot(FIVE)
     site["app"].wait_for("clientctl get app/greeting", "hello")
     before = site["n3"].shell("cat /etc/raftd/tls/server.crt")
-    site["p1"].shell("/opt/raftd/venv/share/raftd/renew-certificates.sh send /etc/raftd/renewal")
+    site["p1"].shell("systemctl start raftd-renewal")
     assert site["n3"].shell("cat /etc/raftd/tls/server.crt") != before
     each(lambda name: site[name].shell("mv /root/python3 /usr/bin && mv /root/python3.* /usr/lib"), FIVE)
 
