@@ -37,6 +37,7 @@ def unpacked(tmp_path, release):
         "d6846621",
         "4172837c",
         "c6501ba4",
+        "3ceb9a83",
     ],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
@@ -55,7 +56,17 @@ def test_it_is_restored(backup, revision):
 
 @pytest.mark.parametrize(
     "release",
-    ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621", "4172837c", "c6501ba4"],
+    [
+        "c13b7514",
+        "bd962956",
+        "129ee3a3",
+        "bc946fcd",
+        "815443fa",
+        "d6846621",
+        "4172837c",
+        "c6501ba4",
+        "3ceb9a83",
+    ],
 )
 async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
     (old,) = backup.repository.timelines()

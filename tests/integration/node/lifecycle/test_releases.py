@@ -15,8 +15,9 @@ from raftd.duties.compactor import Compactor
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.auth.policy import Access
 from raftd.kv.schema.key_encoding import LINKS
-from raftd.kv.schema.log_entry import Kind, decode_payload
+from raftd.kv.schema.log_entry import Kind
 from raftd.kv.schema.migration import upgrade_step
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Store
@@ -56,6 +57,7 @@ CONTENTS = {
             "d6846621",
             "4172837c",
             "c6501ba4",
+            "3ceb9a83",
         ),
         Content({193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True),
     ),
@@ -75,7 +77,7 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
-@pytest.mark.sample("c6501ba4", "899ffae")
+@pytest.mark.sample("3ceb9a83", "899ffae")
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)
