@@ -61,9 +61,10 @@ def test_du_lists_the_largest_first(ask):
 def test_members_are_named_except_by_etcdctl(ask, node):
     (status,) = json.loads(ask("endpoint", "status", "-w", "json"))
     name, member = status["Name"], status["Status"]["header"]["member_id"]
-    # The node's first flush can come between the two commands, and grow the database.
+    # Sizes and indexes may grow between the two commands.
     named, unnamed = (
-        re.sub(r", \d+ kB,", ", SIZE,", ask("endpoint", "status", as_etcdctl=it)) for it in (False, True)
+        re.sub(r", [\d.]+( \w?B)?(?=,)", ", N", ask("endpoint", "status", as_etcdctl=it))
+        for it in (False, True)
     )
     assert named == unnamed.replace("\n", f", {name}\n")
     with node.client() as client:
