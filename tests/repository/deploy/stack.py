@@ -47,7 +47,8 @@ class Stack(NamedTuple):
         )
         data = (it["LaunchTemplateVersions"][0]["LaunchTemplateData"] for it in versions)
         (script,) = (it["UserData"] for it in data if "UserData" in it)
-        return base64.b64decode(script).decode()
+        # moto has no wait conditions, so it does not fill in their address.
+        return base64.b64decode(script).decode().replace("${Signal}", "https://signal.invalid")
 
     def rules(self) -> set[tuple[str, int, int]]:
         """Return who may reach which ports; "group" stands for the machines."""
