@@ -7,6 +7,7 @@ kernel does not accept at once, and ends when that has been sent.
 import math
 import socket
 import ssl
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -31,6 +32,10 @@ dozens of a busy proxy's rounds."""
 _LINGER_S: Final = 1.0
 _RECORD_HEADER: Final = Struct(">3xH")
 """The header of a TLS record, which ends with the size of the rest."""
+KERNEL_UNSENT_BYTES: Final = 16_384
+"""The kernel would otherwise take megabytes for each peer that does not read, which no budget counts."""
+_TCP_NOTSENT_LOWAT: Final = 25
+"""Trio sets this option only if `socket` has its name, and the Python of a release lacks that."""
 _TCP_INFO: Final = Struct("24xI92xQ16xI")
 """Three fields of Linux's `tcp_info`: the packets in flight, the bytes acknowledged so far, and those that
 have not been sent yet."""
@@ -282,6 +287,8 @@ def detach_socket(stream: trio.SocketStream, dead_after_s: int) -> socket.socket
     if connected.family not in (socket.AF_INET, socket.AF_INET6):
         return connected  # a Unix socket; Windows does not even have the name AF_UNIX
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if sys.platform == "linux":
+        connected.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES)
     probes = 3
     for option, value in (
         ("TCP_NODELAY", 1),

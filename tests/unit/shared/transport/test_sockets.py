@@ -13,7 +13,7 @@ from trio.testing import assert_checkpoints, assert_no_checkpoints
 from clientctl.tools.certificates.authority import Authority
 from raftd.serving.transport.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.tls.contexts import client_context, server_context
-from raftd.shared.transport.sockets import Socket, handshake
+from raftd.shared.transport.sockets import KERNEL_UNSENT_BYTES, Socket, detach_socket, handshake
 from raftd.shared.transport.tls import TlsSession
 from tests.support.tls.certificates import issue, period
 
@@ -123,3 +123,15 @@ async def test_connections_that_wait_are_accepted_together_up_to_a_bound() -> No
         for number in range(ACCEPTS_PER_ROUND + 1):
             with assert_no_checkpoints() if number % ACCEPTS_PER_ROUND else assert_checkpoints():
                 opened.enter_context((await listener.accept()).socket)
+
+
+async def test_the_kernel_takes_little_for_a_peer_that_does_not_read() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        with detach_socket(await trio.open_tcp_stream(*server.getsockname()), 30) as sending:
+            sending.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
+            taken = 0
+            with suppress(BlockingIOError):
+                while True:
+                    taken += sending.send(bytes(4096))
+    assert taken < 8 * KERNEL_UNSENT_BYTES
