@@ -142,7 +142,7 @@ class Guard:
             is_restricted = bool(self._networks) or is_balanced
         else:
             is_restricted = not (self._needs_certificates or self.has_users())
-            reason += ", authentication is off, and there is no --trusted-ca-file"
+            reason += ", authentication is not known to be on, and there is no --trusted-ca-file"
         if not is_restricted or allows(self._networks, host):
             return True
         self.refused_connection(reason, host)
