@@ -60,8 +60,8 @@ _Times = Mapping[str, Mapping[str, float]]
 def profile(operation: Operation, clients: Sequence[int], seconds: float, as_markdown: bool) -> None:
     """Measure the CPU microseconds per operation of each component, on a temporary cluster.
 
-    For the puts of one client, also count each server's context switches and, except in compiled code, the
-    Python calls on its event loop.
+    For the puts of one client, also count each server's context switches, and the Python calls on its event
+    loop. In a release, those are the calls that leave compiled code.
     """
     columns: dict[int, dict[str, float]] = {}
     failure: str | None = None

@@ -26,8 +26,9 @@ from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from raftd.shared.reasons import Reason
+from raftd.shared.session.codec import encode_request, read_results_of
 from raftd.shared.session.driver import SESSION_STREAM
-from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
+from raftd.shared.session.messages import Kind, Read
 from raftd.shared.transport.stream import StreamEnded
 lazy from bench.generator.grpcio_channel import dial_grpcio  # grpcio's threads would disturb other runs
 

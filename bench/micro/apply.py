@@ -21,7 +21,8 @@ from typing import NamedTuple
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.schema.log_entry import Command, Group, Kind, encode_payload, single
+from raftd.kv.schema.log_entry import Command, Group, Kind, single
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.store import Store
 
 SWITCH_INTERVAL_S = 0.0002

@@ -29,8 +29,9 @@ from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.session.codec import batches_of, encode_request
 from raftd.shared.session.fast_codec import node_fields_of
-from raftd.shared.session.messages import Batch, Command, Kind, Written, batches_of, encode_request
+from raftd.shared.session.messages import Batch, Command, Kind, Written
 from raftd.shared.transport.stream import ServedStream
 
 SESSION = 5 << 16

@@ -14,6 +14,7 @@ from unittest.mock import patch
 from mypyc.build import mypycify
 
 from deploy.release import say
+from deploy.release.constructors import with_constructors
 from deploy.release.interpreter import GLIBC_MINOR, VERSION
 
 DECLARATIONS: Final = '#include "__native_raftd.h"\n#include "__native_internal_raftd.h"\n'
@@ -29,9 +30,13 @@ def compile_modules(tree: Path, release: Path, site: Path, processor: str, level
     """Add the extension modules to `site`. `level` is that of the C compiler's optimization."""
     generated = tree / "generated"
     with chdir(tree), redirect_stdout(sys.stderr):
+        modules = _hot_modules(tree)
+        # Only a release that has been tested with them, which 0.3.0 has not.
+        for path in map(Path, modules) if (tree / "deploy/release/constructors.py").exists() else ():
+            path.write_text(with_constructors(path.read_text()))
         # One file for each module lets all cores work.
         extensions = mypycify(
-            ["--platform=linux", *_hot_modules(tree)],
+            ["--platform=linux", *modules],
             multi_file=True,
             group_name="raftd",
             target_dir=str(generated),

@@ -28,6 +28,7 @@ from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import BrokenPath, CountersRequest, PathFault, TableUpdate, WatchTableRequest
 from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, broken_paths, probe_path
@@ -245,10 +246,10 @@ class LeaderWatch:
         while True:
             await link.wait_until_broken()
             self._table.on_path_checked(address, is_broken=True)
-            is_logged, broken_at = False, trio.current_time()
+            is_logged, broken_at = False, current_time()
             while not await _carries_large_messages(link):
                 await trio.sleep(redial_pause_s())
-                if not is_logged and trio.current_time() > broken_at + INTERVAL_S:
+                if not is_logged and current_time() > broken_at + INTERVAL_S:
                     self._log.warning("node avoided: calls do not get through", address=address)
                     is_logged = True
             self._table.on_path_checked(address, is_broken=False)
@@ -282,7 +283,7 @@ class LeaderWatch:
         return await _receive(updates, limit_s - timeout_s)
 
     def _observe(self, address: str, updates: Sequence[TableUpdate]) -> None:
-        now = trio.current_time()
+        now = current_time()
         for update in updates:
             if not update.member_id:
                 raise Refused("it is not a cluster member")

@@ -29,6 +29,7 @@ from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
 from raftd.shared.session.messages import failure_fields
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tasks.running_calls import RunningCalls
 from raftd.shared.transport.stream import MessageStream
@@ -84,7 +85,7 @@ class NodeLink:
         as_chunks: bool = False,
     ) -> Any:
         """Make one call and return its serialized reply. Raises Status, UNAVAILABLE without a connection."""
-        timeout = None if deadline == math.inf else max(0.001, deadline - trio.current_time())
+        timeout = None if deadline == math.inf else max(0.001, deadline - current_time())
         with self._calls:
             return await self._open_channel().unary(
                 method, request, timeout=timeout, raw=True, metadata=metadata, as_chunks=as_chunks

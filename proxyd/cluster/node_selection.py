@@ -4,12 +4,11 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
-import trio
-
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.nearest import EQUALLY_NEAR_S
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.node_view import NodeView
+from raftd.shared.tasks.clock import current_time
 
 SPILL_OVER_S: Final = 0.002
 """Reads spill over to the next node while they queue for this much longer than the detour would take."""
@@ -71,7 +70,7 @@ class NodeSelector:
             first = best[self._turn % len(best)]
         if first.reads_in_flight and ranks[first] is Rank.NEAREST:
             first = _spill_over(first, ranks)
-        order, now = [first] + [view for view in ranks if view is not first], trio.current_time()
+        order, now = [first] + [view for view in ranks if view is not first], current_time()
         if any(view.avoided_until > now for view in order):
             order.sort(key=lambda view: view.avoided_until > now or ranks[view] >= Rank.CUT_OFF)
         return order
@@ -82,7 +81,7 @@ class NodeSelector:
 
     def _rank(self, view: NodeView) -> Rank:
         leader = self._table.leader
-        if not self._table.is_usable(view, trio.current_time()):
+        if not self._table.is_usable(view, current_time()):
             return Rank.UNHEALTHY
         if view in self._table.nearest:
             return Rank.NEAREST
@@ -105,7 +104,7 @@ def _spill_over(chosen: NodeView, ranks: dict[NodeView, Rank]) -> NodeView:
     others = [view for view, rank in ranks.items() if rank is Rank.FOLLOWER]
     if not others:
         return chosen
-    now = trio.current_time()
+    now = current_time()
     other = min(others, key=lambda view: _answer_s(view, now))
     return other if _answer_s(other, now) + SPILL_OVER_S < _answer_s(chosen, now) else chosen
 

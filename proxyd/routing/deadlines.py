@@ -2,10 +2,9 @@
 
 import math
 
-import trio
-
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors, limits
+from raftd.shared.tasks.clock import current_time
 
 
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:
@@ -16,7 +15,7 @@ def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = No
     --endpoints within one request.
     """
     if now is None:
-        now = trio.current_time()
+        now = current_time()
     if table.no_endpoint:
         return now
     if deadline == math.inf:

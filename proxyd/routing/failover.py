@@ -14,6 +14,7 @@ from proxyd.routing.deadlines import timeout_error
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
+from raftd.shared.tasks.clock import current_time
 
 PASS_PAUSE_S: Final = RETRY_S / 2
 """The pause between two passes over the nodes, before jitter."""
@@ -28,7 +29,7 @@ async def pause(table: LeaderTable, deadline: float = math.inf) -> None:
     """Wait before the next pass over the nodes. Return early if the leader table changes or the deadline
     passes."""
     pause_s = PASS_PAUSE_S * random.uniform(*config.REDIAL_JITTER)
-    with trio.move_on_at(min(deadline, trio.current_time() + pause_s)):
+    with trio.move_on_at(min(deadline, current_time() + pause_s)):
         await table.wait_change()
 
 
@@ -42,7 +43,7 @@ async def with_failover[T](
     """Return the result of the first attempt that does not fail with a retryable status code. No attempt
     starts after the deadline. Raises Status."""
     failed: set[int] = set()
-    while trio.current_time() < deadline:
+    while current_time() < deadline:
         view = next_node(candidates(), failed)
         if view is None:
             await pause(table, deadline)

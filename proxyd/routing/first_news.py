@@ -1,10 +1,9 @@
 """Holds the calls that depend on what a proxy has not heard since its start."""
 
-import trio
-
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.failover import pause
+from raftd.shared.tasks.clock import current_time
 
 
 async def until_users_known(table: LeaderTable, deadline: float) -> None:
@@ -12,6 +11,6 @@ async def until_users_known(table: LeaderTable, deadline: float) -> None:
     Status, which clients retry, shortly before the caller's deadline."""
     deadline = waiting_deadline(table, deadline)
     while not (table.knows_users or table.no_endpoint):
-        if trio.current_time() >= deadline:
+        if current_time() >= deadline:
             raise timeout_error(table).not_done()
         await pause(table, deadline)

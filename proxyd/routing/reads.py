@@ -38,6 +38,7 @@ from raftd.shared.reasons import Reason
 from raftd.shared.session.hedging import REFUSALS, may_be_costly
 from raftd.shared.session.messages import ReadResult, failure_fields
 from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tasks.future import Future
 
@@ -212,7 +213,7 @@ class Reads:
             batch.reader.fail(error)
 
     def _send_or_enqueue(self, batch: _Batch) -> None:
-        now = trio.current_time()
+        now = current_time()
         late = [read for read in batch.reads if read.deadline <= now]
         if late:
             _end(batch.reader, late, timeout_error(self._table))
@@ -250,7 +251,7 @@ class Reads:
             flight.batch.reader.stick_to(view.member_id, reads)
         if not self._links[view.address].offer_reads(reads, partial(self._on_answered, flight, view)):
             return False
-        view.reads_in_flight[flight] = flight.sent_at[view] = trio.current_time()
+        view.reads_in_flight[flight] = flight.sent_at[view] = current_time()
         return True
 
     async def _hedge_overdue(self) -> None:
@@ -259,7 +260,7 @@ class Reads:
                 await self._idle.park()
             await trio.sleep(self._table.hedging.overdue_after_s / 2)
             await trio.lowlevel.checkpoint()  # this process may have been descheduled: first read the answers
-            now = trio.current_time()
+            now = current_time()
             for flight in list(self._flights):
                 if now - max(flight.sent_at.values()) >= self._table.hedging.overdue_after_s:
                     self._hedge(flight, now)
@@ -295,7 +296,7 @@ class Reads:
             del self._flights[flight]
             if self._gamble is flight:
                 self._gamble = None
-            self._table.hedging.on_answered(trio.current_time() - flight.sent_at[view])
+            self._table.hedging.on_answered(current_time() - flight.sent_at[view])
         batch.reader.expected_bytes -= batch.answer_bytes * len(results)
         if batch.reader.has_left:
             return
@@ -317,7 +318,7 @@ class Reads:
         ]
         if first:
             for overtaken in earlier:
-                overtaken.avoided_until = trio.current_time() + AVOIDED_S
+                overtaken.avoided_until = current_time() + AVOIDED_S
         return first
 
     def _deliver(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
@@ -351,7 +352,7 @@ class Reads:
                 if read.id in large and not batch.reader.fetch_separately(read):
                     self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)
         refused = {result.id for result in results if result.code == errors.UNAVAILABLE}
-        now = trio.current_time()
+        now = current_time()
         retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
         self._counters.retried += len(retried)
         retry = replace(batch, reads=retried, failed_at=batch.failed_at | {member_id})

@@ -1,6 +1,6 @@
 """Splits a large range among nodes, and joins their replies.
 
-When the metadata `raftd.shared.limits.RANGE_PARTS` is set, a node answers a large range with split points
+When the metadata `raftd.shared.metadata.RANGE_PARTS` is set, a node answers a large range with split points
 instead of its keys.
 """
 

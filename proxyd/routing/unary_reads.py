@@ -15,6 +15,7 @@ from raftd.serving.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared import errors
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import WaitingRead
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import report
 from raftd.shared.transport.call import Call
 
@@ -122,7 +123,7 @@ class UnaryReads(ReadBatches):
         self._serializable = serializable
 
     def send_alone(self, request: bytes, call: Call, txn: bool) -> None:
-        self._execute([(call, request, txn)], trio.current_time(), lambda: None)
+        self._execute([(call, request, txn)], current_time(), lambda: None)
 
     def _network_s(self) -> float:
         return self._table.read_network_s

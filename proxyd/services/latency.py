@@ -3,10 +3,9 @@
 from collections.abc import Iterable
 from functools import partial
 
-import trio
-
 from proxyd import config
 from raftd.shared.histogram import CALL_BOUNDS_S, Histogram
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 
 
@@ -31,14 +30,14 @@ class Latencies(Histogram):
     def on_arrived(self, call: Call) -> None:
         """Start timing a unary call that has just arrived, if it is sampled."""
         if self.is_due():
-            call.at_end(partial(self._on_call_ended, call, trio.current_time()))
+            call.at_end(partial(self._on_call_ended, call, current_time()))
 
     def _on_call_ended(self, call: Call, began: float) -> None:
         if call.status is None:
             self.on_ended(began)
 
     def on_ended(self, began: float) -> None:
-        self.observe(trio.current_time() - began)
+        self.observe(current_time() - began)
 
 
 class StreamSample:
@@ -55,7 +54,7 @@ class StreamSample:
         """Start timing an operation that has just arrived, if it is sampled; reads have session 0. `alone`
         means that nothing else is in flight, so any earlier sample was dropped."""
         if (alone or self._session is None) and self._durations.is_due():
-            self._session, self._number, self._began = session, number, trio.current_time()
+            self._session, self._number, self._began = session, number, current_time()
 
     def on_answered(self, session: int, numbers: Iterable[int], *, has_succeeded: bool = True) -> None:
         """Stop timing if the sampled operation is among those just answered. It counts if all have

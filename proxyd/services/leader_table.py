@@ -27,6 +27,7 @@ from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.resources import nginx_cpu_s
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.path_probe import PROBE_S
 
@@ -91,7 +92,7 @@ class TableService(TableFrontend):
     async def report(self, request: ReportRequest, call: Call) -> ReportReply:
         """Report on this proxy, its siblings and the nodes that answer, which callers may not reach."""
         reply = await self.own_report(request, call)
-        deadline = trio.current_time() + ATTEMPT_S + request.probes_paths * PROBE_S
+        deadline = current_time() + ATTEMPT_S + request.probes_paths * PROBE_S
 
         async def ask(link: NodeLink) -> None:
             with suppress(Status):  # the caller sees which members are missing
@@ -128,5 +129,5 @@ class TableService(TableFrontend):
             policy=table.policy,
             members=table.members if with_members else None,
             history=table.lineage.to_message() if with_members and table.lineage else None,
-            alarms=table.alarms(trio.current_time()),
+            alarms=table.alarms(current_time()),
         )

@@ -36,6 +36,7 @@ from raftd.shared.session.messages import (
 )
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.reads import WaitingRead
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
@@ -138,7 +139,7 @@ class RelayedStream(SessionFrontend):
 
     async def _finish_pending(self) -> None:
         while self._in_flight() or self._replies.backlog.size_bytes:
-            await self._wait_change()
+            await self._changed.park()
 
     def _is_full(self) -> bool:
         return super()._is_full() or self._in_flight() >= IN_FLIGHT_PER_STREAM_MAX or bool(self._reader.held)
@@ -180,7 +181,7 @@ class RelayedStream(SessionFrontend):
         self._router.start(self._reader, serializable, serializable=True)
 
     def _deadline(self, remaining_ms: int) -> float:
-        deadline = trio.current_time() + remaining_ms / 1000 if remaining_ms else float("inf")
+        deadline = current_time() + remaining_ms / 1000 if remaining_ms else float("inf")
         return waiting_deadline(self._table, deadline)
 
     # Results.
@@ -197,7 +198,7 @@ class RelayedStream(SessionFrontend):
         session = results.session if isinstance(results, Written) else results[0].session
         if isinstance(results, Written) and not results.sequences:
             # The client has resumed its session on another stream.
-            self._changed.set()
+            self._changed.unpark_all()
             return
         # The client's serializable reads must see its writes. The last result has the highest revision.
         if isinstance(results, Written):

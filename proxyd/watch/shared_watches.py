@@ -25,6 +25,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, POLL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from raftd.shared.session.fast_codec import revision_of
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised
 
 _ANY_READ = b""
@@ -132,7 +133,7 @@ class SharedWatches:
             await self._is_lookup_wanted.wait()
             waiting, self._awaiting_lookup, self._is_lookup_wanted = self._awaiting_lookup, [], trio.Event()
             try:
-                result = await self._reads.execute(_ANY_READ, trio.current_time() + ATTEMPT_S, txn=True)
+                result = await self._reads.execute(_ANY_READ, current_time() + ATTEMPT_S, txn=True)
                 if result.code == errors.OK:
                     self.saw_revision(revision_of(result.body))
             finally:
@@ -148,7 +149,7 @@ class SharedWatches:
         # Permissions are checked for both branches, but only the empty one is executed.
         unread = RangeRequest(key=key, range_end=range_end)
         probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
-        deadline = trio.current_time() + ATTEMPT_S
+        deadline = current_time() + ATTEMPT_S
         result = await self._reads.execute(probe, deadline, txn=True)
         is_refused = errors.PERMISSION_DENIED_ERROR.matches(result) or errors.needs_sign_in(result)
         return refusal_text(Status(result.code, result.text)) if is_refused else ""
@@ -161,7 +162,7 @@ class SharedWatches:
         leader it relies on the table.
         """
         if self._table.leader is not None and revision >= self._compacted_revision:
-            deadline = trio.current_time() + ATTEMPT_S
+            deadline = current_time() + ATTEMPT_S
             read = RangeRequest(key=key, revision=revision).SerializeToString()
             result = await self._reads.execute(read, deadline)
             if errors.COMPACTED.matches(result):

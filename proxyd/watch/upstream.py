@@ -32,6 +32,7 @@ from raftd.shared.limits import RETRY_S
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.reasons import Reason
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (
@@ -102,7 +103,7 @@ class Sources:
 
     def is_merely_slow(self, view: NodeView) -> bool:
         """True if the node is distant or behind, but can be expected to deliver its events in the end."""
-        is_behind = self._table.health(view, trio.current_time()) is NodeHealth.BEHIND
+        is_behind = self._table.health(view, current_time()) is NodeHealth.BEHIND
         is_distant = self._choice.ranks().get(view) in (Rank.FOLLOWER, Rank.LEADER)
         return is_distant or (is_behind and bool(view.leader) and view.lag_s < STAY_LAG_MAX_S)
 
@@ -112,7 +113,7 @@ class Sources:
     async def has_survivor(self) -> bool:
         """Wait for an election timeout beyond any announced pause, and return True if a node has kept running
         all that time. Otherwise the whole cluster has failed, for which no watch is to blame."""
-        began_at, survivors = trio.current_time(), self._table.live_nodes()
+        began_at, survivors = current_time(), self._table.live_nodes()
         timeout_s = self._table.election_timeout_s
         with trio.move_on_after(timeout_s + max([view.pause_s for view in survivors], default=0.0)):
             while survivors := [view for view in survivors if view.live]:
@@ -132,7 +133,7 @@ class Sources:
 
         def is_leaving() -> bool:
             nonlocal outranked_at
-            now, is_outranked = trio.current_time(), self.has_better_node(view.address)
+            now, is_outranked = current_time(), self.has_better_node(view.address)
             outranked_at = min(outranked_at, now) if is_outranked else math.inf
             return is_outranked and should_leave(
                 outranked_s=now - outranked_at,

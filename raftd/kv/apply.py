@@ -43,7 +43,7 @@ from raftd.kv.schema.log_entry import (
 from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.undo_log import UndoableTransaction
-from raftd.kv.schema.write_set import WriteBatch
+from raftd.kv.schema.write_batch import WriteBatch, results_of
 from raftd.kv.sessions import SESSION_UNKNOWN_TEXT, SessionTable
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import (
@@ -152,7 +152,7 @@ class EntryApplier:
 
     def _apply_write_set(self, group: WriteSet) -> GroupResults:
         """Queue a write set for writing, and store its results in its session."""
-        results = group.results(self._batch.add(group, self._state.revision))
+        results = results_of(group, self._batch.add(group, self._state.revision))
         session = self._sessions.use(group.session) if group.session else None
         if session is not None:
             self._sessions.acknowledge(session, group.first_outstanding)

@@ -5,7 +5,8 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.schema.log_entry import Kind, decode_payload
+from raftd.kv.schema.log_entry import Kind, Payload
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.shared.budgets import SMALL_BYTES
 
 _SLOW_KINDS: Final = frozenset({Kind.AUTH, Kind.RENEW_TOKENS})
@@ -27,29 +28,28 @@ class EntryCost(NamedTuple):
     """The command that begins a compaction takes its first step."""
 
 
-def leading_batch(entries: Iterable[Entry]) -> list[Entry]:
-    """Return the leading entries that have only write sets, as far as they fit into one batch. Raises
-    NewerFormat."""
+def leading_batch(entries: Iterable[Entry]) -> tuple[list[Entry], list[Payload]]:
+    """Return the entries to apply next, and their payloads if they have commands: the first entry, or as many
+    with only write sets as fit into one batch. Raises NewerFormat."""
     batch: list[Entry] = []
+    payloads: list[Payload] = []
     keys = size_bytes = 0
     for entry in entries:
         size_bytes += len(entry.payload)
-        if entry.kind is not EntryKind.COMMANDS or size_bytes > BATCH_BYTES_MAX:
-            break
+        if entry.kind is not EntryKind.COMMANDS or (batch and size_bytes > BATCH_BYTES_MAX):
+            return batch or [entry], payloads
         payload = decode_payload(entry.payload)
         keys += sum([len(write_set.keys) for write_set in payload.write_sets])
         if payload.groups or keys > BATCH_KEYS_MAX:
-            break
+            return batch or [entry], payloads or [payload]
         batch.append(entry)
-    return batch
+        payloads.append(payload)
+    return batch, payloads
 
 
-def cost_of(entry: Entry) -> EntryCost:
-    """Raises NewerFormat."""
-    if entry.kind is not EntryKind.COMMANDS:
-        return EntryCost(False, 0)
+def cost_of(payload: Payload) -> EntryCost:
     is_slow, parsed_bytes, steps = False, 0, 0
-    for group in decode_payload(entry.payload).groups:
+    for group in payload.groups:
         is_slow |= not _SLOW_KINDS.isdisjoint(group.kinds)
         steps += sum(map(group.kinds.count, _COMPACTING))
         commands = zip(group.kinds, group.requests, strict=True)

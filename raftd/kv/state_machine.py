@@ -30,8 +30,9 @@ from raftd.kv.requests.sizes import measure
 from raftd.kv.requests.split_points import find_split_points
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
-from raftd.kv.schema.log_entry import GroupResults, decode_payload
+from raftd.kv.schema.log_entry import GroupResults, Payload
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
@@ -58,9 +59,12 @@ class StateMachine:
         self._versions = VersionCache()
         self._policies = Policies()
 
-    def apply(self, transaction: Transaction, entry: Entry, *following: Entry) -> Applied:
+    def apply(
+        self, transaction: Transaction, entry: Entry, *following: Entry, payloads: Sequence[Payload] = ()
+    ) -> Applied:
         """Apply an entry, or a batch of entries that have only write sets. A batch leaves the same tables as
-        its entries would one by one. After NewerFormat, the transaction must be discarded."""
+        its entries would one by one. Pass their `payloads` if they are decoded already. After NewerFormat,
+        the transaction must be discarded."""
         state = State.load(transaction)
         first_revision = state.revision + 1
         results: list[GroupResults] = []
@@ -73,7 +77,7 @@ class StateMachine:
         policy = None
         divergence = None
         if entry.kind is EntryKind.COMMANDS:
-            payloads = [decode_payload(each.payload) for each in (entry, *following)]
+            payloads = payloads or [decode_payload(each.payload) for each in (entry, *following)]
             applier = EntryApplier(
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )

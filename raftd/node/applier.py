@@ -34,12 +34,14 @@ from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.entry_cost import cost_of, leading_batch
-from raftd.kv.schema.log_entry import compacts
+from raftd.kv.schema.log_entry import Payload
+from raftd.kv.schema.payload_codec import compacts
 from raftd.kv.schema.tables import Reader
 from raftd.node.page_cache import PageCache
 from raftd.node.slow_work import SlowWork
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
+from raftd.shared.tasks.clock import current_time
 from raftd.store import AppliedState, AppliedView, FlushJob, NeedsWorker, Store, WriteTransaction
 
 log = get_logger()
@@ -122,7 +124,7 @@ class Applier:
     def add(self, entries: Sequence[Entry]) -> None:
         """Queue committed entries."""
         if not self._entries:
-            self._apply_at = trio.current_time() + APPLY_DELAY_S
+            self._apply_at = current_time() + APPLY_DELAY_S
         self._entries.extend(entries)
         self.last_index = entries[-1].index
 
@@ -153,7 +155,7 @@ class Applier:
         """Note that the loop has served its other work, so that a new slice of entries may follow."""
         self._slice_rows = 0
         self.page_cache.check()
-        self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or trio.current_time() >= self._apply_at
+        self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or current_time() >= self._apply_at
 
     def next_due_at(self) -> float:
         """Return when the node's task has to run a turn for the applier's sake; infinite for never."""
@@ -183,7 +185,7 @@ class Applier:
         is_due, self._is_due = self._is_due, False
         if self._worker_job is not None:
             return
-        state, now = self._state, trio.current_time()
+        state, now = self._state, current_time()
         if self._has_flush_ended:
             self._has_flush_ended = False
             if state.flushing_rows > FREED_ROWS_MAX:
@@ -243,18 +245,19 @@ class Applier:
         return True
 
     def _apply_within_budget(self) -> tuple[Entry, Applied]:
-        entries, rows_max = leading_batch(self._entries), ENTRY_ROWS_MAX
-        if not entries:
-            entries, cost = [self._entries[0]], cost_of(self._entries[0])
+        entries, payloads = leading_batch(self._entries)
+        rows_max = ENTRY_ROWS_MAX
+        if payloads and payloads[0].groups:
+            cost = cost_of(payloads[0])
             if cost.is_slow:
                 raise NeedsWorker
             rows_max += cost.compaction_steps * COMPACTION_STEP_ROWS
         return self._apply_next(
-            entries, partial(self.tables.attempt, rows_max, partial(self._attempt, entries))
+            entries, partial(self.tables.attempt, rows_max, partial(self._attempt, entries, payloads))
         )
 
-    def _attempt(self, entries: list[Entry]) -> Applied:
-        applied = self._apply(entries)
+    def _attempt(self, entries: list[Entry], payloads: list[Payload]) -> Applied:
+        applied = self._apply(entries, payloads)
         # A divergence raises an alarm, which is synced to disk before anything can read the entry's effects.
         if applied.divergence is not None:
             raise NeedsWorker
@@ -298,11 +301,11 @@ class Applier:
 
     # On either thread.
 
-    def _apply(self, entries: list[Entry]) -> Applied:
+    def _apply(self, entries: list[Entry], payloads: list[Payload]) -> Applied:
         if compacts(entries[0].payload):
             for prepare in self.before_compaction:
                 prepare(self.tables, entries[0])
-        return self._state_machine.apply(self.tables, *entries)
+        return self._state_machine.apply(self.tables, *entries, payloads=payloads)
 
     def _apply_next(self, entries: list[Entry], apply: Callable[[], Applied]) -> tuple[Entry, Applied]:
         """Call `apply`, which applies these leading entries of the queue."""
@@ -340,8 +343,12 @@ class Applier:
                 raise
 
     def _apply_unbounded(self) -> tuple[Entry, Applied]:
-        entries = [self._entries[0]]
-        return self._apply_next(entries, partial(self._apply, entries))
+        entries, payloads = leading_batch([self._entries[0]])
+        began = time.monotonic()
+        result = self._apply_next(entries, partial(self._apply, entries, payloads))
+        if payloads and cost_of(payloads[0]).compaction_steps:
+            self.compaction_step_s = time.monotonic() - began
+        return result
 
     def _apply_on_worker(self, count: int) -> None:
         deadline = time.monotonic() + LOAN_S
@@ -350,10 +357,7 @@ class Applier:
                 # The first entry had room before its attempt. Undoing that may have filled the memtables, and
                 # each further attempt would do so again.
                 if number == 0 or not self._state.is_stalled:
-                    entry, began = self._entries[0], time.monotonic()
                     self._results.append(self._apply_unbounded())
-                    if cost_of(entry).compaction_steps:
-                        self.compaction_step_s = time.monotonic() - began
                 if time.monotonic() >= deadline:
                     break
 

@@ -13,6 +13,7 @@ import trio
 from raftd.core.config import RaftConfig
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
 from raftd.shared.tasks.awake_clock import AwakeClock, awake_time
+from raftd.shared.tasks.clock import current_time
 
 
 class TurnClock:
@@ -24,9 +25,11 @@ class TurnClock:
         self._alarm = trio.CancelScope()
         """The scope in which the node's task sleeps. Moving its deadline moves the next turn."""
         self.ticked_at = self._due_at = self._wake_at = self._moved_at = 0.0
+        self._alarm_at = math.inf
+        """The deadline of `_alarm`, which Trio would tell only by a call."""
 
     def start(self) -> None:
-        self.ticked_at = self._due_at = trio.current_time()
+        self.ticked_at = self._due_at = current_time()
 
     def wake(self) -> None:
         self._awake.set()
@@ -35,14 +38,15 @@ class TurnClock:
         """Return when a turn is due or requested. Turns on other tasks may move the deadline meanwhile."""
         is_due = False
         while not is_due:
-            with trio.CancelScope(deadline=self._wake_at) as self._alarm:
+            self._alarm_at = self._wake_at
+            with trio.CancelScope(deadline=self._alarm_at) as self._alarm:
                 await self._awake.wait()
-            is_due = self._awake.is_set() or trio.current_time() >= self._wake_at
+            is_due = self._awake.is_set() or current_time() >= self._wake_at
         self._awake = trio.Event()
 
     def passed_ticks(self) -> int:
         """Return the ticks since the last call."""
-        now = trio.current_time()
+        now = current_time()
         late_s = now - self._due_at
         # A short stall of this process must not count as silence from the peers. A stall longer than an
         # election timeout does count, because the peers have noticed it.
@@ -63,9 +67,10 @@ class TurnClock:
         # Moving the deadline costs as much as a small turn, and each read would move it back and forth. So
         # postpone it at most once per half heartbeat; if it fires early, `sleep` sets it again.
         slack_s = self._config.heartbeat_ticks * self._config.tick_ms / 2000
-        late_s = self._wake_at - self._alarm.deadline
+        late_s = self._wake_at - self._alarm_at
         if late_s < 0 or min(late_s, self.ticked_at - self._moved_at) > slack_s:
-            self._alarm.deadline, self._moved_at = self._wake_at, self.ticked_at
+            self._alarm.deadline = self._alarm_at = self._wake_at
+            self._moved_at = self.ticked_at
 
 
 class ClusterClock:
@@ -143,10 +148,10 @@ class QuorumWatch:
 
     @property
     def is_lost(self) -> bool:
-        return trio.current_time() >= self._lost_at
+        return current_time() >= self._lost_at
 
     def note(self, *, has_leader: bool) -> None:
-        self._lost_at = math.inf if has_leader else min(self._lost_at, trio.current_time() + self._patience_s)
+        self._lost_at = math.inf if has_leader else min(self._lost_at, current_time() + self._patience_s)
         for scope in self._scopes:
             scope.deadline = self._lost_at
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import trio
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.schema.log_entry import changes_policy
+from raftd.kv.schema.payload_codec import changes_policy
 
 
 class LogReplay:

@@ -47,7 +47,9 @@ from raftd.shared import log_events
 from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.tasks import containment
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.tasks.waiters import Waiters
 from raftd.store import Logged, NeedsWorker, Recovered, Store, Trimmed, WriteJob, is_fatal_store_error
 
 log = get_logger()
@@ -104,6 +106,7 @@ class Node:
     the leases."""
     _nursery: trio.Nursery | None = None
     """None while the node is not running."""
+    _poller: Poller | None = None
     _announce_at = math.inf
     _is_turning = False
     _is_turn_deferred = False
@@ -171,7 +174,7 @@ class Node:
         self._arrived: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
-        self._log_waiters = trio.lowlevel.ParkingLot()
+        self._log_waiters = Waiters()
         """The tasks that wait for entries to arrive or to be applied."""
 
     # Methods for the rest of the process.
@@ -460,6 +463,7 @@ class Node:
     async def run(self) -> NoReturn:
         """Run turns until cancelled. Raises the error that stopped the writer; after `Fenced`, a disk
         failure, this node must not restart."""
+        self._poller = Poller.get()
         self._clock.start()
         self._cluster_clock.start()
         self.health.start()
@@ -471,7 +475,7 @@ class Node:
                 self._nursery.start_soon(self.applier.run)
                 while True:
                     await self._clock.sleep()
-                    if trio.current_time() >= self._announce_at:
+                    if current_time() >= self._announce_at:
                         self.announce()
                     self.applier.begin_slice()
                     self.applier.page_cache.warm_up_or_warn(self._nursery)
@@ -490,7 +494,9 @@ class Node:
         """Run a turn now, unless more sockets are about to be read. Then one turn serves them all, which
         halves the turns of a busy node and saves it a tenth of its work."""
         if not self._is_turn_deferred:
-            self._is_turn_deferred = Poller.defer_if_busy(self._run_deferred_turn)
+            self._is_turn_deferred = self._poller is not None and self._poller.defer_if_busy(
+                self._run_deferred_turn
+            )
             if not self._is_turn_deferred:
                 self._turn_now()
 
@@ -617,7 +623,7 @@ class Node:
             for entry in ready.committed:
                 self.proposals.on_committed(entry)
             self._run_after_results()  # reply first: clients need nothing of what follows
-        if ready.entries and self._log_waiters:
+        if ready.entries:
             self._log_waiters.unpark_all()
         if ready.messages:
             self._links.send(ready.messages)
@@ -665,8 +671,7 @@ class Node:
         self.tables.on_applied(entry, applied)
         if self.replay.is_pending:
             self.replay.on_applied(entry)
-        if self._log_waiters:
-            self._log_waiters.unpark_all()
+        self._log_waiters.unpark_all()
         if applied.policy is not None and applied.policy is not self.policy:
             self.policy = applied.policy
             self.tables.request_flush(entry.index)  # see `LogReplay`
@@ -716,7 +721,7 @@ class Node:
         if self.has_leader:
             self.announce()
         else:
-            self._announce_at = min(self._announce_at, trio.current_time() + QUIET_ELECTION_S)
+            self._announce_at = min(self._announce_at, current_time() + QUIET_ELECTION_S)
         has_resigned = previous.role is Role.LEADER and soft_state.role is not Role.LEADER
         self._log.info(
             log_events.ROLE_CHANGED if soft_state.role is not previous.role else log_events.LEADER_CHANGED,

@@ -23,6 +23,7 @@ import trio
 from raftd.shared import budgets
 from raftd.shared.limits import MIB
 from raftd.shared.log import get_logger
+from raftd.shared.tasks.clock import current_time
 from raftd.store.limits import DATABASES_PER_MEMORY
 
 log = get_logger()
@@ -68,7 +69,7 @@ class PageCache:
     @property
     def lacks_memory(self) -> bool:
         """True if the pages in use do not stay in the cache."""
-        is_recent = trio.current_time() < self._thrashed_at + SHORTAGE_S
+        is_recent = current_time() < self._thrashed_at + SHORTAGE_S
         return is_recent and self._thrashed_at >= self._thrashing_since + SHORTAGE_S
 
     @contextmanager
@@ -87,7 +88,7 @@ class PageCache:
         faults = major_faults() + self._worker_faults
         if faults == self._faults and self.is_warm:
             return True
-        now, new_faults = trio.current_time(), faults - self._faults
+        now, new_faults = current_time(), faults - self._faults
         cold_s = max(0.0, self._cold_until - now) + new_faults * COLD_S_PER_FAULT
         self._faults, self._cold_until = faults, now + min(cold_s, COLD_S_MAX)
         self._is_thrashing = cold_s >= COLD_S_MAX
@@ -101,12 +102,12 @@ class PageCache:
     def warm_up_or_warn(self, nursery: trio.Nursery) -> None:
         """After many faults, read the database into the cache in the background, or warn that it does not
         fit."""
-        if not (self._is_thrashing or self._is_warm_up_due) or trio.current_time() < self._next_remedy_at:
+        if not (self._is_thrashing or self._is_warm_up_due) or current_time() < self._next_remedy_at:
             return
         size_bytes, memory_bytes = self._size_bytes(), budgets.limit_bytes()
         fits = size_bytes * DATABASES_PER_MEMORY < memory_bytes
         if self._is_thrashing:
-            self._next_remedy_at = trio.current_time() + REMEDY_INTERVAL_S
+            self._next_remedy_at = current_time() + REMEDY_INTERVAL_S
             if not fits:
                 log.warning(
                     "the database is being read from the disk, which slows requests down",
@@ -125,7 +126,7 @@ class PageCache:
             for offset in range(0, size_bytes, WARM_UP_CHUNK_BYTES):
                 await trio.to_thread.run_sync(self._read, offset, limiter=limiter, abandon_on_cancel=True)
                 await trio.sleep(WARM_UP_CHUNK_BYTES / WARM_UP_BYTES_PER_S)
-        self._next_remedy_at = trio.current_time() + REMEDY_INTERVAL_S
+        self._next_remedy_at = current_time() + REMEDY_INTERVAL_S
 
     def _read(self, offset: int) -> None:
         with self._path.open("rb", buffering=0) as file:

@@ -23,15 +23,9 @@ from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator, has_no_key_changes
-from raftd.kv.schema.log_entry import (
-    COMMAND_OVERHEAD_BYTES,
-    Group,
-    GroupResults,
-    Result,
-    WriteSet,
-    encode_payload,
-)
-from raftd.kv.schema.write_set import one_by_one
+from raftd.kv.schema.log_entry import COMMAND_OVERHEAD_BYTES, Group, GroupResults, Result, WriteSet
+from raftd.kv.schema.payload_codec import encode_payload
+from raftd.kv.schema.write_batch import one_by_one, results_of, revisions_of, size_bytes_of
 from raftd.shared import errors
 from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.session.kinds import Kind
@@ -246,8 +240,8 @@ class Proposals:
                 proposed.write_sets.append(write_set)
                 proposed.commands.append(group if is_whole else group.between(0, count))
                 proposed.users.append(submission.user)
-                proposed.revision = first_revision - 1 + write_set.revisions
-            results = () if write_set is None else write_set.results(first_revision)
+                proposed.revision = first_revision - 1 + revisions_of(write_set)
+            results = () if write_set is None else results_of(write_set, first_revision)
             if write_set is None or not is_whole:
                 rest = group.between(count, len(group.sequences)) if count else group
                 proposed.deferred.append(_Deferred(submission, rest, results))
@@ -255,7 +249,7 @@ class Proposals:
                 continue
             proposed.evaluated.append(submission)
             proposed.results.append(results)
-            size_bytes += write_set.size_bytes
+            size_bytes += size_bytes_of(write_set)
             if size_bytes > config.MAX_ENTRY_BYTES or not evaluator.has_capacity:
                 break
         return proposed

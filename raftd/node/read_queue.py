@@ -4,9 +4,8 @@ from collections import OrderedDict, deque
 from collections.abc import Hashable, Sequence
 from typing import Any
 
-import trio
-
 from raftd.node.read import Read
+from raftd.shared.tasks.waiters import Waiters
 
 
 class ReadQueue:
@@ -17,7 +16,7 @@ class ReadQueue:
 
     def __init__(self) -> None:
         self._waiting: OrderedDict[Hashable, deque[Read[Any]]] = OrderedDict()
-        self._arrival = trio.lowlevel.ParkingLot()
+        self._arrival = Waiters()
 
     def put(self, read: Read[Any]) -> None:
         self._of(read.client).append(read)

@@ -32,6 +32,7 @@ from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.limits import RETRY_S
 from raftd.shared.session.limits import SERVER_LIMITS
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import name_of, report
 from raftd.store import FATAL_STORE_ERRORS, CorruptRecord, Store
 from raftd.store.limits import BYTES_PER_ROW
@@ -144,7 +145,7 @@ class ReadScheduler:
             arrived, self._arrived = self._arrived, [read for read in self._arrived if read.linearizable]
             self._start([read for read in arrived if not read.linearizable])
         may_begin = bool(self._arrived) and len(self._rounds) < self._rounds_max
-        if may_begin and raft.leader is not None and trio.current_time() >= self._retry_at:
+        if may_begin and raft.leader is not None and current_time() >= self._retry_at:
             self._last_token += 1
             self._rounds[self._last_token], self._arrived = self._arrived, []
             raft.read_index(self._last_token)
@@ -156,7 +157,7 @@ class ReadScheduler:
         if state.index is None:
             self._arrived = reads + self._arrived
             self._may_have_serializable = True
-            self._retry_at = trio.current_time() + config.READ_RETRY_S
+            self._retry_at = current_time() + config.READ_RETRY_S
             return
         for read in reads:
             read.min_applied_index = max(read.min_applied_index, state.index)
@@ -184,7 +185,7 @@ class ReadScheduler:
 
     def expire(self) -> None:
         """Fail the reads whose deadline has passed, and drop those that were abandoned."""
-        if trio.current_time() < self._expire_at:
+        if current_time() < self._expire_at:
             return
         self._expire_at = math.inf
         for reads in (self._arrived, self._waiting, self._held, *self._rounds.values()):
@@ -214,7 +215,7 @@ class ReadScheduler:
         """Return when a failed round is to be retried or a deadline checked; infinite if neither is due."""
         if not self.pending:
             return math.inf
-        retries = self._arrived and self._retry_at > trio.current_time()
+        retries = self._arrived and self._retry_at > current_time()
         return min(self._retry_at, self._expire_at) if retries else self._expire_at
 
     async def run(self) -> None:
@@ -351,14 +352,14 @@ class ReadScheduler:
             return
         parked += reads
         # Nearby deadlines share one sweep. There is a sweep even without a deadline, for abandoned reads.
-        now = trio.current_time()
+        now = current_time()
         nearest = min([read.deadline for read in reads])
         due_at = min(max(nearest, now + config.READ_RETRY_S), now + RETRY_S)
         self._expire_at = min(self._expire_at, due_at)
 
     def _drop_expired(self, reads: Sequence[Read[Any]], error: errors.Error) -> list[Read[Any]]:
         """Finish the reads that are past their deadline or abandoned, and return the others."""
-        now = trio.current_time()
+        now = current_time()
         live: list[Read[Any]] = []
         expired: list[Read[Any]] = []
         for read in reads:

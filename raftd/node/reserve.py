@@ -17,6 +17,7 @@ import trio
 
 from raftd.node.clocks import ClusterClock
 from raftd.shared.limits import INTERVAL_S
+from raftd.shared.tasks.clock import current_time
 
 PAUSE_SHARE: Final = 0.25
 """The pause between two rationed writes, as a share of the time on the reserve so far."""
@@ -34,7 +35,7 @@ class Reserve:
     def set_in_use(self, is_in_use: bool) -> None:
         if is_in_use != self.is_in_use:
             self.is_in_use = is_in_use
-            self._since = self._next_write_at = trio.current_time()
+            self._since = self._next_write_at = current_time()
             self._clock.set_held(is_in_use)
             self._waiters.unpark_all()
 
@@ -49,5 +50,5 @@ class Reserve:
             await self.wait_for_space()
 
     def spend_ration(self) -> None:
-        now = trio.current_time()
+        now = current_time()
         self._next_write_at = now + max(INTERVAL_S, PAUSE_SHARE * (now - self._since))

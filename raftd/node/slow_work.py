@@ -4,7 +4,7 @@ from typing import Any
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.auth.policy import Policy
-from raftd.kv.schema.log_entry import decode_payload
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.node.read import Read
 from raftd.serving.usage.operations import OF_KIND, Keys, first_keys, logged_range
 from raftd.serving.usage.slow_log import APPLY_S, SlowLog

@@ -1,6 +1,5 @@
 """Connects the node to the store's writer threads: jobs go out, and reports come back to the Trio thread."""
 
-import contextlib
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -98,8 +97,10 @@ class WriterLink:
             self._has_unseen_reports = True
             if self.is_log_awaited or not isinstance(reports[-1], Logged):
                 self._has_unseen_reports = False
-                with contextlib.suppress(trio.RunFinishedError):
+                try:  # noqa: SIM105  # `suppress` would leave compiled code three times
                     call_on_trio(self._turn)
+                except trio.RunFinishedError:
+                    pass  # the node has stopped
 
         self._writer = self._start(on_reports)
 

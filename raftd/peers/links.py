@@ -32,6 +32,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, table_pb2
 from raftd.shared.reasons import Reason
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
@@ -168,7 +169,7 @@ class _Peer:
         first_opened_at = {stream.process: stream.opened_at for stream in reversed(self.all_accepted)}
         own_opened_at = first_opened_at.get(process, math.inf)
         # The last messages of a process that has crashed may arrive just after its successor's first.
-        latest = trio.current_time() - CHECK_S
+        latest = current_time() - CHECK_S
         if not self.runs_twice and any(own_opened_at < at < latest for at in first_opened_at.values()):
             self.runs_twice = True
             log.warning(_RUNS_TWICE_EVENT, member=self.name or f"{self.node_id:x}")
@@ -484,7 +485,7 @@ class PeerLinks:
     async def accept(self, plane: Plane, call: Call) -> None:
         """Serve a stream that a peer has dialed, until it ends. Raises Status for a non-member."""
         peer = self._check_sender(call)
-        stream = _Accepted(plane, call, call.metadata.get(_PROCESS_KEY, ""), trio.current_time())
+        stream = _Accepted(plane, call, call.metadata.get(_PROCESS_KEY, ""), current_time())
         peer.announced_address = call.metadata.get(_ADDRESS_KEY, "")
         peer.all_accepted.append(stream)
         peer.accepted[plane] = call
@@ -680,7 +681,7 @@ class PeerLinks:
         peer = self._peers.get(member)
         if peer is None or peer.channel is None:
             raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
-        timeout = None if math.isinf(deadline) else max(0.0, deadline - trio.current_time())
+        timeout = None if math.isinf(deadline) else max(0.0, deadline - current_time())
         channel = peer.control_channel if plane is Plane.CONTROL else None
         return await (channel or peer.channel).unary(
             _PEER[method], request, timeout=timeout, metadata=self._metadata(peer)

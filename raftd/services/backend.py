@@ -32,6 +32,7 @@ from raftd.shared.limits import ATTEMPT_S, CHECK_S, COMMANDS_AT_ONCE, KIB
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 
 DIGITS_MAX: Final = 19
@@ -137,7 +138,7 @@ class NodeBackend(Backend):
             except Exception as error:
                 call.fail(error)
 
-        check(min(deadline, trio.current_time() + CHECK_S), on_first_attempt, True)
+        check(min(deadline, current_time() + CHECK_S), on_first_attempt, True)
 
     def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
@@ -195,7 +196,7 @@ class NodeBackend(Backend):
 
     async def _by_expiry(self, ids: list[int], call: Call) -> list[int]:
         """Sort leases by their remaining whole seconds; ties keep their order. Raises Status."""
-        deadline = min(self._writes.deadline(call.deadline), trio.current_time() + ATTEMPT_S)
+        deadline = min(self._writes.deadline(call.deadline), current_time() + ATTEMPT_S)
         left_s: dict[int, int] = {}
         for first in range(0, len(ids), COMMANDS_AT_ONCE):
             some = ids[first : first + COMMANDS_AT_ONCE]

@@ -27,6 +27,7 @@ from raftd.shared.limits import ATTEMPT_S, REQUEST_TIMEOUT_S, RETRY_S
 from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS, PROXY_METADATA
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
 
@@ -105,7 +106,7 @@ class Deflection:
             return False
         # The attempts of one call share its deadline, which tells them from a program that polls.
         has_deadline = call.deadline < math.inf
-        period = call.deadline // RETRY_S if has_deadline else trio.current_time() // REQUEST_TIMEOUT_S
+        period = call.deadline // RETRY_S if has_deadline else current_time() // REQUEST_TIMEOUT_S
         key = call.peer, call.method.path, hash(call.request), period
         attempts = self._refusals[key] = self._refusals.pop(key, 0) + 1
         if len(self._refusals) > REMEMBERED_CALLS_MAX:

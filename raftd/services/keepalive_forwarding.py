@@ -20,7 +20,9 @@ from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, POLL_S
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.future import Future
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.call import Call
 
 KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
@@ -46,7 +48,7 @@ class KeepAliveForwarder:
         self._renew = renew
         self._waiting: deque[_Pending] = deque()
         self._pending = 0
-        self._arrival = trio.lowlevel.ParkingLot()
+        self._arrival = Waiters()
 
     def add(self, ids: Sequence[int], call: Call, deadline: float, done: Callable[[list[int]], None]) -> None:
         """Later pass the result of `Leases.times` for these ids to `done`, unless the call finishes or the
@@ -57,8 +59,7 @@ class KeepAliveForwarder:
             raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
         self._pending += len(ids)
         self._waiting.append(_Pending(ids, call, deadline, done))
-        if self._arrival:
-            self._arrival.unpark()
+        self._arrival.unpark()
 
     async def ask(self, ids: Sequence[int], call: Call, deadline: float) -> list[int]:
         """Like `add`, but return the result. Raises Status at the deadline."""
@@ -113,7 +114,7 @@ class KeepAliveForwarder:
 
     def _drop_abandoned(self) -> None:
         """Drop the requests whose call has finished, or whose deadline has passed."""
-        now = trio.current_time()
+        now = current_time()
         self._waiting = deque(
             [pending for pending in self._waiting if pending.deadline > now and not pending.call.is_finished]
         )
@@ -123,7 +124,7 @@ class KeepAliveForwarder:
         """Return the leader's answers, or None if there is no leader or it could not answer."""
         node = self._node
         ids = [lease_id for pending in batch for lease_id in pending.ids]
-        deadline = trio.current_time() + ATTEMPT_S
+        deadline = current_time() + ATTEMPT_S
         try:
             if node.is_leader:
                 return await self._leases.times(ids, renew=self._renew, deadline=deadline)

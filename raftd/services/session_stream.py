@@ -52,19 +52,12 @@ from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import RELAY_COMMANDS, SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.session.codec import batches_of
 from raftd.shared.session.commands import Results
 from raftd.shared.session.fast_codec import NodeFields, header_only
-from raftd.shared.session.messages import (
-    Batch,
-    Kind,
-    Outcome,
-    ReadResult,
-    Result,
-    batches_of,
-    failure_fields,
-    named,
-)
+from raftd.shared.session.messages import Batch, Kind, Outcome, ReadResult, Result, failure_fields, named
 from raftd.shared.session.messages import Read as ReadRequest
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
@@ -268,7 +261,7 @@ class SessionStream(SessionFrontend):
     async def _check_and_read(
         self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]
     ) -> None:
-        await until_replayed(self._node, trio.current_time() + ATTEMPT_S)
+        await until_replayed(self._node, current_time() + ATTEMPT_S)
         limits = self._service.writes.limits
         self._read(gets, others, await trio.to_thread.run_sync(self._decode_reads, others, limits))
 
@@ -338,7 +331,7 @@ class SessionStream(SessionFrontend):
 
     def _deadline(self, remaining_ms: int) -> float:
         caller_s = remaining_ms / 1000 if remaining_ms else math.inf
-        return self._service.writes.deadline(trio.current_time() + caller_s)
+        return self._service.writes.deadline(current_time() + caller_s)
 
     # Results. The state machine's replies lack this node's header fields, which are added here.
 

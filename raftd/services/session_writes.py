@@ -51,8 +51,8 @@ class SessionWrites(UnaryWrites):
         """
         if (
             kind in _REFUSED_FAR_BEHIND
-            and self._node.health.ages_s.get(Work.COMMIT, 0.0) > FAR_BEHIND_S
             and self._node.is_standing_aside
+            and self._node.health.ages_s.get(Work.COMMIT, 0.0) > FAR_BEHIND_S
         ):
             raise errors.stands_aside(self._node.health.ailment).with_outcome(Outcome.NOT_DONE)
         if self._node.has_leader and len(request) <= REQUEST_BYTES_MAX and self._may_fit(request):
@@ -78,7 +78,7 @@ class SessionWrites(UnaryWrites):
         """False if a write exceeds a follower's quota, which may be lower than the one that the leader
         enforces."""
         quota = self._streams.quota
-        return quota is None or len(request) <= quota.left_bytes or self._node.is_leader
+        return quota is None or self._node.is_leader or len(request) <= quota.left_bytes
 
     def _deadline(self, deadline: float) -> float:
         return self._writes.deadline(deadline)

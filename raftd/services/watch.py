@@ -25,6 +25,7 @@ from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 from raftd.watch.hub import Watcher, WatchersOutbox
@@ -62,7 +63,7 @@ class Watch:
 
     def next_progress_at(self) -> float:
         """Return the time of the next progress notification for idle watchers."""
-        return trio.current_time() + self._progress_s * random.uniform(*limits.WATCH_NOTIFY_JITTER)
+        return current_time() + self._progress_s * random.uniform(*limits.WATCH_NOTIFY_JITTER)
 
     def service(self) -> Service:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Watch"], {"Watch": self.watch}, raw={"Watch"})
@@ -122,7 +123,7 @@ class WatchStream(WatchFrontend):
         """Call `done` once this node has applied every write acknowledged so far, or with an error if that
         does not happen promptly."""
         # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
-        self._barrier = Read(read_nothing, done, internal=True, deadline=trio.current_time() + ATTEMPT_S)
+        self._barrier = Read(read_nothing, done, internal=True, deadline=current_time() + ATTEMPT_S)
         self._service.node.read(self._barrier)
 
     def _read_store_state(self, request: rpc_pb2.WatchCreateRequest, done: Callable[[], None]) -> None:

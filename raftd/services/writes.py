@@ -2,11 +2,10 @@
 
 from typing import Final
 
-import trio
-
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.node.node import Node
 from raftd.shared import limits
+from raftd.shared.tasks.clock import current_time
 
 POLICY_REPLICATION_S: Final = 0.5
 """How long the reply to a change of users or roles waits for followers that the quorum does not need."""
@@ -21,10 +20,10 @@ class Writes:
 
     def deadline(self, deadline: float) -> float:
         """Return the effective deadline, given the caller's (on Trio's clock; infinite for none)."""
-        return min(deadline - limits.DEADLINE_MARGIN_S, trio.current_time() + self._timeout_s)
+        return min(deadline - limits.DEADLINE_MARGIN_S, current_time() + self._timeout_s)
 
     async def await_policy_replicas(self, deadline: float) -> None:
         """On the leader: wait briefly for the followers to get the changes of users and roles so far. One
         that lacks them would enforce the old policy if it restarted alone."""
-        latest = min(deadline, trio.current_time() + POLICY_REPLICATION_S)
+        latest = min(deadline, current_time() + POLICY_REPLICATION_S)
         await self._node.await_replicas(self._node.answered_index, latest)

@@ -13,8 +13,9 @@ from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv.applied import Applied
 from raftd.kv.mvcc.events import Change, Compacted, EventFilter, changes_of, read_changes
-from raftd.kv.schema.log_entry import Kind, decode_payload
+from raftd.kv.schema.log_entry import Kind
 from raftd.kv.schema.metadata import State
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.kv.schema.tables import Reader
 from raftd.serving.frontend.watch_rules import METHOD
 from raftd.shared.pb import rpc_pb2

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.schema.log_entry import changes_policy
+from raftd.kv.schema.payload_codec import changes_policy
 from raftd.node.node import Node
 from tests.full_stack.addresses import name_of
 from tests.full_stack.cluster import Cluster

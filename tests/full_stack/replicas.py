@@ -15,9 +15,10 @@ from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.fork import read_lineage
 from raftd.kv.mvcc.events import changes_of, read_changes
-from raftd.kv.schema.log_entry import decode_payload
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.kv.schema.tables import Transaction
-from raftd.kv.schema.write_set import ResultFields, one_by_one
+from raftd.kv.schema.write_batch import one_by_one
+from raftd.kv.schema.write_set import ResultFields
 from raftd.shared.lineage import Fork
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.kv_pb2 import Event
@@ -69,16 +70,18 @@ class Replicas:
         apply, random = StateMachine.apply, cluster.world.random("caches")
         rates = dict(zip(NODE_NAMES, cycle(random.sample(FLUSH_RATES, len(FLUSH_RATES)))))
 
-        def apply_and_compare(machine: StateMachine, transaction: Transaction, *entries: Entry) -> Applied:
+        def apply_and_compare(
+            machine: StateMachine, transaction: Transaction, *entries: Entry, **decoded
+        ) -> Applied:
             name = name_of(cluster.world.running.host)
             if cluster.servers[name].is_stray:
-                return apply(machine, transaction, *entries)
+                return apply(machine, transaction, *entries, **decoded)
             if random.random() < rates[name]:
                 machine.__init__(machine.limits)
             membership = cluster.servers[name].membership
             if membership is not None and membership.cluster_id not in self.timelines:
                 self._begin(membership.cluster_id, machine, transaction)
-            applied = apply(machine, transaction, *entries)
+            applied = apply(machine, transaction, *entries, **decoded)
             for effect in _effects_of(transaction, entries, applied):
                 if membership is None:
                     self._replay(effect)

@@ -59,8 +59,8 @@ def _start_alone(cluster: Cluster, name: str, life: int, **more: object) -> Proc
     )
     observed, host = StateMachine.apply, host_of(name)
 
-    def apply(*arguments):
-        return (_UNOBSERVED_APPLY if cluster.world.running.host == host else observed)(*arguments)
+    def apply(*arguments, **decoded):
+        return (_UNOBSERVED_APPLY if cluster.world.running.host == host else observed)(*arguments, **decoded)
 
     def ended(result):
         cluster.story.fail(f"the {name} cluster has ended", getattr(result, "error", "by itself"))

@@ -3,17 +3,8 @@
 from typing import NamedTuple
 
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session.messages import (
-    Batch,
-    Read,
-    ReadResult,
-    Result,
-    batches_of,
-    read_results_of,
-    reads_of,
-    results_of,
-    written_of,
-)
+from raftd.shared.session.codec import batches_of, read_results_of, reads_of, results_of, written_of
+from raftd.shared.session.messages import Batch, Read, ReadResult, Result
 
 
 class Asked(NamedTuple):

@@ -12,8 +12,9 @@ from raftd.shared.metadata import RELAY_COMMANDS
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import session_pb2
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
+from raftd.shared.session.codec import encode_request, results_of, written_of
 from raftd.shared.session.kinds import Kind
-from raftd.shared.session.messages import Batch, Command, Result, encode_request, results_of, written_of
+from raftd.shared.session.messages import Batch, Command, Result
 
 _STREAM: Final = session_pb2.DESCRIPTOR.services_by_name["Session"].methods_by_name["Stream"]
 _FIRST: Final = 1

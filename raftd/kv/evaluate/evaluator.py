@@ -28,6 +28,7 @@ from raftd.kv.evaluate.on_leader import evaluate_group
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Group, Kind
+from raftd.kv.schema.write_batch import revisions_of
 from raftd.kv.schema.write_set import WriteSet
 from raftd.kv.sessions import are_new
 from raftd.shared.errors import Status
@@ -216,7 +217,7 @@ class Evaluator:
             return None
         write_set = evaluate_group(group, self._keys, self.revision, self.bugs)
         if write_set is not None:
-            self.revision += write_set.revisions
+            self.revision += revisions_of(write_set)
         return write_set
 
     def _is_permitted(self, group: Group, user: str) -> bool:

@@ -12,7 +12,8 @@ from raftd.kv.evaluate.rules import KeySpace, evaluate_txn, evaluate_write, hold
 from raftd.kv.requests.ranges import execute_short_range, is_short_range_request
 from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.version_rows import Version
-from raftd.kv.schema.write_set import Change, WriteSet
+from raftd.kv.schema.write_batch import Change
+from raftd.kv.schema.write_set import WriteSet
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only, single_key_response

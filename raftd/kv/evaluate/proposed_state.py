@@ -13,7 +13,7 @@ from typing import Final
 
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.version_rows import KeyRow, Version, version_of
-from raftd.kv.schema.write_set import Change
+from raftd.kv.schema.write_batch import Change
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 
 TURN_READ_BYTES_MAX: Final = 16 * 1024 * 1024

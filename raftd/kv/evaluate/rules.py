@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, Txn, target_field
 from raftd.kv.schema.version_rows import Version, varint
-from raftd.kv.schema.write_set import Change
+from raftd.kv.schema.write_batch import Change
 from raftd.shared.bulk import give_way
 from raftd.shared.errors import KEY_NOT_FOUND, LEASE_NOT_FOUND
 from raftd.shared.pb import rpc_pb2

@@ -68,7 +68,7 @@ from raftd.kv.schema.version_rows import (
     put_row,
     revision_key_of,
 )
-from raftd.kv.schema.write_set import Change, WriteBatch
+from raftd.kv.schema.write_batch import Change, WriteBatch
 from raftd.shared.bulk import give_way, in_batches, merge_sorted
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with

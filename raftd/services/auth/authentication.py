@@ -13,8 +13,6 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
-import trio
-
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
@@ -37,6 +35,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.outcomes import Outcome
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
@@ -233,7 +232,7 @@ class Authenticator:
         if path == _SESSION_STREAM or (
             call.method.is_stream and call.metadata.get(HAS_OTHER_ENDPOINTS) == "true"
         ):
-            deadline = min(deadline, trio.current_time() + ATTEMPT_S)  # the client then tries the others
+            deadline = min(deadline, current_time() + ATTEMPT_S)  # the client then tries the others
         await until_replayed(self._node, deadline, only_policy=path in _NEED_ONLY_POLICY)
 
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:

@@ -25,6 +25,7 @@ from raftd.serving.usage.top import top
 from raftd.shared import budgets, errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.usage_pb2 import TopResponse
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.transport.call import Call, Metadata
 from raftd.shared.transport.stream import ServedStream
@@ -231,7 +232,7 @@ class CallTicket(Ticket):
         self.call.end(status)
 
     def remaining_s(self) -> float:
-        return 0.0 if self.call.deadline == math.inf else self.call.deadline - trio.current_time()
+        return 0.0 if self.call.deadline == math.inf else self.call.deadline - current_time()
 
     def defer(self, size_bytes: int) -> None:
         self.was_deferred, self.admitted_at = True, math.inf

@@ -1,9 +1,8 @@
 """The age of the backup, as `clientctl backup run` reports it to this server."""
 
-import trio
-
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S
 from raftd.shared.pb.table_pb2 import BackupSpace
+from raftd.shared.tasks.clock import current_time
 
 _AGE_MS_MAX = 10**15
 
@@ -22,7 +21,7 @@ class BackupAge:
         """The most current uploader counts, but one that finds its backup lost can retract its report."""
         self.oldest_ms, self.missing_bytes = oldest_ms, missing_bytes
         self.space = space or BackupSpace()
-        now = trio.current_time()
+        now = current_time()
         complete_at = now - min(age_ms, _AGE_MS_MAX) / 1000
         is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S
         if self._complete_at is None or complete_at > self._complete_at or is_outdated:
@@ -30,8 +29,8 @@ class BackupAge:
 
     def seconds(self) -> float | None:
         """Return None if no uploader has reported."""
-        return None if self._complete_at is None else trio.current_time() - self._complete_at
+        return None if self._complete_at is None else current_time() - self._complete_at
 
     def report_age_s(self) -> float:
         """Return how long ago the report behind `seconds` arrived."""
-        return trio.current_time() - self._reported_at
+        return current_time() - self._reported_at

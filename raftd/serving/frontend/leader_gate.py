@@ -16,6 +16,7 @@ import trio
 from raftd.serving.frontend.backend import Leadership, wants_leader
 from raftd.shared import errors
 from raftd.shared.limits import ATTEMPT_S
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
 
@@ -39,7 +40,7 @@ class LeaderGate:
             await self._leadership.wait_change()
 
     def _wait_until(self) -> float:
-        return min(self._expected_until, trio.current_time() + ATTEMPT_S)
+        return min(self._expected_until, current_time() + ATTEMPT_S)
 
     def guarded(self, method: Method, start: Start) -> Start:
         """Return an implementation that runs `start` once the call has passed the gate."""
@@ -52,7 +53,7 @@ class LeaderGate:
             call.spawn(partial(self._await_leader, call.deadline), lambda _: start(request, call))
 
     async def _await_leader(self, deadline: float) -> None:
-        halfway = (trio.current_time() + deadline) / 2  # the caller needs time to try another server
+        halfway = (current_time() + deadline) / 2  # the caller needs time to try another server
         with trio.move_on_at(min(self._wait_until(), halfway)):
             while not self._leadership.has_leader:
                 await self._leadership.wait_change()

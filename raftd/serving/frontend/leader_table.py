@@ -20,6 +20,7 @@ from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
 from raftd.shared.settings.resources import own_resources
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import failing_tasks
 from raftd.shared.tasks.event_loop import untested_trio
 from raftd.shared.transport.call import Call
@@ -65,7 +66,7 @@ class TableFrontend(ABC):
                 self._pauses.add(pause)
             try:
                 await call.send(update)
-                pause.deadline = trio.current_time() + limits.TABLE_HEARTBEAT_S + update.pause_ms / 1000
+                pause.deadline = current_time() + limits.TABLE_HEARTBEAT_S + update.pause_ms / 1000
                 with pause:
                     await changed.wait()
                     quiet_heartbeats = 0

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final
 
 import trio
@@ -13,8 +12,10 @@ from raftd.shared import budgets
 from raftd.shared.errors import Status
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.pb.session_pb2 import NotLeader, Reply
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.limits import SERVER_LIMITS
-from raftd.shared.session.messages import ReadResult, Result, Written, encode_reply
+from raftd.shared.session.messages import ReadResult, Result, Written
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 RESULT_OVERHEAD_BYTES: Final = 64
@@ -56,12 +57,9 @@ class Replies:
         """The size of the message that is being built."""
         self._full: deque[tuple[_Contents, int]] = deque()
         """Completed messages and their sizes."""
-        self._due = trio.Event()
-
-    @property
-    def is_due(self) -> bool:
+        self.is_due = False
         """True if a send by `run` is already scheduled."""
-        return self._due.is_set()
+        self._sender = Waiters()
 
     def add_results(self, results: Sequence[Result], header_bytes: int = 0) -> None:
         """Add results of commands; `header_bytes` of each body are shared by all of them."""
@@ -100,23 +98,29 @@ class Replies:
         """Send the buffered results now. If earlier messages are queued or the stream is busy, leave it to
         `run`."""
         if self._full or not self._open_bytes or not self._stream.is_writable():
-            self._due.set()
+            self.send_soon()
             return
         self._close_message()
         contents, size_bytes = self._full.popleft()
-        with suppress(StreamEnded, Status):  # the receiving task gets the same error
+        try:  # noqa: SIM105  # `suppress` would leave compiled code three times
             self._stream.offer(self._encode(contents))
+        except StreamEnded, Status:
+            pass  # the receiving task gets the same error
         self._release(size_bytes)
 
     def send_soon(self) -> None:
         """Schedule `run` to send whatever is buffered when it next runs."""
-        self._due.set()
+        self.is_due = True
+        self._sender.unpark()
 
     async def run(self) -> None:
         """Send what `send_now` could not, until cancelled."""
         while True:
-            await self._due.wait()
-            self._due = trio.Event()
+            if self.is_due:
+                await trio.lowlevel.checkpoint()
+            else:
+                await self._sender.park()
+            self.is_due = False
             while self._full or self._open_bytes:
                 if not self._full:
                     self._close_message()

@@ -18,7 +18,9 @@ from raftd.serving.frontend.session_replies import Replies
 from raftd.shared.errors import Status
 from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.pb.session_pb2 import Request
-from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, batches_of, reads_of
+from raftd.shared.session.codec import batches_of, reads_of
+from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import ServedStream, StreamEnded
 
 _BATCH_COST: Final = 64
@@ -47,7 +49,7 @@ class SessionFrontend(ABC):
         self._is_awaiting_admission = False
         self._slow_step: Callable[[], Awaitable[None]] | None = None
         """Set by a subclass that has to wait before it can start something. Later requests wait too."""
-        self._changed = trio.Event()
+        self._changed = Waiters()
 
     async def _receive(self) -> None:
         """Handle requests until the client half-closes."""
@@ -59,14 +61,10 @@ class SessionFrontend(ABC):
                         await self._slow_step()
                         self._slow_step = None
                     elif self._is_blocked():
-                        await self._wait_change()
+                        await self._changed.park()
                     else:
                         await trio.lowlevel.checkpoint()
                     self._start_some()
-
-    async def _wait_change(self) -> None:
-        self._changed = trio.Event()
-        await self._changed.wait()
 
     def _on_requests(self, requests: Sequence[Request]) -> Sequence[Request] | None:
         """Start what can be started at once. Return None to keep receiving in this callback, or an empty
@@ -107,7 +105,7 @@ class SessionFrontend(ABC):
                 cost += 1
                 self._reads_left = reads_of(request)
                 for batch in self._batches(request):
-                    self._batches_left.extend(batch.in_parts(COMMANDS_AT_ONCE))
+                    self._batches_left.extend(_in_parts(batch))
 
     def _admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
         if self._replies.meter is None or not (batch is None or batch.kinds):
@@ -119,7 +117,7 @@ class SessionFrontend(ABC):
     def _on_admitted(self, batch: Batch | None, reads: Sequence[Read], refusal: Status | None) -> None:
         """Start a batch of commands, or else of reads, or answer it with the admission's refusal."""
         self._is_awaiting_admission = False
-        self._changed.set()
+        self._changed.unpark_all()
         try:
             if refusal is not None:
                 self._refuse_all(batch, reads, refusal.code, refusal.text)
@@ -154,7 +152,7 @@ class SessionFrontend(ABC):
 
     def _on_reply_sent(self) -> None:
         """Wake the receiver, because a reply was sent."""
-        self._changed.set()
+        self._changed.unpark_all()
 
     @abstractmethod
     def _read_capacity(self) -> int:
@@ -165,3 +163,10 @@ class SessionFrontend(ABC):
 
     @abstractmethod
     def _start_commands(self, batch: Batch) -> None: ...
+
+
+def _in_parts(batch: Batch) -> list[Batch]:
+    count = len(batch.kinds)
+    if count <= COMMANDS_AT_ONCE:
+        return [batch]
+    return [batch.between(start, start + COMMANDS_AT_ONCE) for start in range(0, count, COMMANDS_AT_ONCE)]

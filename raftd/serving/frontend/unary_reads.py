@@ -15,6 +15,7 @@ import trio
 
 from raftd.shared.session.batching import BatchDelay
 from raftd.shared.session.limits import READ_BATCH_MIN, SERVER_LIMITS
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call
 
@@ -66,12 +67,12 @@ class ReadBatches(ABC):
         self._batch.append((call, request, txn))
         count = len(self._batch)
         may_wait = count == 1 and self._expected >= READ_BATCH_MIN
-        if may_wait and not self._unanswered and self._delay.is_idle(trio.current_time()):
+        if may_wait and not self._unanswered and self._delay.is_idle(current_time()):
             self._expected = 0
         if count == (self._expected if self._expected >= READ_BATCH_MIN else 1):
             self._poller.call_soon(self._release)
         elif count == 1:
-            self._delay.start(trio.current_time(), count)
+            self._delay.start(current_time(), count)
             self._timer.deadline = self._delay.due_at
 
     async def run(self) -> None:
@@ -81,7 +82,7 @@ class ReadBatches(ABC):
                 await trio.sleep_forever()
             # This process may have been descheduled: first read what has arrived meanwhile.
             await trio.lowlevel.checkpoint()
-            if self._delay.is_over(trio.current_time(), len(self._batch)):
+            if self._delay.is_over(current_time(), len(self._batch)):
                 self._release()
 
     def flush(self) -> None:
@@ -103,7 +104,7 @@ class ReadBatches(ABC):
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
         network_s = self._network_s()
         self._on_the_wire = min(int(network_s * 1000), _BATCHES_ON_THE_WIRE_MAX)
-        now = trio.current_time()
+        now = current_time()
         self._delay.on_answered(now, now - sent_at - network_s)
         if self._delay.due_at == math.inf:
             self._send()
@@ -112,7 +113,7 @@ class ReadBatches(ABC):
         if not self._batch:
             return
         batch, self._batch = self._batch, []
-        now = trio.current_time()
+        now = current_time()
         self._unanswered += 1
         self._unanswered_reads += len(batch)
         self._expected = min(self._unanswered_reads, _EXPECTED_READS_MAX)

@@ -18,6 +18,7 @@ from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
 from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 
 MAX_SESSIONS: Final = 2_048
@@ -53,7 +54,7 @@ class UnaryWrites(ABC):
 
     async def close(self) -> None:
         """Close the sessions, so that the cluster can drop them at once. Best effort, with a timeout."""
-        deadline = trio.current_time() + CLOSE_SESSIONS_S
+        deadline = current_time() + CLOSE_SESSIONS_S
         async with trio.open_nursery() as nursery:
             for session in self._sessions.values():
                 nursery.start_soon(session.close, deadline)

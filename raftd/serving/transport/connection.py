@@ -26,6 +26,7 @@ from raftd.shared.metadata import USER_AGENT
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import awake_time
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.transport import options
@@ -100,7 +101,7 @@ class ServedConnection:
         self._is_leaving = self._is_moving = False
         self._is_paused = False
         """True while reading is paused because the client is not reading (backpressure)."""
-        self._interval_began = self._pinged_at = trio.current_time()
+        self._interval_began = self._pinged_at = current_time()
         self._alive_at = awake_time()
         self._checked_bytes = 0
         """`received_bytes` at the last call of `ping_if_silent`."""
@@ -148,7 +149,7 @@ class ServedConnection:
 
     def _throttle(self) -> None:
         """Throttle a client that sends too many control frames or resets, until the current interval ends."""
-        now = trio.current_time()
+        now = current_time()
         if now - self._interval_began >= INTERVAL_S:
             self._interval_began = now
             self._http2.new_interval()
@@ -257,7 +258,7 @@ class ServedConnection:
             elif kind is Broken:
                 self.port.on_refused(f"not HTTP/2: {event.text}", self.peer)
         # The sender's ping waits behind its long message, perhaps in a middlebox, so show it a sign of life.
-        if self._http2.is_receiving and (now := trio.current_time()) - self._pinged_at >= CHECK_S:
+        if self._http2.is_receiving and (now := current_time()) - self._pinged_at >= CHECK_S:
             self._pinged_at = now
             self._http2.ping()
         self._output.send()
@@ -290,7 +291,7 @@ class ServedConnection:
             self._end(stream, refused)
             return
         if event.timeout is not None and (timeout_s := grpc.parse_timeout(event.timeout)) is not None:
-            call.deadline = trio.current_time() + timeout_s
+            call.deadline = current_time() + timeout_s
         stream.call = call
         if not route.method.is_stream:
             self._unary_calls += 1

@@ -31,6 +31,7 @@ from raftd.shared.http2.frames import PREFACE
 from raftd.shared.limits import POLL_S, SHUTDOWN_STEP_S, SLOW_INTERVAL_S
 from raftd.shared.reason_codec import encode_reason
 from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import Contained, start_supervised
 from raftd.shared.tls.contexts import server_context
 from raftd.shared.tls.handshake_errors import explained
@@ -357,7 +358,7 @@ class GrpcServer:
     async def stop(self, grace_s: float) -> None:
         """Shut down gracefully. Unary calls that arrive before clients have noticed are still served, because
         not every client fails over when it is refused."""
-        grace_ends_at = trio.current_time() + grace_s
+        grace_ends_at = current_time() + grace_s
         if self._balancer.networks:
             await self._hand_over()
         self._port.refuses_streams = True

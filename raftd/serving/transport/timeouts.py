@@ -8,6 +8,7 @@ import trio
 
 from raftd.shared.errors import Status
 from raftd.shared.limits import POLL_S
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import spawn_supervised
 from raftd.shared.transport.call import Call
 
@@ -46,7 +47,7 @@ class Timeouts:
         while True:
             with trio.CancelScope(deadline=self._due_at) as self._sleeping:
                 await trio.sleep_forever()
-            now = trio.current_time()
+            now = current_time()
             for call in [call for call, (deadline, _) in self._calls.items() if deadline <= now]:
                 if (timeout := self._calls.pop(call, None)) is not None:
                     _, status = timeout

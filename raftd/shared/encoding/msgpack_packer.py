@@ -14,24 +14,21 @@ import msgpack
 
 Pack = Callable[[Any], bytes]
 
-
-class _Packers(threading.local):
-    def __init__(self) -> None:
-        self.pack: Pack = msgpack.Packer().pack
-
-
-_packers: Final = _Packers()
+_thread: Final = threading.local()
 
 
 def pack(value: Any) -> bytes:
     """Serialize None, an int, bytes, a str, or a list or tuple of these."""
-    return _packers.pack(value)
+    return packer()(value)
 
 
 def packer() -> Pack:
     """Return the current thread's `pack` function, for packing many values in a row. No other thread may call
     it."""
-    return _packers.pack
+    found: Pack | None = _thread.__dict__.get("pack")
+    if found is None:
+        found = _thread.pack = msgpack.Packer().pack
+    return found
 
 
 unpack: Final[Callable[[bytes], Any]] = partial(msgpack.unpackb, use_list=False)

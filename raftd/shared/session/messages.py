@@ -11,10 +11,8 @@ from typing import Annotated, Any, Final, NamedTuple, get_type_hints
 
 import msgspec
 
-from raftd.shared.encoding.msgpack_packer import pack
-from raftd.shared.errors import INTERNAL, OK, Status
+from raftd.shared.errors import OK, Status
 from raftd.shared.outcomes import Outcome as Outcome
-from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.reason_codec import encode_reason, received_status
 from raftd.shared.reasons import Reason
 from raftd.shared.session.fast_codec import headers_only
@@ -64,14 +62,6 @@ class Batch(NamedTuple):
     def between(self, start: int, end: int) -> Batch:
         """Return a batch with the commands at the indexes from `start` up to `end`."""
         return Batch._make((*self[:2], *(column[start:end] for column in self[2:])))
-
-    def in_parts(self, commands_max: int) -> Sequence[Batch]:
-        """Split into batches of at most `commands_max` commands. A batch that is small enough is returned as
-        it is."""
-        count = len(self.kinds)
-        if count <= commands_max:
-            return (self,)
-        return [self.between(start, start + commands_max) for start in range(0, count, commands_max)]
 
 
 class Read(NamedTuple):
@@ -159,10 +149,6 @@ def failure_fields(status: Status) -> tuple[int, str, bytes]:
     return status.code, status.text, encode_reason(status).encode()
 
 
-BATCHES_MAX: Final = 4_096
-"""The most batches in one message. Each blocks the receiver for a few microseconds. Our own programs send at
-most `PipelineLimits.message_operations_max`."""
-
 _NUMBER_BYTES_MAX: Final = 9
 
 
@@ -174,74 +160,8 @@ def _decoder(shape: type) -> msgspec.msgpack.Decoder[list[Any]]:
     return msgspec.msgpack.Decoder(rows)
 
 
-_batches: Final = _decoder(Batch)
-_reads: Final = _decoder(Read)
-_results: Final = _decoder(Result)
-_written: Final = _decoder(Written)
-_read_results: Final = _decoder(ReadResult)
-
-
-def encode_request(batches: Sequence[Batch] = (), reads: Sequence[Read] = ()) -> Request:
-    request = Request()
-    if batches:
-        request.batches = pack(batches)
-    if reads:
-        request.reads = pack(reads)
-    return request
-
-
-def encode_reply(
-    results: Sequence[Result] = (),
-    read_results: Sequence[ReadResult] = (),
-    not_leader: NotLeader | None = None,
-    written: Sequence[Written] = (),
-) -> Reply:
-    reply = Reply() if not_leader is None else Reply(not_leader=not_leader)
-    if results:
-        reply.results = pack(results)
-    if read_results:
-        reply.read_results = pack(read_results)
-    if written:
-        reply.written = pack(written)
-    return reply
-
-
-def batches_of(request: Request) -> list[Batch]:
-    """Return the batches of a message. Raises Status if it is malformed."""
-    batches = _unpacked(Batch, _batches, request.batches)
-    if len(batches) > BATCHES_MAX:
-        raise _malformed()
-    for _, _, sequences, kinds, requests, remaining_ms in batches:
-        if not len(sequences) == len(kinds) == len(requests) == len(remaining_ms):
-            raise _malformed()
-    return batches
-
-
-def reads_of(request: Request) -> list[Read]:
-    """Return the reads of a message. Raises Status if it is malformed, as do the next three functions."""
-    return _unpacked(Read, _reads, request.reads)
-
-
-def results_of(reply: Reply) -> list[Result]:
-    return _unpacked(Result, _results, reply.results)
-
-
-def written_of(reply: Reply) -> list[Written]:
-    return _unpacked(Written, _written, reply.written)
-
-
-def read_results_of(reply: Reply) -> list[ReadResult]:
-    return _unpacked(ReadResult, _read_results, reply.read_results)
-
-
-def _unpacked[Row: tuple[Any, ...]](
-    kind: type[Row], decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes
-) -> list[Row]:
-    try:
-        return named(kind, decoder.decode(packed)) if packed else []
-    except msgspec.DecodeError:
-        raise _malformed() from None
-
-
-def _malformed() -> Status:
-    return Status(INTERNAL, "the message cannot be decoded")
+BATCHES_DECODER: Final = _decoder(Batch)
+READS_DECODER: Final = _decoder(Read)
+RESULTS_DECODER: Final = _decoder(Result)
+WRITTEN_DECODER: Final = _decoder(Written)
+READ_RESULTS_DECODER: Final = _decoder(ReadResult)

@@ -9,11 +9,12 @@ import math
 from collections.abc import Callable
 
 from raftd.shared.pb.session_pb2 import Reply, Request
+from raftd.shared.session.codec import encode_request, read_results_of, results_of, written_of
 from raftd.shared.session.commands import Ended, PendingCommands
 from raftd.shared.session.deadlines import due_at
 from raftd.shared.session.draining import Drain
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from raftd.shared.session.messages import Read, encode_request, read_results_of, results_of, written_of
+from raftd.shared.session.messages import Read
 from raftd.shared.session.reads import EndedReads, PendingReads
 from raftd.shared.session.totals import ReplySummary, Totals
 

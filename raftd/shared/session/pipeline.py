@@ -19,15 +19,18 @@ from raftd.shared.errors import Status, never_sent
 from raftd.shared.limits import POLL_S
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session.batching import CommandBatching
+from raftd.shared.session.codec import encode_reply, results_of
 from raftd.shared.session.commands import Finish, PendingCommand
 from raftd.shared.session.deadlines import due_at
 from raftd.shared.session.draining import Drain
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
-from raftd.shared.session.messages import ReadResult, Result, encode_reply, results_of
+from raftd.shared.session.messages import ReadResult, Result
 from raftd.shared.session.pending import PendingOperations
 from raftd.shared.session.queues import CommandQueue, CommandQueues
 from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.future import result_of
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -89,7 +92,7 @@ class Pipeline:
         # Set when an operation has an earlier deadline than the one that `run` waits for, `_nearest`.
         self._earlier_deadline = trio.Event()
         self._nearest = math.inf
-        self._capacity_waiters = trio.lowlevel.ParkingLot()
+        self._capacity_waiters = Waiters()
         self._stream: MessageStream | None = None
         """The stream that `drive` serves; None between streams."""
         self._is_busy = False
@@ -169,7 +172,7 @@ class Pipeline:
     def gather(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
         """Record that commands were added to a queue. It is asked for them when the next message is due."""
         if self.batching.is_expecting_callers and not self.queues.gathered:
-            self.batching.forget_callers_if_idle(trio.current_time())
+            self.batching.forget_callers_if_idle(current_time())
         self.queues.on_added(queue, count, size, deadline)
         self._on_added()
 
@@ -291,7 +294,7 @@ class Pipeline:
             self._nearest = min(self._pending.totals.nearest, self.queues.deadline)
             with trio.CancelScope(deadline=due_at(self._nearest)):
                 await self._earlier_deadline.wait()
-            now = trio.current_time()
+            now = current_time()
             self._pending.expire(now)
             self.queues.expire(now)
             self._on_capacity_freed()
@@ -333,14 +336,14 @@ class Pipeline:
                     drain.unread.extend(await stream.receive_all())
                 reply = drain.unread.popleft()
                 await self._gate.wait(reply)
-                self._pending.receive_drained(drain, reply, trio.current_time())
+                self._pending.receive_drained(drain, reply, current_time())
                 self._on_capacity_freed()
                 if reply.HasField("not_leader") and not reply.not_leader.has_pending:
                     break
 
     def end_drain(self, drain: Drain) -> None:
         """Expect nothing more from a stream, because it is being closed."""
-        self._pending.end_drain(drain, trio.current_time())
+        self._pending.end_drain(drain, current_time())
         self._on_capacity_freed()
 
     async def _send(self, stream: MessageStream) -> None:
@@ -348,7 +351,7 @@ class Pipeline:
         with suppress(StreamEnded, Status):
             while True:
                 self._work = trio.Event()
-                now = trio.current_time()
+                now = current_time()
                 is_due = self._is_due() or self.batching.delay.is_over(now, self._count_unsent())
                 if is_due and (request := self._next_request(now)) is not None:
                     await stream.send(request)
@@ -376,7 +379,7 @@ class Pipeline:
     def _start_batch_timer(self) -> None:
         """Start the timer for unsent commands, if there are any and it is not running."""
         if self.batching.delay.due_at == math.inf and (unsent := self._count_unsent()):
-            self.batching.delay.start(trio.current_time(), unsent)
+            self.batching.delay.start(current_time(), unsent)
             self._send_timer.deadline = min(self._send_timer.deadline, self.batching.delay.due_at)
 
     def _next_request(self, now: float) -> Request | None:
@@ -422,7 +425,7 @@ class Pipeline:
 
         def take(reply: Reply) -> None:
             nonlocal served
-            now, sent = trio.current_time(), self._pending.commands.sent
+            now, sent = current_time(), self._pending.commands.sent
             self._is_busy = True
             try:
                 summary = self._pending.receive(reply, now)
@@ -511,12 +514,12 @@ class Pipeline:
             return
         if self._stream is None:
             while self.queues.gathering:
-                self._fill_gathered(trio.current_time())
+                self._fill_gathered(current_time())
             if len(self):
                 self._work.set()
             return
         while self._is_due():
-            request = self._next_request(trio.current_time()) if self._stream.is_writable() else None
+            request = self._next_request(current_time()) if self._stream.is_writable() else None
             if request is None:
                 self._work.set()  # `_send` waits for the stream, or for the backoff to end
                 return
@@ -528,10 +531,10 @@ class Pipeline:
 
     def _on_capacity_freed(self) -> None:
         if self.queues.blocked and not self._is_busy:
-            self._fill(self.queues.take_blocked(), trio.current_time())
+            self._fill(self.queues.take_blocked(), current_time())
         self._send_now()
         free = self.limits.operations_max - self._pending.totals.operations
-        if self._capacity_waiters and free > 0:
+        if free > 0:
             self._capacity_waiters.unpark(count=free)
 
 

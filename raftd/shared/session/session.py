@@ -46,6 +46,7 @@ from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SESSION_TRUSTED_
 from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.queues import CommandQueue
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.future import result_of
 
 NewCommand = tuple[Kind, bytes, float, Callable[[Result], None]]
@@ -333,7 +334,7 @@ class Session(CommandQueue):
 
     def _withdraw(self, command: _Command) -> None:
         if (registration := command.registration) is not None:
-            registration.used_at = trio.current_time()
+            registration.used_at = current_time()
             self._settle(registration, [command.number])
             self._pipeline.withdraw(registration.id, command.number)
         elif command in self._queue:
@@ -361,7 +362,7 @@ class Session(CommandQueue):
         # A refused command may not have renewed the session. One whose outcome is unknown may still run, and
         # only a later command of the same session rules that out.
         if any(result.code == errors.OK or result.outcome == Outcome.UNKNOWN for result in results):
-            registration.used_at = trio.current_time()
+            registration.used_at = current_time()
         retries = []
         for command, result in zip(commands, results, strict=True):
             if result.outcome != _EXPIRED:
@@ -394,7 +395,7 @@ class Session(CommandQueue):
         if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             registered = Registered.FromString(result.body)
             self._registration = _Registration(registered.session, self._on_results)
-            self._registration.used_at = trio.current_time()
+            self._registration.used_at = current_time()
             self.cluster_id = registered.cluster_id
         elif not errors.TIMEOUT.matches(result):  # after a timeout, `fill` tries again
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.

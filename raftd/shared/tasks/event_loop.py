@@ -5,12 +5,10 @@ One call wakes client, leader and follower up to seven times in all. Resuming a 
 blocking get or put 10 to 20 % slower. The daemons and `TrioThread` run this way; a program that calls
 `trio.run` itself does not.
 
-This reads three private attributes of Trio, so it is used only with `TESTED_TRIO_VERSION`.
+It reads three private attributes of Trio, so it is used only with `TESTED_TRIO_VERSION`.
 """
 
-import math
 import os
-import select
 import time
 import weakref
 from collections import deque
@@ -20,6 +18,8 @@ from typing import Final
 
 import trio
 
+from raftd.shared.tasks.clock import read_by
+from raftd.shared.tasks.idle_polling import IdlePolling
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.tasks.priority import LoopPriority
 
@@ -27,10 +27,6 @@ CallFromThread = Callable[[Callable[[], object]], None]
 
 TESTED_TRIO_VERSION: Final = "0.35.0"
 """The fast path reads private attributes of Trio, whose meaning may change with any other version."""
-ROUNDS_PER_TURN: Final = 8
-"""After this many rounds of callbacks Trio gets a turn, so that busy sockets cannot starve its own."""
-_SLEEP_MAX_S: Final = 86_400.0
-"""`poll` cannot wait much longer."""
 _priority: Final[trio.lowlevel.RunVar[LoopPriority]] = trio.lowlevel.RunVar("LoopPriority")
 
 
@@ -102,7 +98,7 @@ class _PollingClock(trio.abc.Clock):
     def __init__(self, priority: LoopPriority) -> None:
         self.mailbox: _Mailbox | None = None
         self.priority = priority
-        self._poller: Poller | None = None
+        self._polling: IdlePolling | None = None
 
     def start_clock(self) -> None:
         pass
@@ -112,44 +108,26 @@ class _PollingClock(trio.abc.Clock):
     async def serve[T](self, main: Callable[[], Awaitable[T]]) -> T:
         """Run `main`, with the fast path if possible."""
         try:
-            # Trio has no public way to ask whether it has work.
-            self._runner = vars(trio)["_core"]._run.GLOBAL_RUN_CONTEXT.runner
-            self._trio_epoll = select.poll()
-            self._trio_epoll.register(self._runner.io_manager._epoll, select.POLLIN)
-            self._idle_s()
+            polling = IdlePolling(self.priority)
             self.mailbox = _Mailbox(Poller.get())
         except AttributeError:  # no epoll
             trio.lowlevel.add_instrument(_SleepReporter(self.priority))
         else:
-            self._poller = Poller.get()
+            self._polling = polling
+        read_by(self.current_time)
         try:
             return await main()
         finally:
-            self._poller = None
+            read_by(None)
+            self._polling = None
             if self.mailbox is not None:
                 self.mailbox.close()
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        if self._poller is None:
+        if self._polling is None:
             return deadline - self.current_time()
-        for _ in range(ROUNDS_PER_TURN):
-            idle_ms = math.ceil(self._idle_s() * 1000)
-            # Trio's epoll contains the poller's. If only the former is ready, the event is Trio's own.
-            if not (idle_ms > 0 and self._sleep(idle_ms) and self._poller.serve_readable()):
-                break
+        self._polling.serve()
         return 0
-
-    def _sleep(self, idle_ms: int) -> bool:
-        """Return True as soon as a descriptor is ready, or False after this time."""
-        self.priority.loop_sleeps()
-        ready = self._trio_epoll.poll(idle_ms)
-        self.priority.loop_woke()
-        return bool(ready)
-
-    def _idle_s(self) -> float:
-        """Return how long Trio has nothing to do, unless a descriptor becomes ready."""
-        due_at: float = self._runner.deadlines.next_deadline()
-        return 0 if self._runner.runq else max(0, min(due_at - self.current_time(), _SLEEP_MAX_S))
 
 
 def untested_trio() -> str:

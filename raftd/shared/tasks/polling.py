@@ -135,15 +135,12 @@ class Poller:
             idle, self._idle = self._idle, None
             trio.lowlevel.reschedule(idle)
 
-    @classmethod
-    def defer_if_busy(cls, function: Callable[[], object]) -> bool:
+    def defer_if_busy(self, function: Callable[[], object]) -> bool:
         """If a round is running and has further sockets to serve, call a function at its end and return
         True."""
-        poller = cls._current.get()
-        if poller is None or not poller._has_more_sockets:
-            return False
-        poller.call_soon(function)
-        return True
+        if self._has_more_sockets:
+            self.call_soon(function)
+        return self._has_more_sockets
 
     def call_later(self, function: Callable[[], None]) -> None:
         """Like `call_soon`, within `POLL_S`. Repeated requests are coalesced."""

@@ -20,6 +20,7 @@ from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
 from raftd.shared.reasons import NOT_SENT_REASONS
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.http2_stream import StreamMessages, decoded
 from raftd.shared.transport.method import Method
@@ -227,7 +228,7 @@ class Call(StreamMessages):
         if self.ended_by is not None:
             return self.ended_by
         # The timeout arrives rounded up, but our timer may still fire just before the client's.
-        if trio.current_time() >= self.deadline:
+        if current_time() >= self.deadline:
             return deadline_exceeded()
         return Status(CANCELLED, "the call was cancelled")
 

@@ -13,6 +13,7 @@ from raftd.shared.http2.flow_control import Stream
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.options import STREAM_BYTES, STREAM_MESSAGES
 
 _Take = Callable[[list[Any]], Sequence[Any] | None]
@@ -57,8 +58,8 @@ class StreamMessages:
         self._carrier = carrier
         self._stream = stream
         self._arrived: list[bytes] = []
-        self._arrival = trio.lowlevel.ParkingLot()
-        self._writable = trio.lowlevel.ParkingLot()
+        self._arrival = Waiters()
+        self._writable = Waiters()
         self._has_ended = self._is_closed = False
         self._sent_in_a_row = 0
         self._consumer: _Take | None = None
@@ -73,7 +74,7 @@ class StreamMessages:
                 self._pass_on(self._consumer)
             else:  # it has just been copied, and decoding copies it again: together too much for one step
                 Poller.get().call_later(self._pass_on_waiting)
-        if self._arrival and (self._consumer is None or self._has_ended):
+        if self._consumer is None or self._has_ended:
             self._arrival.unpark_all()
         if self.on_ready is not None:
             self.on_ready()
@@ -83,8 +84,7 @@ class StreamMessages:
             self._pass_on(self._consumer)
 
     def on_writable(self) -> None:
-        if self._writable:
-            self._writable.unpark_all()
+        self._writable.unpark_all()
         if self.on_ready is not None:
             self.on_ready()
 

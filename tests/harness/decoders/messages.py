@@ -12,6 +12,15 @@ from raftd.shared.http2 import frames
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session import messages as session
+from raftd.shared.session.codec import (
+    batches_of,
+    encode_reply,
+    encode_request,
+    read_results_of,
+    reads_of,
+    results_of,
+    written_of,
+)
 from raftd.shared.session.fast_codec import plain_get, plain_put
 from raftd.shared.session.kinds import Kind
 from tests.harness.decoders.trial import Target
@@ -50,16 +59,16 @@ REQUESTS: tuple[Message, ...] = (
 
 def _requests_of_session(data: bytes) -> None:
     request = Request.FromString(data)
-    for batch in session.batches_of(request):
+    for batch in batches_of(request):
         assert len(batch.commands) == len(batch.requests)
-    session.reads_of(request)
+    reads_of(request)
 
 
 def _replies_of_session(data: bytes) -> None:
     reply = Reply.FromString(data)
-    session.results_of(reply)
-    session.read_results_of(reply)
-    for written in session.written_of(reply):
+    results_of(reply)
+    read_results_of(reply)
+    for written in written_of(reply):
         assert written.size_bytes >= 0
 
 
@@ -111,9 +120,9 @@ def _samples_of_http2() -> list[bytes]:
 
 def subjects() -> list[Target]:
     batch = session.Batch.of(7, 5, [session.Command(5, Kind.PUT, b"a put", 300)])
-    requests = [session.encode_request([batch, batch]).SerializeToString()]
+    requests = [encode_request([batch, batch]).SerializeToString()]
     written = session.Written(7, (4, 6), 90, rpc_pb2.PutResponse().SerializeToString())
-    replies = [session.encode_reply(written=[written]).SerializeToString()]
+    replies = [encode_reply(written=[written]).SerializeToString()]
     by_hand = [rpc_pb2.PutRequest(key=b"k", value=b"v" * size).SerializeToString() for size in (1, 200)]
     by_hand += [rpc_pb2.RangeRequest(key=b"key", serializable=True).SerializeToString()]
     by_hand += [update().SerializeToString(), rpc_pb2.PutRequest(key=b"k", lease=300).SerializeToString()]

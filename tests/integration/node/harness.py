@@ -20,7 +20,7 @@ from raftd.core.messages import Envelope
 from raftd.duties.quota import flush_tables
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.schema.log_entry import COMMAND_OVERHEAD_BYTES, GroupResults, Result, single
-from raftd.kv.schema.write_set import one_by_one
+from raftd.kv.schema.write_batch import one_by_one
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
 from raftd.node.writer_link import Report, WriterThread

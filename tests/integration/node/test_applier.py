@@ -233,6 +233,7 @@ async def test_full_memtables_hold_back_entries_but_not_reads(tmp_path, autojump
         node = await nodes.leader()
         for number in range(2):
             await call(node, PutRequest(key=b"k%d" % number, value=bytes(1000)))
+            await until(lambda: StuckFlushes.last.held)  # or one flush could take both
         await until(lambda: node.applier.is_stalled)
         applied_index = node.tables.applied_index
         nodes.start_soon(call, node, DeleteRangeRequest(**PREFIX))

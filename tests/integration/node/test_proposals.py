@@ -16,16 +16,8 @@ from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
-from raftd.kv.schema.log_entry import (
-    Command,
-    Group,
-    GroupResults,
-    Kind,
-    Result,
-    Written,
-    decode_payload,
-    single,
-)
+from raftd.kv.schema.log_entry import Command, Group, GroupResults, Kind, Result, Written, single
+from raftd.kv.schema.payload_codec import decode_payload
 from raftd.node.proposals import Proposals, Refusal, Submission
 from raftd.shared.limits import COMMANDS_AT_ONCE
 

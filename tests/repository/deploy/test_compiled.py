@@ -8,8 +8,9 @@ import trio
 
 from clientctl.requests import compare, put_request, range_request
 from raftd.shared.errors import Status
+from raftd.shared.session.codec import encode_request
 from raftd.shared.session.driver import SESSION_STREAM
-from raftd.shared.session.messages import Batch, Command, Kind, encode_request
+from raftd.shared.session.messages import Batch, Command, Kind
 from raftd.shared.transport.client.channel import connect
 from tests.repository.deploy.stack import DEPLOY
 from tests.support import http

@@ -27,8 +27,8 @@ from raftd.kv.schema.log_entry import (
     Result,
     ResultFields,
     Written,
-    encode_payload,
 )
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.kv.schema.tables import Reader
 from raftd.shared.errors import TOO_MUCH_TO_READ, Status
 from raftd.shared.etcd.transactions import is_read_only

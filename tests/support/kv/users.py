@@ -2,7 +2,8 @@
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.auth.commands import encode_change
-from raftd.kv.schema.log_entry import Group, Kind, encode_payload
+from raftd.kv.schema.log_entry import Group, Kind
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.shared.pb import auth_pb2
 from tests.support.kv.replica import Replica
 

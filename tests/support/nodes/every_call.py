@@ -12,15 +12,8 @@ import trio.testing
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, lock_pb2, rpc_pb2, session_pb2, table_pb2
-from raftd.shared.session.messages import (
-    Batch,
-    Command,
-    Kind,
-    Read,
-    encode_request,
-    read_results_of,
-    results_of,
-)
+from raftd.shared.session.codec import encode_request, read_results_of, results_of
+from raftd.shared.session.messages import Batch, Command, Kind, Read
 from raftd.shared.transport.client.channel import Channel
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from tests.support.waiting import BOUND_S

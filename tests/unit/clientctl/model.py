@@ -9,16 +9,8 @@ from dataclasses import dataclass, field
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse, ResponseHeader
 from raftd.shared.pb.session_pb2 import Registered, Reply, Request
-from raftd.shared.session.messages import (
-    Batch,
-    Command,
-    Kind,
-    Outcome,
-    Read,
-    ReadResult,
-    Result,
-    encode_reply,
-)
+from raftd.shared.session.codec import encode_reply
+from raftd.shared.session.messages import Batch, Command, Kind, Outcome, Read, ReadResult, Result
 from tests.support.session_messages import asked
 
 

@@ -18,7 +18,8 @@ from clientctl.connection import link
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.schema.log_entry import Command as LoggedCommand
-from raftd.kv.schema.log_entry import Group, encode_payload
+from raftd.kv.schema.log_entry import Group
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
@@ -26,7 +27,8 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.reasons import Reason
-from raftd.shared.session.messages import Command, Kind, ReadResult, Result, encode_reply
+from raftd.shared.session.codec import encode_reply
+from raftd.shared.session.messages import Command, Kind, ReadResult, Result
 from raftd.shared.transport.client.channel import not_connected
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.kv.memory_transaction import MemoryTransaction

@@ -16,7 +16,8 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.limits import Limits
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
-from raftd.kv.schema.log_entry import Command, Group, Kind, Result, encode_payload
+from raftd.kv.schema.log_entry import Command, Group, Kind, Result
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.pb import rpc_pb2, session_pb2

@@ -19,18 +19,10 @@ from raftd.kv.evaluate.on_leader import COPIED_BYTES_MAX
 from raftd.kv.evaluate.proposed_state import SHORT_RANGE_KEYS_MAX, TURN_READ_BYTES_MAX, ProposedState
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import (
-    Command,
-    Group,
-    GroupResults,
-    Kind,
-    Outcome,
-    WriteSet,
-    decode_payload,
-    encode_payload,
-    single,
-)
+from raftd.kv.schema.log_entry import Command, Group, GroupResults, Kind, Outcome, WriteSet, single
 from raftd.kv.schema.metadata import State
+from raftd.kv.schema.payload_codec import decode_payload, encode_payload
+from raftd.kv.schema.write_batch import size_bytes_of
 from raftd.kv.sessions import RESULTS, SESSIONS, results_in
 from raftd.node.proposals import Proposals, Refusal, Submission
 from raftd.services.request_decoding import check_command
@@ -322,7 +314,7 @@ def test_a_batch_leaves_the_same_rows_as_its_entries_one_by_one(seed):
     batched, singly = Replica(LIMITS), Replica(LIMITS)
     log, shared = leader.log.entries, 0
     while log:
-        batch = leading_batch(log) or log[:1]
+        batch, _ = leading_batch(log)
         del log[: len(batch)]
         shared += len(batch) - 1
         applied = batched.machine.apply(batched.transaction, *batch)
@@ -403,7 +395,7 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
         put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
         evaluated = evaluator.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
         assert evaluated is not None
-        assert evaluated.size_bytes <= COPIED_BYTES_MAX + 1000
+        assert size_bytes_of(evaluated) <= COPIED_BYTES_MAX + 1000
         assert len(evaluated.sequences) in (3, 9)
 
 

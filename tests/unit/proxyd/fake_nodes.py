@@ -29,6 +29,7 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.shared.pb.session_pb2 import NotLeader, Registered, Request
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.messages import (
     Batch,
     Command,
@@ -37,7 +38,6 @@ from raftd.shared.session.messages import (
     Read,
     ReadResult,
     Result,
-    encode_reply,
     failure_fields,
 )
 from raftd.shared.transport.stream import MessageStream, StreamEnded

@@ -4,14 +4,8 @@ import trio
 
 from raftd.shared.errors import Status
 from raftd.shared.pb.session_pb2 import Registered
-from raftd.shared.session.messages import (
-    Batch,
-    Command,
-    Kind,
-    ReadResult,
-    Result,
-    encode_request,
-)
+from raftd.shared.session.codec import encode_request
+from raftd.shared.session.messages import Batch, Command, Kind, ReadResult, Result
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.session_messages import answered
 from tests.support.streams import InMemoryStream, admit, in_memory_pair

@@ -10,15 +10,9 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import PutResponse, RangeRequest, RangeResponse
+from raftd.shared.session.codec import encode_request
 from raftd.shared.session.limits import SERVER_LIMITS
-from raftd.shared.session.messages import (
-    Batch,
-    Command,
-    Kind,
-    Outcome,
-    Read,
-    encode_request,
-)
+from raftd.shared.session.messages import Batch, Command, Kind, Outcome, Read
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import Setting
 from tests.unit.proxyd.relay_client import FakeClient, put

@@ -8,7 +8,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import health_pb2, session_pb2
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest
-from raftd.shared.session.messages import Batch, Command, Kind, encode_request
+from raftd.shared.session.codec import encode_request
+from raftd.shared.session.messages import Batch, Command, Kind
 from raftd.shared.transport.client.channel import Channel, connect
 from tests.support.http import get
 from tests.support.methods import KV, MAINTENANCE

@@ -9,11 +9,9 @@ from raftd.serving.admission import unsent
 from raftd.serving.frontend import session_replies as replies
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import RangeRequest
+from raftd.shared.session.codec import encode_request
 from raftd.shared.session.limits import PipelineLimits
-from raftd.shared.session.messages import (
-    Read,
-    encode_request,
-)
+from raftd.shared.session.messages import Read
 from raftd.shared.transport.options import STREAM_MESSAGES
 from tests.support.streams import limit_unsent
 from tests.support.waiting import until

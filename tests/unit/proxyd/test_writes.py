@@ -14,8 +14,9 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse
+from raftd.shared.session.codec import encode_request
 from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
-from raftd.shared.session.messages import Command, Kind, Result, encode_request
+from raftd.shared.session.messages import Command, Kind, Result
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import Setting

@@ -13,8 +13,11 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from raftd.shared.tasks import event_loop
+from raftd.shared.tasks.clock import current_time
+from raftd.shared.tasks.idle_polling import ROUNDS_PER_TURN
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.tasks.priority import LoopPriority
 from tests.support.waiting import BOUND_S
@@ -104,7 +107,7 @@ async def test_a_socket_that_is_always_readable_starves_nothing():
         with left, right:
             await left.send(b"x")
             await trio.lowlevel.wait_readable(right)
-        assert len(rounds) <= 4 * event_loop.ROUNDS_PER_TURN
+        assert len(rounds) <= 4 * ROUNDS_PER_TURN
         await trio.to_thread.run_sync(int)
 
 
@@ -215,3 +218,13 @@ def test_a_daemon_logs_that_it_has_no_fast_path(has_fast_path):
     command = [sys.executable, "-c", DAEMON, trio.__version__]
     log = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=BOUND_S)
     assert ("the fast event loop is off" in log) != has_fast_path
+
+
+def test_the_current_time_is_that_of_the_current_run():
+    async def is_trios():
+        return trio.current_time() <= current_time() <= trio.current_time()
+
+    assert event_loop.run(is_trios)
+    assert trio.run(is_trios, clock=trio.testing.MockClock())
+    with pytest.raises(RuntimeError):
+        current_time()

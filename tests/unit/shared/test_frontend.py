@@ -9,7 +9,8 @@ from raftd.serving.frontend.leader_gate import LeaderGate
 from raftd.serving.frontend.session_replies import Replies
 from raftd.shared import errors
 from raftd.shared.limits import ATTEMPT_S, LARGE_MESSAGE_BYTES_MAX
-from raftd.shared.session.messages import Result, results_of
+from raftd.shared.session.codec import results_of
+from raftd.shared.session.messages import Result
 from tests.support.streams import in_memory_pair
 
 pytestmark = pytest.mark.interpreted

@@ -14,14 +14,14 @@ async def test_only_the_last_socket_of_a_round_is_not_busy():
 
     def read(receiving):
         receiving.recv(1)
-        steps.append(Poller.defer_if_busy(lambda: steps.append("deferred")))
+        steps.append(poller.defer_if_busy(lambda: steps.append("deferred")))
 
     for sending, receiving in pairs:
         poller.watch(receiving, lambda receiving=receiving: read(receiving))
         sending.send(b"x")
     await until(lambda: len(steps) == 5)
     assert steps == [True, True, False, "deferred", "deferred"]
-    assert not Poller.defer_if_busy(lambda: steps.append("outside a round"))
+    assert not poller.defer_if_busy(lambda: steps.append("outside a round"))
     await trio.lowlevel.checkpoint()
     assert len(steps) == 5
     for sending, receiving in pairs:

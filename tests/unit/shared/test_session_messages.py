@@ -8,17 +8,8 @@ import pytest
 from raftd.shared.errors import INTERNAL, Status
 from raftd.shared.pb.rpc_pb2 import PutResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session.messages import (
-    BATCHES_MAX,
-    Batch,
-    Command,
-    Kind,
-    Written,
-    batches_of,
-    encode_reply,
-    encode_request,
-    written_of,
-)
+from raftd.shared.session.codec import BATCHES_MAX, batches_of, encode_reply, encode_request, written_of
+from raftd.shared.session.messages import Batch, Command, Kind, Written
 
 
 def test_batches_survive_their_encoding() -> None:

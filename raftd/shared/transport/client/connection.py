@@ -30,6 +30,7 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.reason_codec import REASON_TRAILER, received_status
 from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import awake_time, sleep_awake
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, on_complaint, ping_pause_s
@@ -210,7 +211,7 @@ class DialedConnection:
             raise NotTaken(UNAVAILABLE, "the connection takes no more calls", Outcome.NOT_DONE)
         block = self._block(path, tuple(metadata.items()) if metadata else ())
         if deadline != float("inf"):
-            block += encoded([timeout_header(max(0.0, deadline - trio.current_time()))])
+            block += encoded([timeout_header(max(0.0, deadline - current_time()))])
         return self._http2.open(block)
 
     def _block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
@@ -227,6 +228,7 @@ class DialedConnection:
 
     def _process(self, data: bytes) -> None:
         """Process received bytes. Called by the poller, which Ctrl-C does not interrupt."""
+        was_greeted = self._http2.is_greeted
         self._output.wait()
         for event in self._http2.receive(data):
             kind = type(event)
@@ -257,7 +259,7 @@ class DialedConnection:
             elif kind is Broken:
                 self._broken = _not_http2(data, event.text)
                 self.close(self._broken)
-        if self._http2.is_greeted and not self.greeted.is_set():
+        if self._http2.is_greeted and not was_greeted:
             self.greeted.set()
         self._output.send()
 

@@ -10,7 +10,6 @@ import trio
 
 from clientctl.client import Client
 from raftd.core.messages import EntryKind
-from raftd.kv.entry_cost import EntryCost
 from raftd.node.read import run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -39,7 +38,7 @@ def skip_entries_with(member, text):
     machine = member.node.state_machine
     apply = machine.apply
 
-    def buggy(transaction, entry, *following):
+    def buggy(transaction, entry, *following, payloads):
         if following:
             raise NeedsWorker  # which applies them one by one
         if text in entry.payload:
@@ -180,13 +179,12 @@ async def test_disarming_covers_the_entries_that_are_not_applied_yet(tmp_path, m
 
         apply = leader.node.state_machine.apply
 
-        def hold_back(transaction, entry):
+        def hold_back(transaction, entry, payloads):
             if b"late" in entry.payload:
                 (may_finish if is_diverged(leader) else all_are_logged).wait(BOUND_S)
-            return apply(transaction, entry)
+            return apply(transaction, entry, payloads=payloads)
 
-        monkeypatch.setattr("raftd.node.applier.leading_batch", lambda entries: [])
-        monkeypatch.setattr("raftd.node.applier.cost_of", lambda entry: EntryCost(True, 0))
+        monkeypatch.setattr("raftd.node.applier.Applier._apply_slice", lambda applier: False)
         leader.node.state_machine.apply = hold_back
         for _ in range(2):
             await leader.put(b"late", b"v")

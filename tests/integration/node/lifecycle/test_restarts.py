@@ -18,15 +18,17 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.schema.log_entry import Kind, encode_payload, single
+from raftd.kv.schema.log_entry import Kind, single
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.node import clocks
 from raftd.node.log_replay import LogReplay
 from raftd.serving.process.daemon import Daemon
 from raftd.shared.errors import NO_LEADER, TIMEOUT_APPLIED_INDEX, Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.session.codec import encode_request
 from raftd.shared.session.driver import SESSION_STREAM
-from raftd.shared.session.messages import Read, encode_request
+from raftd.shared.session.messages import Read
 from raftd.shared.transport.client.channel import connect
 from raftd.store import AppliedState
 from tests.integration.node.lifecycle.recoveries import add_root, crash, sign_in, start

@@ -12,7 +12,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2, session_pb2
-from raftd.shared.session.messages import Batch, Command, Kind, Result, encode_request
+from raftd.shared.session.codec import encode_request
+from raftd.shared.session.messages import Batch, Command, Kind, Result
 from raftd.shared.transport.client.channel import connect
 from tests.support.methods import KV, LEASE, MAINTENANCE
 from tests.support.nodes.calls import grant, keep_alive, time_to_live

@@ -13,7 +13,8 @@ from clientctl.connection.link import CLUSTER, LEASE, WATCH, dial
 from clientctl.leases import renew_once
 from clientctl.user import User
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.schema.log_entry import encode_payload, single
+from raftd.kv.schema.log_entry import single
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.node.log_replay import LogReplay
 from raftd.services.deflection import NO_CONNECTION, REFUSALS_PER_CALL, Deflection
 from raftd.shared import errors
@@ -376,4 +377,4 @@ async def test_the_library_comes_back_if_its_other_endpoints_are_down(tmp_path, 
             lambda client: client.status(suspect.address),
         ):
             async with Client(endpoints, user="root", password="p", timeout=BOUND_S) as client:
-                assert await call(client)
+                assert await call(client) is not None

@@ -18,7 +18,8 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2, table_pb2
-from raftd.shared.session.messages import Batch, Command, Kind, encode_request
+from raftd.shared.session.codec import encode_request
+from raftd.shared.session.messages import Batch, Command, Kind
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.methods import CLUSTER, KV, MAINTENANCE
 from tests.support.nodes.calls import refused

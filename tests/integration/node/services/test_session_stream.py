@@ -21,17 +21,9 @@ from raftd.serving.admission.admission import FairAdmission
 from raftd.serving.frontend import session_replies as replies
 from raftd.shared import budgets, errors, limits
 from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.session.codec import encode_request
 from raftd.shared.session.limits import SERVER_LIMITS, PipelineLimits
-from raftd.shared.session.messages import (
-    Batch,
-    Command,
-    Kind,
-    Outcome,
-    Read,
-    ReadResult,
-    Result,
-    encode_request,
-)
+from raftd.shared.session.messages import Batch, Command, Kind, Outcome, Read, ReadResult, Result
 from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.store import ClusterIdentity, Member
 from tests.integration.node.harness import Nodes, running_nodes

@@ -20,7 +20,8 @@ from raftd.shared.errors import Status
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmRequest, RangeRequest, RangeResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session.messages import Kind, Outcome, Result, encode_reply
+from raftd.shared.session.codec import encode_reply
+from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.testing import Cluster
 from tests.support.session_messages import asked
 from tests.support.waiting import BOUND_S

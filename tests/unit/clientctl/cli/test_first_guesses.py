@@ -54,7 +54,7 @@ def test_the_help_has_defaults_and_no_huge_ranges():
 
 @pytest.fixture
 def on_terminal(monkeypatch):
-    for module in ("keys.kv", "keys.lock"):
+    for module in ("keys.kv", "locks.lock"):
         monkeypatch.setattr(f"clientctl.cli.{module}.is_read_by_person", lambda as_etcdctl: True)
 
 

@@ -18,7 +18,8 @@ from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
 from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest, LeaseGrantResponse, Member, MemberListResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session.messages import Batch, Kind, Outcome, Result, encode_reply, encode_request
+from raftd.shared.session.codec import encode_reply, encode_request
+from raftd.shared.session.messages import Batch, Kind, Outcome, Result
 from tests.support.session_messages import answered, asked
 from tests.unit.clientctl.servers import Network, Node, Store
 

@@ -10,7 +10,8 @@ from raftd.kv import TABLES, StateMachine
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.compaction import _SizeLimit
 from raftd.kv.schema.key_encoding import HISTORY
-from raftd.kv.schema.log_entry import Kind, encode_payload
+from raftd.kv.schema.log_entry import Kind
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.kv.schema.version_rows import NO_REVISION_KEY, REVISIONS, key_of, put_row
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.pb import rpc_pb2

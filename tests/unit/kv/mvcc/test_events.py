@@ -7,7 +7,8 @@ import pytest
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.events import Change, Compacted, EventFilter, read_changes
-from raftd.kv.schema.log_entry import Kind, encode_payload
+from raftd.kv.schema.log_entry import Kind
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.support.kv.invariants import check_tables

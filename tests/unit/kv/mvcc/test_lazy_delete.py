@@ -15,8 +15,9 @@ from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema import tables as transaction
 from raftd.kv.schema.key_encoding import HISTORY, KEYS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, lease_key
-from raftd.kv.schema.log_entry import Kind, encode_payload
+from raftd.kv.schema.log_entry import Kind
 from raftd.kv.schema.metadata import FIELDS_OF_RANGE, State
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.errors import Status

@@ -12,7 +12,8 @@ from raftd.kv.auth.policy import POLICY_VERSION, Access, Permission, Policy, Use
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
-from raftd.kv.schema.log_entry import Command, Group, Kind, NewerFormat, Outcome, encode_payload, single
+from raftd.kv.schema.log_entry import Command, Group, Kind, NewerFormat, Outcome, single
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2, rpc_pb2, session_pb2
 from tests.support.kv.replica import Replica, replay

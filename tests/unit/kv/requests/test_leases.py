@@ -7,7 +7,8 @@ from raftd.kv.limits import ADMITTED, Limits
 from raftd.kv.requests.validation import check_lease_grant
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.kv.schema.lease_rows import Lease
-from raftd.kv.schema.log_entry import Kind, Outcome, encode_payload
+from raftd.kv.schema.log_entry import Kind, Outcome
+from raftd.kv.schema.payload_codec import encode_payload
 from raftd.shared.errors import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,

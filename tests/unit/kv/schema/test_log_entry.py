@@ -17,12 +17,10 @@ from raftd.kv.schema.log_entry import (
     NewerFormat,
     Outcome,
     WriteSet,
-    compacts,
-    decode_payload,
-    encode_payload,
     single,
 )
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
+from raftd.kv.schema.payload_codec import compacts, decode_payload, encode_payload
 from raftd.services.request_decoding import has_new_data
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import (

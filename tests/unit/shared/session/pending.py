@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 
 from raftd.shared.pb.session_pb2 import Reply, Request
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.commands import Finish, each_of
 from raftd.shared.session.limits import PipelineLimits
-from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result, encode_reply
+from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result
 from raftd.shared.session.pending import PendingOperations
 from raftd.shared.session.reads import WaitingRead
 from tests.support.session_messages import asked

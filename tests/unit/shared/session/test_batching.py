@@ -7,8 +7,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from raftd.shared.session.batching import BURST
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.limits import SERVER_LIMITS
-from raftd.shared.session.messages import Kind, Result, encode_reply
+from raftd.shared.session.messages import Kind, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
 from tests.support.session_messages import asked

@@ -9,9 +9,10 @@ from trio.testing import wait_all_tasks_blocked
 
 from raftd.shared import errors
 from raftd.shared.pb.session_pb2 import NotLeader
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.limits import DRAINING_STREAMS_MAX
-from raftd.shared.session.messages import Kind, Outcome, Result, encode_reply
+from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pipeline import Pipeline
 from tests.support.streams import in_memory_pair
 from tests.unit.shared.session.pending import into

@@ -25,9 +25,10 @@ from hypothesis.stateful import (
 
 from raftd.shared import errors
 from raftd.shared.pb.session_pb2 import Reply
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.commands import Results, each_of
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from raftd.shared.session.messages import Kind, Outcome, Result, encode_reply
+from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pending import PendingOperations
 from raftd.shared.session.session import Numbering
 from tests.unit.clientctl.model import Cluster, StoredSession, Upstream

@@ -7,9 +7,10 @@ import pytest
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse
 from raftd.shared.pb.session_pb2 import NotLeader
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.commands import Results, each_of
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, DEADLINE_GRAIN_S, PipelineLimits
-from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result, Written, encode_reply
+from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result, Written
 from tests.support.session_messages import asked
 from tests.unit.shared.session.pending import INF, add, add_read, answer, operations, sequences
 

@@ -5,16 +5,9 @@ import pytest
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Request
+from raftd.shared.session.codec import encode_reply, encode_request
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, REMAINING_MS_MAX, PipelineLimits
-from raftd.shared.session.messages import (
-    Batch,
-    Command,
-    Kind,
-    Outcome,
-    Result,
-    encode_reply,
-    encode_request,
-)
+from raftd.shared.session.messages import Batch, Command, Kind, Outcome, Result
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.support.session_messages import asked
 from tests.unit.shared.session.pending import INF, add, add_read, answer, operations, sequences

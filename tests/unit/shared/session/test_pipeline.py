@@ -10,8 +10,9 @@ from trio.testing import MockClock
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.limits import PipelineLimits
-from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result, encode_reply
+from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result
 from raftd.shared.session.pipeline import DriveResult, Pipeline, result_of
 from tests.support.session_messages import asked
 from tests.support.streams import InMemoryStream, in_memory_pair
