@@ -219,8 +219,11 @@ def test_the_package_takes_over_from_the_installer(fleet, images):
     for unit in (*UNITS, "raftd-renewal.timer"):
         assert "/lib/systemd/system/" in machine.shown(unit, "FragmentPath")
         assert machine.shown(unit, "UnitFileState") == "enabled"
-    for flags in ("", "--uninstall --purge"):
-        assert "is installed as a package" in machine.attempt(f"{release.installer} {flags}").stderr
+    for flags in (release.flags, "--uninstall --purge"):
+        assert (
+            "is installed as a package"
+            in machine.attempt(f"{release.installer.removesuffix(release.flags)} {flags}").stderr
+        )
 
     # By hand, as on a machine without SSH.
     machine.shell("clientctl setup --dir /root/certs --node n2=10.0.1.2")
