@@ -219,6 +219,7 @@ class RecordingPriority(LoopPriority):
 
 
 @pytest.mark.parametrize("is_awaited", [True, False])
+@pytest.mark.interpreted
 def test_only_a_flush_that_nobody_waits_for_yields_to_the_event_loop(tmp_path, is_awaited):
     priority = RecordingPriority()
     with open_member(tmp_path / "data") as store:
