@@ -1,7 +1,6 @@
 """Packs the payloads of `raftd.shared.session.messages` into the stream's messages, and unpacks them."""
 
 from collections.abc import Sequence
-from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +19,7 @@ from raftd.shared.session.messages import (
     ReadResult,
     Result,
     Written,
+    named,
 )
 
 BATCHES_MAX: Final = 4_096
@@ -84,7 +84,7 @@ def _unpacked[Row: tuple[Any, ...]](
     kind: type[Row], decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes
 ) -> list[Row]:
     try:
-        return list(map(tuple.__new__, repeat(kind), decoder.decode(packed))) if packed else []
+        return named(kind, decoder.decode(packed)) if packed else []
     except msgspec.DecodeError:
         raise _malformed() from None
 
