@@ -158,7 +158,7 @@ def _of_object(stream: JsonStream) -> Iterator[Record]:
 
 def _check_end(stream: JsonStream) -> None:
     if stream.peek():
-        raise ValueError("the file goes on after its object")
+        raise ValueError("the file has more data after its JSON object")
 
 
 _READERS: Final = frozendict(jsonl=_of_records, etcdctl=_of_etcdctl, object=_of_object)

@@ -50,7 +50,7 @@ def environment_of(text: str) -> dict[str, str]:
 def _value_of(assignment: re.Match[str]) -> str:
     name, quoted, rest = assignment[1], assignment[2], assignment[3].lstrip(" \t")
     if "\r\n" in quoted + rest or rest.endswith("\\\r"):
-        raise ValueError("has a value that goes on after a Windows line ending: join its lines")
+        raise ValueError("has a value that continues after a Windows line ending: join its lines")
     pieces = re.findall(r"\\.|.", rest, re.DOTALL)
     while pieces and pieces[-1] in " \t\r":
         pieces.pop()

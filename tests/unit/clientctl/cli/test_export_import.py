@@ -366,7 +366,7 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
         ("etcdctl", dump(count="2"), "--count-only"),
         ("etcdctl", dump(deleted=1, prev_kvs=[PAIR]), "the output of `del`"),
         ("etcdctl", dump(responses=[{"kvs": [PAIR]}]), "the output of `txn`"),
-        ("etcdctl", dump(kvs=[PAIR]) * 2, "goes on after its object"),
+        ("etcdctl", dump(kvs=[PAIR]) * 2, "more data after its JSON object"),
         ("jsonl", dump(kvs=[PAIR], more=True), "--limit"),
         ("object", b'{"a": {"b": -Infinity}}', "Infinity is no JSON value"),
         ("object", b'{"a": ["\xe9"]}', "UTF-8"),
