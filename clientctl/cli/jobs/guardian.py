@@ -15,6 +15,8 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 
+_NAME = b"guardian"
+_PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER = 36
 _SIGSET_BYTES = 128
 
@@ -23,6 +25,7 @@ def serve(control: socket.socket) -> None:
     """Take requests of one byte. One that carries a socket starts a job; any other is answered with the
     signals that have reached this process since the last, and a zero."""
     control.set_inheritable(False)
+    _rename()
     clientctl = os.getppid()
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # guardians leave no zombies
@@ -37,6 +40,16 @@ def serve(control: socket.socket) -> None:
                 control.close()
                 _guard(link, mask, clientctl)
                 os._exit(0)
+
+
+def _rename() -> None:
+    """On Linux, drop the interpreter's name and path. A `pkill` that matches both clientctl and this process
+    would look like a signal to the whole process group, and the commands would never get it."""
+    if sys.platform == "linux":
+        libc, size = ctypes.CDLL(None), len(os.fsencode(" ".join(sys.orig_argv)))
+        libc.prctl(_PR_SET_NAME, _NAME)
+        arguments = ctypes.c_void_p.in_dll(libc, "program_invocation_name")
+        ctypes.memmove(arguments, _NAME.ljust(size, b"\0"), size)
 
 
 def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:

@@ -20,8 +20,8 @@ ANSWER_S: Final = 10.0
 
 _PROGRAM: Final = Path(__file__).with_name("guardian.py")
 _RUN_PROGRAM: Final = "import os; exec(open(os.environ['GUARDIAN'], 'rb').read())"
-"""With the path in its command line, the program would match `pkill -f clientctl`. It would take that signal
-for one to the whole process group, and the commands would never get it."""
+"""Keeps the path out of the command line, where `pkill -f clientctl` would match it. Only on Linux can the
+program rename itself."""
 
 
 class GuardedCommand:

@@ -101,14 +101,18 @@ def test_a_job_keeps_its_status_if_the_parent_ignores_a_signal(start, ignored, s
     assert start(*LOCK, "--", "sh", "-c", script, prelude=prelude).wait(BOUND_S) == 7
 
 
-def test_a_job_gets_a_signal_that_is_sent_to_every_process_named_clientctl(start):
-    holder = start(*LOCK, *SCRIPT)
+@pytest.mark.parametrize(
+    ("file", "word"),
+    [("cmdline", "clientctl"), ("cmdline", sys.executable), ("comm", Path(sys.executable).name)],
+    ids=["pkill -f clientctl", "pkill -f interpreter", "pkill interpreter"],
+)
+def test_a_job_gets_a_signal_that_is_sent_to_every_process_of_a_name(start, file, word):
+    holder = start(*LOCK, "--", "sh", "-c", "echo started; exec sleep inf")
     until_started(holder)
-    for process in reversed(with_descendants({holder.pid}, all_processes())):  # as by `pkill -f clientctl`
-        if b"clientctl" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
+    for process in reversed(with_descendants({holder.pid}, all_processes())):
+        if word in Path(f"/proc/{process.pid}/{file}").read_text():
             os.kill(process.pid, signal.SIGTERM)
-    assert select.select([holder.stderr], [], [], BOUND_S)[0]
-    assert next_signal(holder) == signal.SIGTERM
+    assert holder.wait(BOUND_S) == 130
 
 
 @pytest.mark.parametrize("script", ["kill $PPID", "(kill $PPID)", "kill $PPID; exec sleep inf"])
