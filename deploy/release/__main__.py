@@ -37,6 +37,9 @@ def archive_of(checkout: Path, processor: str, level: str) -> Path:
     name = f"{settings['metadata']['version']}-{digest[:12]}"
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "raftd").absolute()
     archive = cache / f"raftd-{name}-{processor}.tar.gz"
+    if archive.exists() and (damage := source.damage_of(archive)):
+        say(f"dropping the damaged {archive} ({damage})")
+        archive.unlink(missing_ok=True)
     if not archive.exists():
         with _workspace(cache) as workspace:
             if not archive.exists():  # another process may have built it meanwhile

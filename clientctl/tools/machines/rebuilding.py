@@ -19,6 +19,7 @@ from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe import software
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
+from clientctl.tools.machines.source import DAMAGE
 from clientctl.tools.machines.ssh.logins import Logins, logins
 from clientctl.tools.machines.system_python import claim, installer, renewer
 from clientctl.tools.machines.system_python.host import Refused, entries_of
@@ -118,7 +119,7 @@ def _fetch_software(source: Machine, made: Logins, draft: Path, say: Callable[[s
         if not content:
             raise Refused("it has kept no copy")
         software.keep(draft, bytes(content))
-    except (Refused, *software.DAMAGE) as error:
+    except (Refused, *DAMAGE) as error:
         say(
             f"Warning: cannot fetch the installed release from {source.name} ({error}). Give `deliver` that "
             "release with --software when you add a machine."

@@ -1,9 +1,11 @@
-"""The files of a checkout from which a release is built. `deploy/release` imports this before any library is
-installed."""
+"""The files of a checkout from which a release is built, and their archives. `deploy/release` imports this
+before any library is installed."""
 
+import gzip
 import hashlib
 import io
 import tarfile
+import zlib
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -12,6 +14,8 @@ SOURCES: Final = (
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
 """Only checkouts up to 0.3.0 have a setup.py."""
+DAMAGE: Final = (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile)
+"""What reading a damaged archive raises."""
 
 
 class Source(NamedTuple):
@@ -57,6 +61,15 @@ def unpack(packed: bytes, directory: Path) -> None:
     """Raises OSError, and what `digest_of` does."""
     with tarfile.open(fileobj=io.BytesIO(packed), mode="r:gz") as archive:
         archive.extractall(directory, filter="data")
+
+
+def damage_of(archive: Path) -> str:
+    """Return what is wrong with a file in the format gzip; nothing if it is whole. Raises OSError."""
+    try:
+        with gzip.open(archive) as unpacked:
+            return "" if unpacked.seek(0, io.SEEK_END) else "it is empty"
+    except DAMAGE as error:
+        return str(error)
 
 
 def _hashed(member: tarfile.TarInfo, content: bytes) -> bytes:

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from clientctl.tools.machines import source
-from clientctl.tools.machines.observe.software import DAMAGE, Software, own_checkout
+from clientctl.tools.machines.observe.software import Software, own_checkout
 from clientctl.tools.machines.system_python.host import Refused
 
 REASON_LINES: Final = 3
@@ -23,7 +23,7 @@ def build(software: Software, processor: str, progress: Callable[[str], None], *
     with TemporaryDirectory() as directory:
         try:
             source.unpack(software.content, tree := Path(directory))
-        except DAMAGE as error:
+        except source.DAMAGE as error:
             raise Refused(
                 f"{software.path} is damaged ({error}); name that release with --software"
             ) from None

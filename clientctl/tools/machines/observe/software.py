@@ -1,12 +1,10 @@
 """The software that `deliver` installs: a checkout, the archive of a release, or its Debian package."""
 
-import gzip
 import hashlib
 import io
 import json
 import re
 import tarfile
-import zlib
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -28,8 +26,6 @@ SOFTWARE: Final = ".software"
 PURE_FILE: Final = ".pure"
 """In that directory, from a delivery with --pure until one with --no-pure."""
 BYTES_MAX: Final = 256 * 1024 * 1024
-DAMAGE: Final = (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile)
-"""What reading a damaged archive raises."""
 _DEBIAN_PACKAGE: Final = b"!<arch>\ndebian-binary"
 _CONTROL_OFFSET: Final = 132
 """In a package, control.tar follows the signature, two headers of 60 bytes, and the format's version."""
@@ -118,18 +114,14 @@ def read_software(path: Path | None) -> Software:
     software = Software(path, content, hashlib.sha256(content).hexdigest())
     if software.label.kind is Kind.CHECKOUT:
         raise InvalidSetup(f"--software {path}: give {_KINDS}")
-    if software.label.kind is Kind.ARCHIVE:
-        try:
-            with gzip.open(path) as unpacked:
-                unpacked.seek(0, io.SEEK_END)
-        except DAMAGE as error:
-            raise InvalidSetup(f"--software {path} is damaged ({error}); copy or build it again") from None
+    if software.label.kind is Kind.ARCHIVE and (damage := source.damage_of(path)):
+        raise InvalidSetup(f"--software {path} is damaged ({damage}); copy or build it again")
     return software
 
 
 def keep(directory: Path, content: bytes) -> None:
     """Keep the `content` of some software in a new certificates' directory. Its digest is computed here, so
-    `offer_for` takes it only if it is what most machines run. Raises OSError or `DAMAGE`."""
+    `offer_for` takes it only if it is what most machines run. Raises OSError or `source.DAMAGE`."""
     kind = _label_of(content).kind
     digest = source.digest_of(content) if kind is Kind.CHECKOUT else hashlib.sha256(content).hexdigest()
     (folder := directory / SOFTWARE / digest).mkdir(parents=True)
@@ -161,7 +153,7 @@ def _label_of(content: bytes) -> Label:
 
 def _text_in(archive: bytes, pattern: str) -> str:
     """Return the first file whose name matches; nothing if there is none."""
-    with suppress(*DAMAGE), tarfile.open(fileobj=io.BytesIO(archive), mode="r|*") as members:
+    with suppress(*source.DAMAGE), tarfile.open(fileobj=io.BytesIO(archive), mode="r|*") as members:
         if file := next((members.extractfile(it) for it in members if re.fullmatch(pattern, it.name)), None):
             return file.read().decode(errors="replace")
     return ""
