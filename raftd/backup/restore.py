@@ -54,8 +54,10 @@ def restore(store: Store, path: Path, bump_revision: int | None = None) -> None:
     if store.identity.cluster_id is None:
         if fill_from(store, path, bump_revision=bump_revision):
             log.info("restored", snapshot=str(path))
-    elif not store.has_log or _was_restored(store, path, bump_revision):
+    elif _was_restored(store, path, bump_revision):
         log.warning("--restore has no effect: it was used at the first start", snapshot=str(path))
+    elif not store.has_log:  # its data may yet stem from the snapshot, which is checked when they arrive
+        log.warning("--restore has no effect: this member gets its data from its cluster", snapshot=str(path))
     else:
         raise StoreRefused(
             f"data directory {store.directory} has data that do not stem from {path}: to restore that, move "

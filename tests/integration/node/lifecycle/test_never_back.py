@@ -5,10 +5,16 @@ from dataclasses import replace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from clientctl.client import Client
 from clientctl.errors import NotDone
+from raftd.backup.restore import fill_from
+from raftd.backup.restore import restore as restore_store
+from raftd.kv import TABLES
 from raftd.lifecycle import former_cluster, offline_snapshot
+from raftd.store import Store
+from tests.integration.node.lifecycle.member_changes import CLUSTER
 from tests.integration.node.lifecycle.recoveries import crash, force, restore, save, start
 from tests.support.nodes.growing import add
 from tests.support.nodes.serving import serving
@@ -45,6 +51,19 @@ async def test_a_member_with_data_accepts_only_the_restore_that_made_them(tmp_pa
         (only.configuration.directory / "RESTORED-FROM").unlink()  # as after a restore by 0.3.0
         refusals = [await is_refused(members, only, restore=it) for it in (copy, absent, other)]
         assert refusals == [False, False, True]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_joining_member_says_that_restore_was_used_only_if_it_was(tmp_path, is_restored):
+    async with serving(tmp_path, 1) as members:
+        snapshot = await save(members)
+    with Store.open(tmp_path / "joining", tables=TABLES) as store, capture_logs() as log:
+        if is_restored:
+            fill_from(store, snapshot)
+        store.join(CLUSTER, 1)
+        restore_store(store, snapshot)
+    assert "no effect" in log[-1]["event"]
+    assert ("it was used" in log[-1]["event"]) == is_restored
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
