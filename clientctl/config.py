@@ -47,7 +47,6 @@ class WatchLimits:
 class LeaseLimits:
     """Limits on the leases, locks and elections of one client."""
 
-    leases_max: int = 100_000
     # Renewals per batch.
     renewals_max: int = 256
     # As in etcd's clients, a lease is renewed after a third of its TTL, but no more often than this.

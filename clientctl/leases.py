@@ -15,7 +15,7 @@ import trio
 from clientctl.config import SUSPENSION_CHECK_S, LeaseLimits
 from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_HEALTH, Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.errors import KeyValueError, LeaseLost, not_done
+from clientctl.errors import KeyValueError, LeaseLost
 from clientctl.handles.failures import Attempts, FailureLog, cluster_failures
 from clientctl.handles.program_code import log
 from clientctl.handles.suspensions import Moment, suspended_s
@@ -191,8 +191,6 @@ class LeaseKeeper:
         """
         if lease_id in self._leases:
             raise ValueError(f"lease {lease_id:016x} is kept already")
-        if len(self._leases) >= self._limits.leases_max:
-            raise not_done(errors.RESOURCE_EXHAUSTED, "clientctl: too many leases")
         with trio.CancelScope(deadline=_trusted_until(granted_at, ttl)) as scope:
             lease = self._leases[lease_id] = Lease(lease_id, ttl, scope)
             lease.due_at = granted_at + ttl / 3

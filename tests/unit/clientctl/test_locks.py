@@ -5,6 +5,7 @@ import gc
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -179,6 +180,13 @@ async def test_a_shared_lock_is_held_until_its_last_user_leaves(client, cluster,
                 pass
             assert (outer.lost, is_free(rival)) == (False, False)
         assert (outer.lost, lease.lost, is_free(rival)) == (True, False, True)
+
+
+@pytest.mark.slow
+async def test_a_client_keeps_as_many_leases_as_a_mirror_may_need(cluster):
+    async with Client(cluster.endpoints) as client, AsyncExitStack() as stack:
+        kept = [await stack.enter_async_context(client.keep_lease(it, 86_400)) for it in range(1, 100_002)]
+        assert not any(lease.lost for lease in kept)
 
 
 async def test_a_release_outlasts_an_outage_while_its_lease_lives(cluster, rival, monkeypatch):
