@@ -22,6 +22,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import (
+    LeaseTimeToLiveResponse,
     RangeResponse,
     ResponseHeader,
     TxnRequest,
@@ -30,7 +31,7 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.testing import Cluster
 from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 from tests.unit.clientctl.command_line import CommandLine
 from tests.unit.clientctl.servers import Network, Node, Store
 
@@ -279,6 +280,35 @@ def test_a_restarted_mirror_names_the_ways_on(capfd: pytest.CaptureFixture[str])
         assert "has 2 keys that the source lacks, such as to/b;" in said
         assert "--keep-other-keys" in said
         assert client.get("to/a").header.revision == revision
+
+
+async def test_a_refused_renewal_ends_the_mirror_with_that_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No change is mirrored, so only a renewal can notice that the permission is gone."""
+
+    async def short(lease: int) -> LeaseTimeToLiveResponse:
+        return LeaseTimeToLiveResponse(grantedTTL=1)
+
+    with Cluster() as first, Cluster() as second:
+        first.client(timeout=BOUND_S).put("held", "", ttl=600)
+        async with Client(second.endpoints, timeout=BOUND_S) as anybody:
+            for name in "root", "mirror":
+                await anybody.call_auth("UserAdd", name=name, password="secret")
+                await anybody.call_auth("UserGrantRole", user=name, role="root")
+            await anybody.call_auth("AuthEnable")
+        async with (
+            Client(first.endpoints, timeout=BOUND_S) as source,
+            Client(second.endpoints, timeout=BOUND_S, user="mirror", password="secret") as destination,
+        ):
+            monkeypatch.setattr(source, "lease_time_to_live", short)
+            mirror = Mirror(source, destination)
+
+            async def withdraw() -> None:
+                await until(lambda: mirror.next_revision)
+                await destination.call_auth("UserRevokeRole", name="mirror", role="root")
+                await trio.sleep_forever()
+
+            with trio.fail_after(BOUND_S), pytest.raises(InvalidRequest, match="permission denied"):
+                await race(withdraw, mirror.run)
 
 
 @NEEDS_ETCD
