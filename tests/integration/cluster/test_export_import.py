@@ -8,6 +8,29 @@ import trio
 from clientctl.client import Client
 from clientctl.main import run
 from tests.support.nodes.via import a_server
+from tests.support.programs import TESTS
+
+EXPORTED = {
+    b"k/binary": bytes(range(256)),
+    b"k/empty": b"",
+    b"k/escapes": '"\\\n\r\t\0\x7f\u2028\ufeff\U0001f600'.encode(),
+    b"k/json": b'{"a": [1.10, null]}',
+    b"k/leased": b"token",
+    b"k/null": b"null",
+    b"k/\xff\n": b"\xed\xa0\x80",
+}
+"""The keys of which a release's fixture is the `export --leased`."""
+
+
+async def test_an_export_of_0_3_0_is_imported_whole(tmp_path):
+    file = TESTS / "releases/3ceb9a83-export.jsonl"
+    async with a_server(tmp_path, "node") as (address, _), Client([address]) as client:
+        arguments = [f"--endpoints={address}", "--timeout=1m", "import", str(file)]
+        assert await trio.to_thread.run_sync(run, arguments) == 0
+        found = (await client.get("", prefix=True)).kvs
+        assert {pair.key: pair.value for pair in found} == EXPORTED
+        (leased,) = (pair for pair in found if pair.lease)
+        assert (leased.key, (await client.lease_time_to_live(leased.lease)).grantedTTL) == (b"k/leased", 598)
 
 
 @pytest.mark.sample(first=1)

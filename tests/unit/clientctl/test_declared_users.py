@@ -21,6 +21,8 @@ from clientctl.tools.users.passwords import signs_in
 from clientctl.tools.users.reconciliation import read_accounts, reconcile_users
 from raftd.shared import errors
 from raftd.testing import Cluster
+from tests.support.archives import unpack
+from tests.support.programs import TESTS
 from tests.support.waiting import BOUND_S
 
 change = reconciliation._change
@@ -285,6 +287,27 @@ async def test_a_change_that_0_3_0_has_begun_is_finished(root, markers, result):
     assert await access(root) == {"app": result}
     assert set((await root.call_auth("RoleList")).roles) == {"root", "app", "declared/app"}
     assert (await read_accounts(root, [APP])).records == {"app": APP.permissions}
+
+
+async def test_the_users_that_0_3_0_has_declared_stay_as_they_are(tmp_path):
+    """It has adopted `legacy`, and was interrupted while it created `half`. `gone` was deleted by hand."""
+    app, gone = user("app", app="readwrite", shared="read"), user("gone", gone="read")
+    declared = [app, ALICE, user("legacy", legacy="write"), gone, user("half", half="read")]
+    unpack(TESTS / "releases/3ceb9a83-users.tar.xz", tmp_path)
+    with Cluster(directory=tmp_path / "cluster") as cluster:
+        async with Client(cluster.endpoint, timeout=BOUND_S, user="root", password="secret") as client:
+            assert await declare(client, *declared) == ["created the user half to read the keys below half/"]
+            assert await access(client) == {
+                "app": {"readwrite app/", "read shared/"},
+                "alice": {"root"},
+                "legacy": {"read own/"},
+                "half": {"read half/"},
+            }
+            assert await signs_in(client, "app", "old-app")
+            found = await read_accounts(client, declared)
+            assert (found.records, found.pending) == ({it.name: it.record for it in declared}, {})
+            await declare(client, APP)
+            assert await access(client) == {"app": {"readwrite app/"}}
 
 
 async def test_a_rollback_withdraws_the_role_root_of_an_interrupted_run(root, monkeypatch):
