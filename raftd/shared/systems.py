@@ -27,7 +27,7 @@ def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> 
     if find_spec("lmdb") is None:
         raise error(
             f"{subject} needs lmdb, which comes with raftd only on Python 3.15: use that, or install "
-            f" a C compiler and run: {pip_install('lmdb >= 3.1, < 4')}"
+            f"a C compiler and run: {pip_install('lmdb >= 3.1, < 4')}"
         )
 
 
