@@ -1,8 +1,10 @@
 """`bench compare`: runs the same workloads against raftd and etcd, on one machine, in one run."""
 
 import shlex
+import shutil
 import sys
 import tempfile
+from collections.abc import Mapping
 from contextlib import AsyncExitStack, ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -20,17 +22,19 @@ from bench.clusters.records import ClusterRecord
 from bench.clusters.scratch import own_directory
 from bench.clusters.sites import relay_ports, spread
 from bench.clusters.slow_syncs import delaying_prefixes
-from bench.clusters.users import enable_users, sign_in_flags
+from bench.clusters.users import QUICK_SIGN_IN, enable_users, sign_in_flags
 from bench.clusters.write_limits import WriteLimits
 from bench.comparison import (
+    ACCESS_PATHS,
     PRODUCTION,
     RANDOM_KEYS,
+    AccessPath,
     Comparison,
-    Task,
+    System,
+    access_paths,
     order,
     run_length_s,
     tasks,
-    titles,
 )
 from bench.flags import (
     ETCD_COMPARISON_OPTIONS,
@@ -61,8 +65,8 @@ from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial, failover_run
 from raftd.shared.ports import PortGuard
 
-QUICK: Length = {"rounds": 2, "seconds": 1.5, "warmup": 0.5, "trials": 3}
-FULL: Length = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}
+QUICK: Length = {"rounds": 3, "seconds": 1.0, "warmup": 0.3, "trials": 3}
+FULL: Length = {"rounds": 11, "seconds": 1.0, "warmup": 0.3, "trials": 30}
 
 FAULTS: dict[str, Fault] = {"kill": Kill(), "pause": Pause(), "term": Term()}
 HEADLINE = ("put, 256 clients", "proxy")
@@ -73,11 +77,18 @@ FAILOVER_PATHS = ("proxy", "stock", "stock-nodes", "etcd")
 
 
 def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "trials"]) -> str:
-    return f"{text}. Default: {FULL[flag]:g}, or {QUICK[flag]:g} with --quick."
+    quick = f", or {QUICK[flag]:g} with --quick" if QUICK[flag] != FULL[flag] else ""
+    return f"{text}. Default: {FULL[flag]:g}{quick}."
 
 
 @click.command()
 @click.option("--peer", type=click.Choice(["etcd"]), default="etcd", show_default=True)
+@click.option(
+    "--third",
+    metavar="PROGRAM",
+    help="Also load a third cluster, which is started and called like etcd: etcd itself as a control, "
+    "or, without --production, another build of raftd.",
+)
 @click.option("--quick", is_flag=True, help="A short run: about ten minutes instead of an hour.")
 @click.option(
     "--production",
@@ -120,6 +131,13 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     multiple=True,
     metavar="TEXT",
     help="Only the rows whose names contain this; may be repeated.",
+)
+@click.option(
+    "--way",
+    "ways",
+    multiple=True,
+    type=click.Choice([path.name for path in ACCESS_PATHS if path.system != "third"]),
+    help="Only this access path, beside etcd; may be repeated.",
 )
 @click.option("--rounds", type=click.IntRange(1, 1000), help=_with_defaults("Runs of each row", "rounds"))
 @click.option(
@@ -186,9 +204,7 @@ def compare(
     document: CompareDocument = {**results, **headline(results["runs"], task, access_path)}
     plot = partial(plot_compare, document, plot_path) if plot_path else None
     publish(document, partial(tables, document), notes(document), json_path, markdown_path, plot)
-    if failed or any(
-        its["problems"] for access_paths in document["failover"].values() for its in access_paths.values()
-    ):
+    if failed or any(its["problems"] for paths in document["failover"].values() for its in paths.values()):
         sys.exit(1)
 
 
@@ -196,12 +212,13 @@ def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
     """Return the results, and whether a failure has cut them short. Raises ClickException without any."""
     results: CompareResults | None = None
     failure: str | None = None
+    paths = access_paths(flags["ways"], has_third=bool(flags["third"]))
     try:
         binary = etcd.find()
         peer_load = PeerLoad(flags["peer_load"]) if flags["peer_load"] else None
         results = {
             **heading("compare", flags, measure(base)),
-            "ways": dict(titles()),
+            "ways": {path.name: path.title for path in paths},
             "runs": [],
             "failover": {name: {} for name in FAULTS},
             "idle_cpu_share": {},
@@ -209,13 +226,13 @@ def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
         }
         results["versions"]["etcd"] = etcd.version(binary)
         with own_directory(base, "compare") as made, closing(PortGuard()) as guard, ExitStack() as stack:
-            ours, theirs = _planned(made, binary, shlex.split(flags["peer_flags"]), flags, guard)
+            planned = _planned(made, binary, flags, guard)
             if flags["production"] and peer_load is not None:
                 peer_load.add_flags(sign_in_flags(made / "raftd"))
                 peer_load.add_flags(["-random"] if flags["random_keys"] else [])
             iops = flags["write_iops"]
             limits = stack.enter_context(closing(WriteLimits(made, iops))) if iops else None
-            trio.run(_run, ours, theirs, peer_load, limits, flags, results)
+            trio.run(_run, planned, paths, peer_load, limits, flags, results)
     except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
         failure = first_error(failures)
     if results is None or not results["runs"]:
@@ -236,22 +253,30 @@ def _check_combination(flags: CompareFlags, *, has_peer_load: bool) -> None:
         raise click.UsageError("--random-keys and --write-iops need --production")
 
 
-def _planned(
-    made: Path, binary: str, peer_flags: list[str], flags: CompareFlags, guard: PortGuard
-) -> tuple[ClusterRecord, ClusterRecord]:
-    for name in ("raftd", "etcd"):
-        (made / name).mkdir()
+def _planned(made: Path, binary: str, flags: CompareFlags, guard: PortGuard) -> dict[System, ClusterRecord]:
+    programs: dict[System, str] = {"etcd": binary}
+    if third := flags["third"]:
+        if not (program := binary if third == "etcd" else shutil.which(third)):
+            raise ClusterFailed(f"--third: no program {third}")
+        programs["third"] = program
+    for system in ("raftd", *programs):
+        (made / system).mkdir()
     round_trip_ms, tls = flags.get("round_trip_ms"), flags["production"]
-    ours = plan(
-        made / "raftd", open_layout(made / "raftd", 3, 1, guard, tls=tls, round_trip_ms=round_trip_ms)
-    )
-    theirs = etcd.plan(binary, made / "etcd", peer_flags, guard, made / "raftd" if tls else None)
-    return ours, spread(theirs, round_trip_ms, relay_ports(etcd.NODES, guard)) if round_trip_ms else theirs
+    layout = open_layout(made / "raftd", 3, 1, guard, tls=tls, round_trip_ms=round_trip_ms)
+    planned: dict[System, ClusterRecord] = {"raftd": plan(made / "raftd", layout)}
+    peer_flags = [QUICK_SIGN_IN] * tls + shlex.split(flags["peer_flags"])
+    for system, program in programs.items():
+        planned[system] = etcd.plan(
+            program, made / system, peer_flags, guard, made / "raftd" if tls else None
+        )
+        if round_trip_ms:
+            planned[system] = spread(planned[system], round_trip_ms, relay_ports(etcd.NODES, guard))
+    return planned
 
 
 async def _run(
-    ours: ClusterRecord,
-    theirs: ClusterRecord,
+    planned: Mapping[System, ClusterRecord],
+    paths: list[AccessPath],
     peer_load: PeerLoad | None,
     limits: WriteLimits | None,
     flags: CompareFlags,
@@ -264,15 +289,20 @@ async def _run(
     chosen = [task for task in rows if any(text in task.name for text in flags["wanted"] or [""])]
     if not chosen:
         raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
-    delaying = partial(delaying_prefixes, delay_ms=flags.get("sync_delay_ms", 0))
-    progress = StepProgress(_length_s(chosen, peer_load, flags))
+    steps = list(order(flags["rounds"], chosen, paths))
+    failing = [path for path in paths if path.name in FAILOVER_PATHS]
+    loads_s = sum(run_length_s(path, flags["seconds"], flags["warmup"], peer_load) for _, _, path in steps)
+    progress = StepProgress(loads_s + len(FAULTS) * len(failing) * flags["trials"] * config.COMPARE_TRIAL_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
-            async with booted(ours, delaying(ours)) as raftd, booted(theirs, delaying(theirs)) as peer:
+            async with AsyncExitStack() as stack:
+                clusters: dict[System, ClusterUnderTest] = {}
+                for system, record in planned.items():
+                    prefixes = delaying_prefixes(record, flags.get("sync_delay_ms", 0))
+                    clusters[system] = await stack.enter_async_context(booted(record, prefixes))
                 comparison = Comparison(
-                    raftd,
-                    peer,
+                    clusters,
                     peer_load,
                     flags["seconds"],
                     flags["warmup"],
@@ -282,34 +312,24 @@ async def _run(
                     flags["random_keys"] or 0,
                 )
                 await comparison.prepare(rows[0].value_bytes)
-                for cluster in (raftd, peer) if flags["production"] else ():
+                for cluster in clusters.values() if flags["production"] else ():
                     await enable_users(cluster)
                     if limits is not None:
                         limits.apply_to(node.pid for node in cluster.record.nodes)
                 document["idle_cpu_share"] = await comparison.idle()
-                await comparison.rounds(flags["rounds"], chosen, document["runs"], stop)
+                await comparison.rounds(steps, document["runs"], stop)
                 for name, fault in FAULTS.items() if flags["trials"] else ():
                     found = document["failover"][name]
-                    await _failovers(raftd, peer, name, fault, flags["trials"], found, progress, stop)
+                    await _failovers(clusters, failing, name, fault, flags["trials"], found, progress, stop)
         finally:
             progress.close()
         document["interrupted"] = stop.is_set()
         nursery.cancel_scope.cancel()
 
 
-def _length_s(chosen: list[Task], peer_load: PeerLoad | None, flags: CompareFlags) -> float:
-    """Estimate the total duration."""
-    loads = sum(
-        run_length_s(access_path, flags["seconds"], flags["warmup"], peer_load)
-        for _, _, access_path in order(flags["rounds"], chosen)
-    )
-    trials = len(FAULTS) * len(FAILOVER_PATHS) * int(flags["trials"])
-    return loads + trials * config.COMPARE_TRIAL_S
-
-
 async def _failovers(
-    raftd: ClusterUnderTest,
-    peer: ClusterUnderTest,
+    clusters: Mapping[System, ClusterUnderTest],
+    paths: list[AccessPath],
     fault_name: str,
     fault: Fault,
     trials: int,
@@ -319,25 +339,23 @@ async def _failovers(
 ) -> None:
     """Run the failover trials, alternating between the clusters."""
     async with AsyncExitStack() as stack:
-        runs: dict[str, tuple[FailoverRun, list[Trial]]] = {}
-        for name in FAILOVER_PATHS:
+        runs: dict[AccessPath, tuple[FailoverRun, list[Trial]]] = {}
+        for path in paths:
             run = failover_run(
-                peer if name == "etcd" else raftd,
+                clusters[path.system],
                 fault,
-                protocol="session" if name == "proxy" else "etcd",
+                protocol=path.protocol,
                 rate=config.FAILOVER_RATE,
                 timeout_s=config.OPERATION_TIMEOUT_S,
                 seed=1,
-                with_logs=name != "etcd",
-                at_nodes=name in ("stock-nodes", "etcd"),
+                with_logs=path.system == "raftd",
+                at_nodes=path.name in ("stock-nodes", "etcd"),
             )
-            runs[name] = (await stack.enter_async_context(run), [])
+            runs[path] = (await stack.enter_async_context(run), [])
         for number in range(1, trials + 1):
-            for name, (path_run, done) in runs.items():
+            for path, (path_run, done) in runs.items():
                 if stop.is_set():
                     return
-                progress.step(
-                    f"{spoken(fault_name)} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S
-                )
+                progress.step(f"{spoken(fault_name)} {number}/{trials}: {path.title}", config.COMPARE_TRIAL_S)
                 done.append(await path_run.trial(number))
-                found[name] = {"title": titles()[name], "rate": path_run.rate, **failover_figures(done)}
+                found[path.name] = {"title": path.title, "rate": path_run.rate, **failover_figures(done)}

@@ -1,15 +1,16 @@
 """Runs the comparison: each workload on each access path, round by round.
 
-Within a round, a workload runs on all access paths back to back, so that noise on the machine affects them
-all alike.
+A round is short, and runs one workload on all access paths back to back, so that a change in the machine's
+speed affects them all alike.
 """
 
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -31,7 +32,8 @@ from clientctl.connection.link import KV, Link
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 
-PathName = Literal["proxy", "leader", "stock", "stock-leader", "stock-nodes", "etcd"]
+PathName = Literal["proxy", "leader", "stock", "stock-leader", "stock-nodes", "etcd", "third"]
+System = Literal["raftd", "etcd", "third"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,7 @@ class AccessPath:
     name: PathName
     title: str
     stock: bool
+    system: System = "raftd"
 
     @property
     def protocol(self) -> Protocol:
@@ -54,7 +57,8 @@ ACCESS_PATHS = (
     AccessPath("stock", "raftd via proxyd, stock client", stock=True),
     AccessPath("stock-leader", "raftd at the leader, stock client", stock=True),
     AccessPath("stock-nodes", "raftd at all nodes, stock client", stock=True),
-    AccessPath("etcd", "etcd", stock=True),
+    AccessPath("etcd", "etcd", stock=True, system="etcd"),
+    AccessPath("third", "the third cluster", stock=True, system="third"),
 )
 
 
@@ -117,6 +121,9 @@ class Task:
             return access_path.stock
         return self.share_of_peer is None or not access_path.name.startswith("stock")
 
+
+Step = tuple[int, Task, AccessPath]
+"""One run, beginning with the number of its round."""
 
 STOCK_OPERATIONS: Final = {
     "update": "update if unchanged, else get",
@@ -197,10 +204,9 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
 
 @dataclass(slots=True)
 class Comparison:
-    """A comparison of two running clusters. `progress` shows the progress."""
+    """A comparison of running clusters. `progress` shows the progress."""
 
-    ours: ClusterUnderTest
-    peer: ClusterUnderTest
+    clusters: Mapping[System, ClusterUnderTest]
     peer_load: PeerLoad | None
     seconds: float
     warmup_s: float
@@ -211,12 +217,12 @@ class Comparison:
     """The number of keys, if etcdload chooses them at random."""
 
     async def prepare(self, value_bytes: int = config.COMPARE_VALUE_BYTES) -> None:
-        """Write the keys that are read later. With sites, also put both leaders at the clients' site. Raises
+        """Write the keys that are read later. With sites, also put all leaders at the clients' site. Raises
         NoServer, ClusterFailed."""
-        for cluster in (self.ours, self.peer):
+        for system, cluster in self.clusters.items():
             if cluster.record.relay is not None:
                 await cluster.lead_at_first_node()
-        for access_path in (ACCESS_PATHS[0], ACCESS_PATHS[-1]):
+            access_path = next(path for path in ACCESS_PATHS if path.system == system)
             workload = await self._workload(
                 access_path, Task("get", "linearizable", 1, value_bytes=value_bytes)
             )
@@ -225,7 +231,7 @@ class Comparison:
 
     async def idle(self) -> dict[str, float]:
         """Measure the fraction of a core that each cluster uses while idle."""
-        subjects = {"proxy": self.ours, "etcd": self.peer}
+        subjects = {"proxy": self.clusters["raftd"], "etcd": self.clusters["etcd"]}
         before = {name: usage(cluster.pids).cpu_s for name, cluster in subjects.items()}
         await trio.sleep(config.COMPARE_IDLE_S)
         return {
@@ -233,18 +239,19 @@ class Comparison:
             for name, cluster in subjects.items()
         }
 
-    async def rounds(self, rounds: int, chosen: list[Task], runs: list[Run], stop: trio.Event) -> None:
-        """Run all rounds, and append the results to `runs` in order. `stop` ends them after the current run.
+    async def rounds(self, steps: Sequence[Step], runs: list[Run], stop: trio.Event) -> None:
+        """Run all steps, and append the results to `runs` in order. `stop` ends them after the current run.
         Raises LoadFailed, ClusterFailed."""
-        for number, task, access_path in order(rounds, chosen):
+        for number, task, access_path in steps:
             if stop.is_set():
                 break
             length_s = run_length_s(access_path, self.seconds, self.warmup_s, self.peer_load)
-            self.progress.step(f"round {number}/{rounds}: {task.name}: {access_path.title}", length_s)
-            busy_log = Path(self.ours.record.nodes[0].log).with_name("busy.log")
-            async with _busy_loops(task.busy_loops, busy_log), _puts_beside(task, self._cluster(access_path)):
+            self.progress.step(f"{task.name}: round {number}: {access_path.title}", length_s)
+            cluster = self.clusters[access_path.system]
+            busy_log = Path(cluster.record.nodes[0].log).with_name("busy.log")
+            async with _busy_loops(task.busy_loops, busy_log), _puts_beside(task, cluster):
                 rate = rate_for(task, number, runs)
-                outcomes = await self._run(access_path, task, rate)
+                outcomes = await self._run(access_path, task, rate, is_first=number == 1)
             which = Round(
                 round=number,
                 task=task.name,
@@ -256,11 +263,11 @@ class Comparison:
             runs.extend({**which, **figures, **cost} for figures, cost in outcomes)
 
     async def _run(
-        self, access_path: AccessPath, task: Task, rate: float | None
+        self, access_path: AccessPath, task: Task, rate: float | None, *, is_first: bool
     ) -> list[tuple[Generated, Cost]]:
         """Run with our generator, and for stock clients with the compiled one too."""
         workload = await self._workload(access_path, task, rate)
-        cluster = self._cluster(access_path)
+        cluster = self.clusters[access_path.system]
 
         def sample() -> Usage:
             return usage(cluster.pids)
@@ -280,7 +287,7 @@ class Comparison:
                 (figures, _used(result.before, result.after, result.recording.completed_in_window))
             )
         if peer_load is not None:
-            if task.needs_keys:
+            if task.needs_keys and (is_first or task.operation != "get"):
                 await fill(workload, key_of=etcdload_key)
             await trio.sleep(config.COMPARE_PAUSE_S)
             before = sample()
@@ -298,17 +305,14 @@ class Comparison:
             outcomes.append((figures, _used(before, sample(), compiled.operations)))
         return outcomes
 
-    def _cluster(self, access_path: AccessPath) -> ClusterUnderTest:
-        return self.peer if access_path.name == "etcd" else self.ours
-
     async def _workload(self, access_path: AccessPath, task: Task, rate: float | None = None) -> Workload:
-        cluster = self._cluster(access_path)
+        cluster = self.clusters[access_path.system]
         endpoints = cluster.node_endpoints if access_path.name == "stock-nodes" else cluster.endpoints
         # Give etcd its best case: a follower would forward each write, and other sites are far away.
         is_best_at_leader = not task.is_production and (
             task.operation != "get" or cluster.record.relay is not None
         )
-        if access_path.name.endswith("leader") or (access_path.name == "etcd" and is_best_at_leader):
+        if access_path.name.endswith("leader") or (access_path.system != "raftd" and is_best_at_leader):
             leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
             endpoints = (cluster.node_endpoints[cluster.record.nodes.index(cluster.record.node(leader))],)
         processes = min(self.processes, task.clients)
@@ -369,16 +373,18 @@ async def _puts_beside(task: Task, cluster: ClusterUnderTest) -> AsyncIterator[N
         nursery.cancel_scope.cancel()
 
 
-def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPath]]:
-    """Yield the round number, task and access path of every run."""
-    steps = [(number, task) for number in range(1, rounds + 1) for task in chosen]
-    # A production row has all its rounds before the next, whose background work would distort its latencies.
-    for number, task in sorted(steps, key=lambda step: chosen.index(step[1]) if step[1].is_production else 0):
-        # Rotate the order, so that no access path always runs first.
-        shift = number % len(ACCESS_PATHS)
-        for access_path in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
-            if task.runs_on(access_path):
-                yield number, task, access_path
+def access_paths(names: Sequence[str], *, has_third: bool) -> list[AccessPath]:
+    """Return etcd, the third cluster if there is one, and raftd's paths with these names; by default all."""
+    is_wanted = {"raftd": not names, "etcd": True, "third": has_third}
+    return [path for path in ACCESS_PATHS if is_wanted[path.system] or path.name in names]
+
+
+def order(rounds: int, chosen: Sequence[Task], paths: Sequence[AccessPath]) -> Iterator[Step]:
+    """Yield every run. A task has all its rounds before the next, whose background work would distort them.
+    Every other round goes backwards, so that a drift in the machine's speed favours no access path."""
+    for task, number in product(chosen, range(1, rounds + 1)):
+        for access_path in filter(task.runs_on, paths if number % 2 else reversed(paths)):
+            yield number, task, access_path
 
 
 def run_length_s(
@@ -420,7 +426,3 @@ def _used(before: Usage, after: Usage, operations: int) -> Cost:
         if machine_s
         else None,
     }
-
-
-def titles() -> Mapping[str, str]:
-    return {access_path.name: access_path.title for access_path in ACCESS_PATHS}

@@ -48,7 +48,7 @@ ETCD_COMPARISON_OPTIONS = combined(
     directory_option(
         "--data-dir",
         "directory",
-        "Directory for the data of both clusters. Default: the temporary directory.",
+        "Directory for the clusters' data. Default: the temporary directory.",
     ),
 )
 

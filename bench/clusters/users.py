@@ -13,6 +13,8 @@ from raftd.shared.pb import auth_pb2
 _AUTH: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
 _USER: Final = "app"
 _PASSWORD: Final = "benchmark"
+QUICK_SIGN_IN: Final = "--bcrypt-cost=4"
+"""A flag for etcd, which would otherwise spend seconds before each run on the connections' passwords."""
 
 
 async def enable_users(cluster: ClusterUnderTest) -> None:

@@ -62,6 +62,8 @@ class Selection(TypedDict):
     """The flags that are recorded as they were given."""
 
     peer: str
+    third: str | None
+    ways: Sequence[str]
     quick: bool
     peer_flags: str
     production: bool

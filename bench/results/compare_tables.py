@@ -9,6 +9,7 @@ from typing import Literal
 from bench.config import COMPARE_KEY_SPACE
 from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Headline, Percentile
 from bench.model.compare import CompareResults, PathFailovers, Run
+from bench.statistics import percentile
 from bench.tables import Draw, number
 from bench.trials.outages import PROBLEMS_SHOWN
 
@@ -69,11 +70,11 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """The ratio of two access paths' medians, and the least and greatest ratio within a round."""
+    """The median and the quartiles of the ratios within each round."""
 
     median: float
-    least: float
-    greatest: float
+    low: float
+    high: float
 
 
 def median_of(runs: Iterable[Run], figure: Figure) -> float | None:
@@ -119,15 +120,15 @@ def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ra
         mine, its = figure(ours.by_round[number_of_round]), figure(other.by_round[number_of_round])
         if mine is not None and its:
             ratios.append(mine / its)
-    mine, its = ours.median(figure), other.median(figure)
-    return Ratio(mine / its, min(ratios), max(ratios)) if ratios and mine is not None and its else None
+    ratios.sort()
+    return Ratio(median(ratios), percentile(ratios, 0.25), percentile(ratios, 0.75)) if ratios else None
 
 
 def ratio_text(ours: Cell | None, other: Cell | None, figure: Figure = rate_of, mark: str = "") -> str:
     found = ratio(ours, other, figure)
     if found is None:
         return "–"
-    return f"{found.median:.2f}{mark} ({found.least:.2f}–{found.greatest:.2f})"
+    return f"{found.median:.2f}{mark} ({found.low:.2f}–{found.high:.2f})"
 
 
 def limits(ours: Cell | None, peer: Cell | None) -> str:
@@ -176,7 +177,7 @@ def tables(document: CompareResults, draw: Draw) -> list[tuple[str, str]]:
     ]
     found += [
         (
-            f"{title} : {titles[PEER]}, ratio of the medians (least–greatest within a round)",
+            f"{title} : {titles[PEER]}, median of the rounds' ratios (quartiles)",
             draw(_RATIO_HEADER, _ratio_rows(runs, access_path)),
         )
         for access_path, title in titles.items()

@@ -25,7 +25,7 @@ def tables(document: GrowthDocument, draw: Draw) -> list[tuple[str, str]]:
             rows.append([f"{operation}, {what}", *shown, ratio_text(its_many, its_few, figure)])
     title = (
         f"{flags['clients']:,} clients through proxyd, session: medians of the rounds, "
-        "and their ratio (least–greatest within a round)"
+        "and of their ratios (with quartiles)"
     )
     found = [(title, draw(["", few, many, "many : few"], rows))] if rows else []
     if document["restarts"]:

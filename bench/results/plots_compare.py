@@ -16,6 +16,7 @@ COLOURS = {
     "stock-leader": "#9467bd",
     "stock-nodes": "#8c564b",
     "etcd": "#d62728",
+    "third": "#ff7f0e",
 }
 CLOSED = "put, 64 clients"
 

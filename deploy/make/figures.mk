@@ -9,8 +9,8 @@ build/etcdload: $(wildcard bench/etcdload/*.go)
 
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a measurement fails,
 # the others are still used, and `make missing-figures` repeats only that one.
-ROUNDS ?= 3
-COMPARISONS = production million plaintext plain equal-timeouts regions zones
+ROUNDS ?= 7
+COMPARISONS = production large-values million plaintext plain equal-timeouts default-timeouts regions zones
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
 # A generator and the servers that it starts import the installation's packages, and only `docs` and `tests` from this checkout.
 ON_INSTALLATION = PYTHONSAFEPATH=1 PYTHONPATH="$$(realpath $(INSTALLED)/opt/raftd/venv/lib/python*/site-packages):$(CURDIR)"
@@ -18,24 +18,25 @@ GENERATORS = command_times large_store long_steps nginx_hop queues
 ARGUMENT_command_times = $(COMPILED_BIN)/clientctl
 ARGUMENT_large_store = $(COMPILED_BIN)
 ARGUMENT_nginx_hop = $(COMPILED_BIN)/raftd-bench
-COMPARE = raftd-bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
-# A flush comes after ten seconds at the latest, so each run of the main set includes one.
-PRODUCTION = --production --sync-delay 2 --seconds 10
+COMPARE = $(COMPILED_BIN)/raftd-bench compare --quick --peer-load build/etcdload --peer-load-only --rounds $(ROUNDS) --trials 0
+PRODUCTION = --production --sync-delay 2
+# A flush comes after ten seconds at the latest, so each of these runs includes one.
+SUSTAINED = $(PRODUCTION) --rounds 3 --seconds 10
 IN_README = --task 'put, 64 clients' --task 'put, 200 per second'
-MAIN_ROWS = $(IN_README) --task 'put, 1 client' --task 'free lock' --task 'list of ten keys, 64' --task '20 kB' --task '100 kB' \
-  --task 'linearizable get, 64 clients'
-PLAINTEXT_ROWS = --task 'put, 1' --task 'put, 64' --task 'put, 256' --task 'get, 1 client' \
-  --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'
-DISTANT = --rounds $(ROUNDS) --seconds 1 --task '1 client' --task 'put, 64 clients'
-COMPARE_production = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) $(MAIN_ROWS)
-COMPARE_million = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) --random-keys 1000000 --write-iops 3000 \
-  --task '200 per second' --task '64 clients'
-COMPARE_plaintext = $(COMPILED_BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 5 $(PLAINTEXT_ROWS)
-COMPARE_plain = $(BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 0 --task 'put, 64' --task 'linearizable get, 256'
-COMPARE_equal-timeouts = $(COMPILED_BIN)/$(COMPARE) --rounds 1 --seconds 1 --trials 5 --task 'put, 1 client' \
-  --peer-flags '--election-timeout=300 --heartbeat-interval=50'
-COMPARE_regions = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 40 --trials 3
-COMPARE_zones = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 2 --trials 0
+PLAINTEXT = --seconds 0.5 --way stock-leader --way stock-nodes
+FAILOVERS = --rounds 1 --task 'put, 1 client' --trials 5
+DISTANT = --way stock --task '1 client' --task 'put, 64 clients'
+FLAGS_production = $(PRODUCTION) --third etcd $(IN_README) --task 'put, 1 client' --task 'free lock' \
+  --task 'list of ten keys, 64' --task 'linearizable get, 64 clients'
+FLAGS_large-values = $(SUSTAINED) --task kB
+FLAGS_million = $(SUSTAINED) --random-keys 1000000 --write-iops 3000 $(IN_README)
+FLAGS_plaintext = $(PLAINTEXT) --way stock --way proxy --task 'put, 1 client' --task 'put, 64' --task 'put, 256' \
+  --task 'get, 1 client' --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'
+FLAGS_plain = $(PLAINTEXT) --third $(BIN)/raftd --task 'put, 1 client' --task 'put, 64' --task 'linearizable get, 256'
+FLAGS_equal-timeouts = $(FAILOVERS) --peer-flags '--election-timeout=300 --heartbeat-interval=50'
+FLAGS_default-timeouts = $(FAILOVERS) --way etcd
+FLAGS_regions = $(DISTANT) --round-trip 40 --way stock-nodes --rounds 3 --trials 3
+FLAGS_zones = $(DISTANT) --round-trip 2 --seconds 0.5
 
 figures:
 	@rm -rf build/figures
@@ -54,10 +55,11 @@ missing-figures: $(READY) build/etcdload
 command-figures: $(READY) installed
 	@$(BIN)/python -m docs.generators.command_times $(COMPILED_BIN)/clientctl
 
-# A comparison that fails still writes its partial results.
+# A comparison that fails still writes its partial results. The last of two equal flags wins, so
+# ARGS='--rounds 1 --seconds 0.2' shortens the loads.
 build/figures/%.json:
 	@mkdir -p $(@D)
-	@$(COMPARE_$*) --json $@.part
+	@$(COMPARE) $(FLAGS_$*) $(ARGS) --json $@.part
 	@mv $@.part $@
 
 build/figures/%.done:

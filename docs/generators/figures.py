@@ -14,12 +14,14 @@ from bench.results.compare_tables import (
     p50_of,
     p99_of,
     rate_of,
+    ratio,
     task_names,
 )
 from bench.results.plots import new_figure, save_figure
 from bench.results.plots_compare import draw_outages, draw_puts
 from docs.generators.markup import table, text
 from docs.generators.reference import ROOT
+from raftd.store.limits import FLUSH_DELAY_MS
 
 README, PAGE, IMAGES = "README.md", "docs/design/benchmarks.md", "docs/images"
 PATHS = {
@@ -41,37 +43,29 @@ COMMANDS, LARGE_STORE, LONG_STEPS, NGINX, QUEUES = OF_OTHER_MODULES = (
     *("commands", "large store", "long steps", "nginx", "queues"),
 )
 """These blocks are measured and written by the modules of their subjects."""
-PLAIN_TASKS = (BUSY_PUTS, "linearizable get, 256 clients")
+PLAIN_TASKS = {
+    "put, 1 client": "stock-leader",
+    BUSY_PUTS: "stock-leader",
+    "linearizable get, 256 clients": "stock-nodes",
+}
+"""Each with the path that calls the compiled members as the third cluster's are called."""
 
 
-def compared(samples, decimals=0, with_ratios=False):
-    """Return the cells for etcd's measurements and then raftd's: the median and the range. A ratio follows
-    from the printed numbers, and is left out if its range overlaps etcd's."""
-    spreads = [[round(pick(values), decimals) for pick in (median, min, max)] for values in samples]
-    their_median, their_low, their_high = spreads[0]
-    has_ranges = min(map(len, samples)) > 1
-    cells = []
-    for middle, low, high in spreads:
-        shown = f"{middle:,.{decimals}f}"
-        if low != high:
-            shown += f" ({low:,.{decimals}f}–{high:,.{decimals}f})"
-        if with_ratios and has_ranges and their_median and (low > their_high or high < their_low):
-            shown += f", {middle / their_median:.2f}×"
-        cells.append(shown)
-    return cells
+def compared(samples, decimals=0):
+    """Return a cell for each list of measurements: the median and the range."""
+    shown = ([f"{pick(values):,.{decimals}f}" for pick in (median, min, max)] for values in samples)
+    return [middle if low == high else f"{middle} ({low}–{high})" for middle, low, high in shown]
 
 
-def medians(document, task, figure, paths=("stock",), with_ratios=False):
-    """Return the cells for etcd and these paths; empty for a path on which the task does not run."""
-    paths = ("etcd", *paths)
-    found = {
-        path: [value for value in map(figure, runs.by_round.values()) if value is not None]
-        for path in paths
-        if (runs := cell(document["runs"], task, path))
-    }
-    decimals = int(figure in (p50_of, p99_of))
-    cells = dict(zip(found, compared(found.values(), decimals, with_ratios), strict=True))
-    return [cells.get(path, "") for path in paths]
+def medians(document, task, figure, paths=("stock",), base="etcd"):
+    """Return the cells for `base` and these paths; empty for a path on which the task does not run. A path's
+    figure is the base's median times its ratio, which its own median could contradict on a noisy machine."""
+    first, *others = (cell(document["runs"], task, path) for path in (base, *paths))
+    middle, shape = first.median(figure), ",.1f" if figure in (p50_of, p99_of) else ",.0f"
+    return [f"{middle:{shape}}"] + [
+        f"{middle * its.median:{shape}}, {its.median:.2f}× ({its.low:.2f}–{its.high:.2f})" if its else ""
+        for its in (ratio(runs, first, figure) for runs in others)
+    ]
 
 
 def outages(document, fault, paths=COMPARED):
@@ -88,7 +82,7 @@ def failed_writes(document, fault, paths=COMPARED):
 def rounds_and_errors(document):
     """Return what stands below a table of ratios."""
     flags = document["flags"]
-    rounds = f"Each figure is the median of {flags['rounds']} rounds."
+    rounds = f"These are {flags['rounds']} rounds of {flags['seconds']:g} s."
     if not (errors := error_lines(document["runs"], document["ways"])):
         return f"{rounds} No operation failed."
     return f"{rounds} These operations failed:\n\n" + "\n".join(f"- {text(line)}" for line in errors)
@@ -108,23 +102,48 @@ def machine(document):
 def production_tables(document):
     """Return the tables of latencies at a steady rate, and of closed loops."""
     rows = [
-        [f"{task}, {name}", *medians(document, task, figure, PRODUCTION_PATHS, with_ratios=True)]
-        for task in task_names([run for run in document["runs"] if run["rate"]])
-        for name, figure in (("p50", p50_of), ("p99", p99_of))
+        [f"{task}, {name}", *medians(document, task, figure, PRODUCTION_PATHS)]
+        for task, name, figure in latencies(document)
     ]
-    rows.append(
-        [f"{BUSY_PUTS}, p50", *medians(document, BUSY_PUTS, p50_of, PRODUCTION_PATHS, with_ratios=True)]
+    header = ["latency in ms", "etcd", *map(PATHS.get, PRODUCTION_PATHS)]
+    return f"{table(header, rows)}\n\n{rates(document, PRODUCTION_PATHS)}"
+
+
+def latencies(document):
+    """Yield the task, name and figure of each latency to show. A p99 needs runs that include a flush."""
+    has_flushes = 1000 * document["flags"]["seconds"] >= FLUSH_DELAY_MS
+    for task, rate in {run["task"]: run["rate"] for run in document["runs"]}.items():
+        if rate or task == BUSY_PUTS:
+            yield task, "p50", p50_of
+        if rate and has_flushes:
+            yield task, "p99", p99_of
+
+
+def control(document):
+    """Return how far a second etcd is from the first, in the rows of `production_tables`."""
+    runs = document["runs"]
+    rows = [(task, figure) for task, _, figure in latencies(document)]
+    rows += [(task, rate_of) for task in closed_loops(document)]
+    ratios = [ratio(cell(runs, task, "third"), cell(runs, task, "etcd"), figure) for task, figure in rows]
+    sentences = (
+        f"As a control, a second etcd ran in the same rounds. In these {len(rows)} rows, the two "
+        f"differ by at most {max(abs(its.median - 1) for its in ratios):.0%}, and the quartiles of their "
+        f"ratio include 1 in {sum(its.low <= 1 <= its.high for its in ratios)}."
     )
-    latencies = table(["latency in ms", "etcd", *map(PATHS.get, PRODUCTION_PATHS)], rows)
-    return f"{latencies}\n\n{rates(document, PRODUCTION_PATHS)}"
+    return textwrap.fill(sentences, LINE_WIDTH)
+
+
+def main_set(document):
+    return f"{production_tables(document)}\n\n{control(document)}"
+
+
+def closed_loops(document):
+    return task_names([run for run in document["runs"] if not run["rate"]])
 
 
 def rates(document, paths=tuple(PATHS)):
     """Return the table of the closed loops."""
-    rows = [
-        [task, *medians(document, task, rate_of, paths, with_ratios=True)]
-        for task in task_names([run for run in document["runs"] if not run["rate"]])
-    ]
+    rows = [[task, *medians(document, task, rate_of, paths)] for task in closed_loops(document)]
     header = ["operations per second", "etcd", *map(PATHS.get, paths)]
     return f"{table(header, rows)}\n\n{rounds_and_errors(document)}"
 
@@ -138,12 +157,12 @@ def busiest(document):
     return table(["µs of CPU per operation", "etcd", *map(PATHS.get, paths)], rows)
 
 
-def failovers(document, equal_timeouts=None):
-    """With `equal_timeouts`, raftd's columns come from there, as in the README, and etcd has two."""
-    columns = {heading: (equal_timeouts or document, path) for path, heading in FAILOVER_COLUMNS.items()}
-    if equal_timeouts:
-        columns["etcd"] = document, "etcd"
-        columns = {"etcd": columns["etcd"], "etcd, with raftd's timeouts": (equal_timeouts, "etcd")} | columns
+def failovers(document, default_timeouts=None):
+    """With `default_timeouts`, etcd has a column from there too."""
+    columns = {heading: (document, path) for path, heading in FAILOVER_COLUMNS.items()}
+    if default_timeouts:
+        equal = columns.pop("etcd")
+        columns = {"etcd": (default_timeouts, "etcd"), "etcd, with raftd's timeouts": equal} | columns
     rows, trials = [], document["flags"]["trials"]
     for fault, how in FAULTS.items():
         cells = [_failover_cells(source, fault, path) for source, path in columns.values()]
@@ -170,16 +189,11 @@ def distances(*documents):
     return table(["median latency in ms", "etcd", "through a proxy"], rows)
 
 
-def plain_python(compiled, plain):
-    """The two were measured at different times, so each has its own etcd beside it."""
+def plain_python(document):
     rows = [
-        [f"{task}, {build}", *medians(document, task, rate_of, with_ratios=True)]
-        for task in PLAIN_TASKS
-        for build, document in (("compiled", compiled), ("plain", plain))
+        [task, *medians(document, task, rate_of, ["third"], base=path)] for task, path in PLAIN_TASKS.items()
     ]
-    return (
-        f"{table(['operations per second', 'etcd', 'through a proxy'], rows)}\n\n{rounds_and_errors(plain)}"
-    )
+    return f"{table(['operations per second', 'compiled', 'plain'], rows)}\n\n{rounds_and_errors(document)}"
 
 
 def mebibytes(run):
@@ -229,15 +243,16 @@ def headline(production, default_timeouts, equal_timeouts):
 
 
 BLOCKS = {
-    (README, "headline"): (headline, "production", "plaintext", "equal-timeouts"),
+    (README, "headline"): (headline, "production", "default-timeouts", "equal-timeouts"),
     (PAGE, "resources"): (resources, "production"),
     (PAGE, "machine"): (machine, "production"),
-    (PAGE, "production"): (production_tables, "production"),
+    (PAGE, "production"): (main_set, "production"),
+    (PAGE, "large values"): (production_tables, "large-values"),
     (PAGE, "million"): (production_tables, "million"),
     (PAGE, "rates"): (rates, "plaintext"),
     (PAGE, "busiest"): (busiest, "plaintext"),
-    (PAGE, "failovers"): (failovers, "plaintext", "equal-timeouts"),
-    (PAGE, "plain python"): (plain_python, "plaintext", "plain"),
+    (PAGE, "failovers"): (failovers, "equal-timeouts", "default-timeouts"),
+    (PAGE, "plain python"): (plain_python, "plain"),
     (PAGE, "distances"): (distances, "zones", "regions"),
     (PAGE, "distant failovers"): (failovers, "regions"),
 }
@@ -269,14 +284,14 @@ def fill_pages(root, documents):
     return outdated
 
 
-def draw(folder, document):
+def draw(folder, document, default_timeouts, equal_timeouts):
     figure, (panels,) = new_figure(2)
     ways = {path: f"raftd, {place}" for path, place in PATHS.items()} | {"etcd": "etcd"}
     draw_puts(*panels, document | {"ways": ways})
     save_figure(figure, folder / "latency.png")
     figure, (panels,) = new_figure(2)
     for axes, fault in zip(panels, ("kill", "pause"), strict=True):
-        results = document["failover"][fault]
+        results = equal_timeouts["failover"][fault] | default_timeouts["failover"][fault]
         labelled = {path: results[path] | {"title": label} for path, label in FAILOVER_LABELS.items()}
         draw_outages(axes, f"The leader is {FAULTS[fault]}", labelled)
     panels[1].sharex(panels[0])
@@ -288,8 +303,8 @@ def main(folder):
     found = {path.stem: json.loads(path.read_text()) for path in Path(folder).glob("*.json")}
     documents = {name: document for name, document in found.items() if not document["interrupted"]}
     outdated = fill_pages(ROOT, documents)
-    if "plaintext" in documents:
-        draw(ROOT / IMAGES, documents["plaintext"])
+    if all(plotted := [documents.get(name) for name in ("plaintext", "default-timeouts", "equal-timeouts")]):
+        draw(ROOT / IMAGES, *plotted)
     if outdated:
         sys.exit("\n".join([*outdated, "`make missing-figures` repeats only what has failed."]))
 

@@ -10,7 +10,7 @@ from docs.generators.figures import LONG_STEPS, publish
 from docs.generators.markup import table
 from tests.support.processes.long_steps import KEYS, longest_steps
 
-RUNS = 5
+RUNS = 3
 
 
 async def longest_ms(keys):

@@ -33,11 +33,11 @@ print(json.dumps({"ops": 7, "ops_per_s": 70, "p50_ms": 700}))
 """
 
 
-def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
+def test_all_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
     load, results = tmp_path / "load.py", tmp_path / "results.json"
     load.write_text(LOAD)
     flags = ("--production", "--sync-delay", "2", "--rounds", "1", "--json", str(results))
-    flags += ("--task", "put, 200 per", "--task", "busy")
+    flags += ("--task", "put, 200 per", "--task", "busy", "--third", "etcd")
     command = programs.command("bench", "compare", "--peer-load", f"{sys.executable} {load}", *flags)
     # Beside the busy loops, checking the password may take longer than etcdctl's two seconds.
     timeouts = dict.fromkeys(("ETCDCTL_DIAL_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"), f"{BOUND_S}s")
@@ -50,7 +50,7 @@ def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
     assert {(it["task"], it["way"]) for it in runs} == {
         (task, way)
         for task in ("put, 200 per second", "put, 1 client, beside 6 busy loops")
-        for way in ("stock", "stock-nodes", "etcd")
+        for way in ("stock", "stock-nodes", "etcd", "third")
     }
     assert {(it["operations"], it["ops_per_s"], it["latency_ms"]["p50"]) for it in runs} == {(7, 70, 700)}
     calls = [line.split() for line in Path(f"{load}.calls").read_text().splitlines()]

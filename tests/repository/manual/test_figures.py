@@ -14,23 +14,16 @@ from types import SimpleNamespace
 import pytest
 
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
-from bench.comparison import PRODUCTION, order, tasks, titles
+from bench.comparison import PRODUCTION, access_paths, order, tasks
 from bench.main import main
+from bench.results.compare_tables import rate_of
 from docs.generators import large_store
-from docs.generators.figures import (
-    BLOCKS,
-    OF_OTHER_MODULES,
-    PAGE,
-    README,
-    ROOT,
-    compared,
-    fill_pages,
-)
+from docs.generators.figures import BLOCKS, OF_OTHER_MODULES, PAGE, README, ROOT, fill_pages, medians
 
 BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
 ETCDLOAD = SimpleNamespace()
-LATENCY_MS = {"etcd": 2.0, "stock": 3.0}
-RATE = {"etcd": 1000, "stock": 2000}
+LATENCY_MS = {"etcd": 2.0, "stock": 3.0, "third": 2.0}
+RATE = {"etcd": 1000, "stock": 2000, "third": 950}
 
 
 def flags_of(comparison):
@@ -39,18 +32,19 @@ def flags_of(comparison):
     (arguments,) = re.findall(r"bench compare (.+) --json", recipe)
     # click caches the help option of a command's first context, so this one needs the program's settings.
     given = compare.make_context("compare", shlex.split(arguments), **main.context_settings).params
-    return QUICK | {name: value for name, value in given.items() if value is not None}
+    return QUICK | {"third": None} | {name: value for name, value in given.items() if value is not None}
 
 
 def made_up_results(flags):
     rows = PRODUCTION if flags["production"] else tasks(flags["quick"], ETCDLOAD)
     chosen = [row for row in rows if any(part in row.name for part in flags["wanted"] or [""])]
+    paths = access_paths(flags["ways"], has_third=bool(flags["third"]))
     runs = [
         {"round": number, "task": task.name, "way": path.name, "clients": task.clients}
         | {"rate": task.rate or task.share_of_peer, "generator": "compiled", "limited": False, "errors": {}}
         | {"ops_per_s": RATE.get(path.name, 500), "busiest_cpu_s_per_1000": 0.1, "anonymous_bytes": 2**27}
         | {"latency_ms": dict.fromkeys(("p50", "p99"), LATENCY_MS.get(path.name, 1.0))}
-        for number, task, path in order(flags["rounds"], chosen)
+        for number, task, path in order(flags["rounds"], chosen, paths)
     ]
     outage = {"summary_ms": {name: {"p50": 70, "max": 90} for name in ("unavailable", "longest_wait")}}
     outage |= {
@@ -58,12 +52,12 @@ def made_up_results(flags):
         "rate": 200.0,
         "trials": [{"unavailable_ms": ms} for ms in (90, 60, 70)],
     }
-    has_trials = flags["trials"] and not flags["production"]
+    failing = [path.name for path in paths if flags["trials"] and path.name in FAILOVER_PATHS]
     return {
         "flags": flags,
-        "ways": titles(),
+        "ways": {path.name: path.title for path in paths},
         "runs": runs,
-        "failover": dict.fromkeys(FAULTS, dict.fromkeys(FAILOVER_PATHS if has_trials else (), outage)),
+        "failover": dict.fromkeys(FAULTS, dict.fromkeys(failing, outage)),
         "idle_cpu_share": {"etcd": 0.05, "proxy": 0.1},
         "host": {"cores": 2, "cpu": "some CPU"},
         "versions": dict.fromkeys(("raftd", "python", "etcd"), "1.0"),
@@ -109,18 +103,16 @@ def test_the_readme_shows_a_rate_with_its_latency_and_its_python(documents, copy
     versions = production["versions"] | {"python": "3.99.1"}
     fill_pages(copy, documents | {"production": production | {"versions": versions}})
     block = blocks_in(copy)[README, "headline"]
-    assert "| throughput with 64 clients, puts/s | 1,000 | 2,000 |" in block
-    assert "| write latency with 64 clients, ms | 2.0 | 3.0 |" in block
+    assert "| throughput with 64 clients, puts/s | 1,000 | 2,000, 2.00× (2.00–2.00) |" in block
+    assert "| write latency with 64 clients, ms | 2.0 | 3.0, 1.50× (1.50–1.50) |" in block
     assert "3.99.1" in block
 
 
 def test_the_readmes_table_compares_failovers_at_equal_timeouts(documents, copy):
     slow = {"errors": {"a timeout": 1000, "no leader": 300}, "trials": [{"unavailable_ms": 1500}]}
-    failover = {
-        fault: results | {"etcd": results["etcd"] | slow}
-        for fault, results in documents["plaintext"]["failover"].items()
-    }
-    fill_pages(copy, documents | {"plaintext": documents["plaintext"] | {"failover": failover}})
+    default = documents["default-timeouts"]
+    failover = {fault: {"etcd": results["etcd"] | slow} for fault, results in default["failover"].items()}
+    fill_pages(copy, documents | {"default-timeouts": default | {"failover": failover}})
     block = " ".join(blocks_in(copy)[README, "headline"].split())
     assert "| failover after the leader crashes, ms | 70 (60–90) | 70 (60–90) |" in block
     assert "| failover after its machine vanishes, ms | 70 (60–90) | 70 (60–90) |" in block
@@ -128,21 +120,29 @@ def test_the_readmes_table_compares_failovers_at_equal_timeouts(documents, copy)
     assert "etcd took 1,500 ms after a crash, and failed 1,300 writes" in block
 
 
-def test_a_ratio_stands_beside_its_figures(documents, copy):
+def test_a_figure_follows_from_its_ratio():
+    rates = {"etcd": (100, 200, 1000), "stock": (50, 900, 800)}
+    runs = [
+        {"task": "put", "way": way, "round": number, "ops_per_s": rate, "generator": "", "limited": False}
+        for way, its in rates.items()
+        for number, rate in enumerate(its)
+    ]
+    assert medians({"runs": runs}, "put", rate_of) == ["200", "160, 0.80× (0.50–4.50)"]
+
+
+def test_only_runs_that_include_a_flush_give_a_p99(documents, copy):
     fill_pages(copy, documents)
-    tables = blocks_in(copy)[PAGE, "production"]
-    assert "| put, 64 clients | 1,000 | 500, 0.50× | 2,000, 2.00× |" in tables
-    assert "| put of 20 kB, 32 clients, 300 per second, p99 | 2.0 | 1.0, 0.50× | 3.0, 1.50× |" in tables
-    assert "| put, 1 client, 2 ms apart | 2.0 | 3.0 |" in blocks_in(copy)[PAGE, "distances"]
+    blocks = blocks_in(copy)
+    assert "p99" not in blocks[PAGE, "production"]
+    assert "| put, 200 per second, p99 | 2.0 | 1.0, 0.50× (0.50–0.50) |" in blocks[PAGE, "million"]
 
 
-def test_overlapping_ranges_get_no_ratio():
-    cells = compared([[8, 10, 14], [14, 20, 22], [15, 20, 22], [4, 5, 7]], with_ratios=True)
-    assert cells == ["10 (8–14)", "20 (14–22)", "20 (15–22), 2.00×", "5 (4–7), 0.50×"]
-
-
-def test_a_ratio_follows_from_the_printed_numbers():
-    assert compared([[0.34] * 2, [0.56] * 2], 1, with_ratios=True)[1] == "0.6, 2.00×"
+def test_a_third_cluster_gives_the_control_and_plain_python(documents, copy):
+    fill_pages(copy, documents)
+    blocks = blocks_in(copy)
+    control = "8 rows, the two differ by at most 5%, and the quartiles of their ratio include 1 in 2."
+    assert control in " ".join(blocks[PAGE, "production"].split())
+    assert "| put, 64 clients | 500 | 950, 1.90× (1.90–1.90) |" in blocks[PAGE, "plain python"]
 
 
 def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):

@@ -65,6 +65,9 @@ from tests.unit.bench.commands import bench, refused
             "no program /nowhere/load",
             marks=pytest.mark.needs("etcd"),
         ),
+        pytest.param(
+            ("compare", "--third", "/nowhere"), "no program /nowhere", marks=pytest.mark.needs("etcd")
+        ),
         (("disk", "/nonexistent"), "does not exist"),
     ],
 )

@@ -41,11 +41,12 @@ def document(runs: list[dict[str, Any]]) -> dict[str, Any]:
     }
 
 
-def test_a_ratio_is_that_of_the_medians_with_the_spread_of_the_rounds() -> None:
-    ours = [run("proxy", 1, 3000), run("proxy", 2, 300), run("proxy", 3, 2000)]
-    theirs = [run("etcd", 1, 1500), run("etcd", 2, 100), run("etcd", 3, 2000)]
-    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd")) == "1.33 (1.00–3.00)"
-    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd"), cpu_of) == "0.75 (0.33–1.00)"
+def test_a_ratio_is_the_median_of_the_rounds_ratios_with_their_quartiles() -> None:
+    rates = [(3000, 1500), (300, 100), (2000, 2000), (900, 100), (400, 160)]
+    ours = [run("proxy", number, rate) for number, (rate, _) in enumerate(rates)]
+    theirs = [run("etcd", number, rate) for number, (_, rate) in enumerate(rates)]
+    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd")) == "2.50 (2.00–3.00)"
+    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd"), cpu_of) == "0.40 (0.33–0.50)"
     assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd"), p99_of) == "–"
 
 

@@ -4,24 +4,26 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from bench.comparison import ACCESS_PATHS, EQUAL_RATE, order, rate_for, tasks
+from bench.comparison import EQUAL_RATE, access_paths, order, rate_for, tasks
 from bench.generator.peer_load import PeerLoad
+
+ACCESS_PATHS = access_paths((), has_third=False)
 
 
 def test_each_round_runs_every_task_on_every_access_path_that_supports_it() -> None:
-    runs = Counter((number, task.name, way.name) for number, task, way in order(3, tasks(quick=False)))
+    steps = order(3, tasks(quick=False), ACCESS_PATHS)
+    runs = Counter((number, task.name, way.name) for number, task, way in steps)
     assert set(runs.values()) == {1}
     closed = [task for task in tasks(quick=False) if task is not EQUAL_RATE]
     assert len(runs) == 3 * (len(closed) * len(ACCESS_PATHS) + len(ACCESS_PATHS) - 3)
     assert (1, EQUAL_RATE.name, "stock") not in runs
 
 
-def test_the_order_of_access_paths_rotates() -> None:
-    first = [
-        next(way.name for number, _, way in order(4, [tasks(quick=True)[0]]) if number == n)
-        for n in (1, 2, 3, 4)
-    ]
-    assert len(set(first)) == 4
+def test_a_task_goes_back_and_forth_over_the_chosen_paths_before_the_next_begins() -> None:
+    chosen = tasks(quick=True)[:2]
+    steps = order(2, chosen, access_paths(["stock"], has_third=True))
+    ways = ("stock", "etcd", "third", "third", "etcd", "stock")
+    assert [(task, way.name) for _, task, way in steps] == [(task, way) for task in chosen for way in ways]
 
 
 def test_even_a_quick_one_reads_at_1_64_and_256_clients() -> None:
@@ -55,6 +57,6 @@ def test_a_compiled_client_adds_workloads_beyond_puts_and_gets(tmp_path: Path) -
     others = [task for task in tasks(quick=False, peer_load=PeerLoad(str(command))) if task.stock_operation]
     assert {task.clients for task in others if task.stock_operation != "handover"} == {1, 64, 256}
     assert [task.clients for task in others if task.stock_operation == "handover"] == [1, 4, 64, 256]
-    ways = {way.name for _, task, way in order(1, others)}
+    ways = {way.name for _, task, way in order(1, others, ACCESS_PATHS)}
     assert ways == {"stock", "stock-leader", "stock-nodes", "etcd"}
     assert others[0].name == "update if unchanged, else get, 1 client"
