@@ -61,13 +61,12 @@ class Replies:
         """True if a send by `run` is already scheduled."""
         self._sender = Waiters()
 
-    def add_results(self, results: Sequence[Result], header_bytes: int = 0) -> None:
-        """Add results of commands; `header_bytes` of each body are shared by all of them."""
+    def add_results(self, results: Sequence[Result]) -> None:
         if self.meter is not None:
             self.meter.on_results(results)
         self._results += results
-        overhead_bytes = RESULT_OVERHEAD_BYTES - header_bytes
-        self._on_added(sum([overhead_bytes + len(body) + len(text) for _, _, _, text, body, _ in results]))
+        sizes = [RESULT_OVERHEAD_BYTES + len(body) + len(text) for _, _, _, text, body, _ in results]
+        self._on_added(sum(sizes))
 
     def add_written(self, written: Written) -> None:
         if self.meter is not None:

@@ -36,10 +36,9 @@ class Clients:
         self,
         slow_s: float = UNARY_REQUEST_S,
         audit_log: Path | None = None,
-        user_of: Callable[[Call], str | None] = lambda call: "",
         load: Callable[[], dict[str, object]] = lambda: {},
     ) -> None:
-        self.user_of = user_of
+        self.user_of: Callable[[Call], str | None] = lambda call: ""
         self._load = load
         self.by_name: dict[str, Client] = {}
         self.epoch = 0

@@ -48,10 +48,6 @@ class StorageErrors:
         self._lock = threading.Lock()
         self._fenced: Fenced | None = None
 
-    @property
-    def is_fenced(self) -> bool:
-        return self._fenced is not None
-
     def __enter__(self) -> None: ...
 
     def __exit__(self, _: object, error: BaseException | None, trace: object) -> None:
