@@ -1,4 +1,4 @@
-"""The `downgrade` commands, which prepare an etcd cluster for a checkout before 0.1.0."""
+"""The `downgrade` commands, which prepare an etcd cluster for an older release of etcd."""
 
 import click
 
