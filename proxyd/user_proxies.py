@@ -38,6 +38,7 @@ from raftd.shared.lineage import Lineage
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import Contained, start_supervised, supervise
 from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call, Start
@@ -68,21 +69,21 @@ class _User:
             method.path: start for service in proxy.services() for method, start in service.methods.values()
         }
         self.streams: dict[Call, None] = {}
-        self.used_at = trio.current_time()
+        self.used_at = current_time()
 
     def on_stream_ended(self, call: Call) -> None:
         del self.streams[call]
-        self.used_at = trio.current_time()
+        self.used_at = current_time()
 
     def end_streams(self) -> None:
         for call in list(self.streams):
             call.fail(errors.USERS_CHANGED.status())
 
     async def wait_until_idle(self) -> None:
-        while (idle_at := self.used_at + HOUSEKEEPING_S) > trio.current_time():
+        while (idle_at := self.used_at + HOUSEKEEPING_S) > current_time():
             await trio.sleep_until(idle_at)
             if self._is_busy():
-                self.used_at = trio.current_time()
+                self.used_at = current_time()
 
     def _is_busy(self) -> bool:
         """True if a stream is open, or a call waits for a leader."""
@@ -185,7 +186,7 @@ class UserProxies:
     def _start(self, request: Any, call: Call, user: _User) -> None:
         path = call.method.path
         if user is not self._anonymous:
-            user.used_at = trio.current_time()
+            user.used_at = current_time()
         if call.method.is_stream:
             user.streams[call] = None
             call.at_end(partial(user.on_stream_ended, call))
@@ -252,7 +253,7 @@ class UserProxies:
     async def _check(self, name: str, metadata: Mapping[str, str]) -> None:
         """Raise Status unless the nodes accept this metadata as this user's credentials."""
         request = auth_pb2.AuthUserGetRequest(name=name).SerializeToString()
-        deadline = trio.current_time() + REQUEST_TIMEOUT_S
+        deadline = current_time() + REQUEST_TIMEOUT_S
         try:
             await self._anonymous.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
         except Status as refused:

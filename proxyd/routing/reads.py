@@ -41,6 +41,7 @@ from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tasks.future import Future
+from raftd.shared.tasks.waiters import Waiters
 
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`. A request without this byte is linearizable, and need not be
@@ -136,7 +137,7 @@ class Reads:
         self._flights: dict[_Flight, None] = {}
         self._gamble: _Flight | None = None
         """The one flight that is hedged although its node is not known to be slow."""
-        self._idle = trio.lowlevel.ParkingLot()
+        self._idle = Waiters()
         self._selector = NodeSelector(table, links)
         self._large_ranges = large_ranges
         self._counters = counters
@@ -242,8 +243,7 @@ class Reads:
             return False
         batch.reader.expected_bytes += batch.answer_bytes * len(batch.reads)
         self._flights[flight] = None
-        if self._idle:
-            self._idle.unpark()
+        self._idle.unpark()
         return True
 
     def _offer(self, flight: _Flight, reads: Sequence[WaitingRead], view: NodeView) -> bool:

@@ -181,13 +181,10 @@ class Raft:
     @property
     def leader(self) -> int | None:
         """The node that accepts proposals; None if unknown, or during this node's leadership transfer."""
-        match self._role:
-            case Follower(leader=leader):
-                return leader
-            case Leader(transfer=None):
-                return self._replica.node_id
-            case _:
-                return None
+        role = self._role
+        if isinstance(role, Follower):
+            return role.leader
+        return self._replica.node_id if isinstance(role, Leader) and role.transfer is None else None
 
     def status(self) -> RaftStatus:
         progress = self._role.progress if isinstance(self._role, Leader) else {}

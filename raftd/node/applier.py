@@ -158,7 +158,7 @@ class Applier:
         self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or current_time() >= self._apply_at
 
     def next_due_at(self) -> float:
-        """Return when the node's task has to run a turn for the applier's sake; infinite for never."""
+        """Return when the node has to run a turn for the applier's sake; infinite for never."""
         if self._worker_job is not None:
             return math.inf
         if not self._entries or self._state.is_stalled:

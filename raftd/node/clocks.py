@@ -5,7 +5,7 @@ hold elections. A hung leader may be replaced that much later.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import trio
@@ -14,35 +14,31 @@ from raftd.core.config import RaftConfig
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
 from raftd.shared.tasks.awake_clock import AwakeClock, awake_time
 from raftd.shared.tasks.clock import current_time
+from raftd.shared.tasks.timer import Timer
 
 
 class TurnClock:
-    """Wakes the node's task at the deadline that the last turn set, or earlier on `wake`."""
+    """Calls `turn` at the deadline that the last turn set, or earlier on `wake`, while `timer` runs."""
 
-    def __init__(self, config: RaftConfig) -> None:
+    def __init__(self, config: RaftConfig, turn: Callable[[], None]) -> None:
         self._config = config
-        self._awake = trio.Event()
-        self._alarm = trio.CancelScope()
-        """The scope in which the node's task sleeps. Moving its deadline moves the next turn."""
-        self.ticked_at = self._due_at = self._wake_at = self._moved_at = 0.0
-        self._alarm_at = math.inf
-        """The deadline of `_alarm`, which Trio would tell only by a call."""
+        self._turn = turn
+        self.timer = Timer(self._fire)
+        self.ticked_at = self._due_at = 0.0
+        self._is_woken = False
 
     def start(self) -> None:
         self.ticked_at = self._due_at = current_time()
+        self.wake()
 
     def wake(self) -> None:
-        self._awake.set()
+        """Ask for a turn after the event loop's other work. Turns that run meanwhile do not replace it."""
+        self._is_woken = True
+        self.timer.set(-math.inf)
 
-    async def sleep(self) -> None:
-        """Return when a turn is due or requested. Turns on other tasks may move the deadline meanwhile."""
-        is_due = False
-        while not is_due:
-            self._alarm_at = self._wake_at
-            with trio.CancelScope(deadline=self._alarm_at) as self._alarm:
-                await self._awake.wait()
-            is_due = self._awake.is_set() or current_time() >= self._wake_at
-        self._awake = trio.Event()
+    def _fire(self) -> None:
+        self._is_woken = False
+        self._turn()
 
     def passed_ticks(self) -> int:
         """Return the ticks since the last call."""
@@ -63,14 +59,8 @@ class TurnClock:
         # sleep.
         ticks = min(raft_due_ticks, self._config.idle_heartbeat_ticks + self._config.heartbeat_ticks)
         self._due_at = self.ticked_at + ticks * self._config.tick_ms / 1000
-        self._wake_at = min(self._due_at, reads_due_at)
-        # Moving the deadline costs as much as a small turn, and each read would move it back and forth. So
-        # postpone it at most once per half heartbeat; if it fires early, `sleep` sets it again.
-        slack_s = self._config.heartbeat_ticks * self._config.tick_ms / 2000
-        late_s = self._wake_at - self._alarm_at
-        if late_s < 0 or min(late_s, self.ticked_at - self._moved_at) > slack_s:
-            self._alarm.deadline = self._alarm_at = self._wake_at
-            self._moved_at = self.ticked_at
+        if not self._is_woken:
+            self.timer.set(min(self._due_at, reads_due_at))
 
 
 class ClusterClock:

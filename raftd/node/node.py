@@ -4,7 +4,7 @@ A *turn* takes all events that have arrived (messages, ticks, completed writes, 
 and dispatches the output: messages to peers, writes to the store's threads, results to callers. Then it
 applies committed entries, and answers the reads that have waited for them. Nothing awaits within a turn, so
 no lock is needed. A latency-critical event triggers a turn at once, on the task that delivers it
-(`_turn_soon`). Events that come in bursts only wake the node's task, so that one turn handles many.
+(`_turn_soon`). Events that come in bursts only wake the node's clock, so that one turn handles many.
 `raftd.core.ready` specifies which messages must wait for a write.
 """
 
@@ -111,7 +111,7 @@ class Node:
     _is_turning = False
     _is_turn_deferred = False
     _failure: Exception | None = None
-    """The error of a turn that ran on another task, for the node's task to raise."""
+    """The error of a turn, for the node's task to raise once `_failed` is set."""
 
     def __init__(
         self,
@@ -151,7 +151,7 @@ class Node:
         self._evaluator = Evaluator(
             state_machine.limits, ProposedState(self._applied_view, self._attempt_read), self.policy
         )
-        self._clock = TurnClock(raft_config)
+        self._clock = TurnClock(raft_config, self._timed_turn)
         self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_soon)
         self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.applied_revision)
@@ -171,6 +171,7 @@ class Node:
         self.rebuilds: dict[OnApplied, OnApplied] = {}
 
         self.on_snapshot_needed = void
+        self._failed = trio.Event()
         self._arrived: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
@@ -473,16 +474,10 @@ class Node:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(self.reads.run)
                 self._nursery.start_soon(self.applier.run)
-                while True:
-                    await self._clock.sleep()
-                    if current_time() >= self._announce_at:
-                        self.announce()
-                    self.applier.begin_slice()
-                    self.applier.page_cache.warm_up_or_warn(self._nursery)
-                    self.reads.begin_slice()
-                    self._turn_now()
-                    if self._failure is not None:
-                        raise self._failure
+                self._nursery.start_soon(self._clock.timer.run)
+                await self._failed.wait()
+                assert self._failure is not None, "it is set first"
+                raise self._failure
         finally:
             self._nursery = None
             with trio.CancelScope(shield=True):
@@ -504,28 +499,42 @@ class Node:
         self._is_turn_deferred = False
         self._turn_now()
 
-    def _turn_now(self) -> None:
+    def _timed_turn(self) -> None:
+        self._turn_now(is_timed=True)
+
+    def _turn_now(self, *, is_timed: bool = False) -> None:
         """Run a turn on the current task, or schedule one if a turn is running.
 
         A turn calls back into services, which may submit more work. Turns must not nest, so that work only
-        wakes the node's task. The current task may be serving a client or a peer, and an error of the turn is
-        none of its business: it is kept in `_failure`, no further turn runs, and the node's own task raises
-        it.
+        wakes the node's clock. The current task may be serving a client or a peer, and an error of the turn
+        is none of its business: it is kept in `_failure`, no further turn runs, and the node's own task
+        raises it.
         """
-        if self._nursery is None or self._is_turning or self._failure is not None:
+        if self._is_turning:
             self._clock.wake()
+            return
+        if self._nursery is None or self._failure is not None:
             return
         self._is_turning = True
         try:
+            if is_timed:
+                self._begin_slice(self._nursery)
             self._turn(self._nursery)
             self._run_after_results()
         except Exception as error:
             self._failure = error
+            self._failed.set()
         self._is_turning = False
         due_at = min(self.reads.next_due_at(), self.applier.next_due_at(), self._announce_at)
         self._clock.on_turn_ended(self.raft.ticks_until_due(), due_at)
-        if self._failure is not None:
-            self._clock.wake()
+
+    def _begin_slice(self, nursery: trio.Nursery) -> None:
+        """Do what waits until the event loop has served its other work."""
+        if current_time() >= self._announce_at:
+            self.announce()
+        self.applier.begin_slice()
+        self.applier.page_cache.warm_up_or_warn(nursery)
+        self.reads.begin_slice()
 
     def _turn(self, nursery: trio.Nursery) -> None:
         """Process everything that has happened since the last turn. The order matters:

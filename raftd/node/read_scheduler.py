@@ -65,7 +65,7 @@ class ReadScheduler:
         slow_work: SlowWork,
         unsent: UnsentBytes,
     ) -> None:
-        """`wake` asks the node's task for a turn."""
+        """`wake` asks the node for a turn."""
         self.pending = 0
         """The number of unanswered requests."""
         self.served = 0

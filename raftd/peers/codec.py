@@ -15,7 +15,6 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftd.core import messages as raft
-from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.encoding.protobuf_wire import read_varint, varint
 from raftd.shared.pb.peer_pb2 import Batch, Vitals
 
@@ -63,6 +62,7 @@ def _decoder(shapes: Iterable[type]) -> msgspec.msgpack.Decoder[list[msgspec.Str
 
 
 _KINDS_BY_SHAPE: Final[dict[type, Any]] = {_shape(kind): kind for kind in _KINDS}
+_pack: Final = msgspec.msgpack.encode
 _messages: Final = _decoder(_KINDS_BY_SHAPE)
 
 
@@ -78,7 +78,7 @@ def encode(messages: Sequence[raft.Message]) -> bytes:
 
 
 def _packed(messages: Sequence[raft.Message]) -> bytes:
-    return pack([(_NUMBERS[type(message)], *message) for message in messages])
+    return _pack([(_NUMBERS[type(message)], *message) for message in messages])
 
 
 def decode(batch: bytes) -> list[raft.Message]:

@@ -54,8 +54,8 @@ from raftd.shared.metadata import RELAY_COMMANDS, SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.codec import batches_of
 from raftd.shared.session.commands import Results
-from raftd.shared.session.fast_codec import NodeFields, header_only
-from raftd.shared.session.messages import Batch, Kind, Outcome, ReadResult, Result, failure_fields, named
+from raftd.shared.session.fast_codec import NodeFields, header_only, named
+from raftd.shared.session.messages import Batch, Kind, Outcome, ReadResult, Result, failure_fields
 from raftd.shared.session.messages import Read as ReadRequest
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call

@@ -97,9 +97,9 @@ def _take(jobs: queue.SimpleQueue[WriteJob | None], taken: list[WriteJob], until
         job = jobs.get(timeout=None if until is None else max(0.0, until - time.monotonic()))
         while job is not None:
             taken.append(job)
-            if len(taken) == MAX_JOBS_PER_BATCH:
+            if len(taken) == MAX_JOBS_PER_BATCH or not jobs.qsize():
                 return True
             job = jobs.get_nowait()
     except queue.Empty:
-        return True  # the queue is drained
+        return True  # the time is up
     return False

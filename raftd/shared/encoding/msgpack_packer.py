@@ -3,6 +3,9 @@
 `msgpack.packb` creates a packer per value, which costs 1.7 µs for its buffer against 0.2 µs for the value.
 But threads must not share a packer: if `pack` runs Python code, such as a finalizer, another thread may get
 its turn, and both would then write into the same buffer.
+
+msgspec encodes faster, but its result takes half as much memory again. So it packs only messages, which are
+not kept.
 """
 
 import threading

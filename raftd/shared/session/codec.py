@@ -5,9 +5,9 @@ from typing import Any, Final
 
 import msgspec
 
-from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import INTERNAL, Status
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.session.fast_codec import named
 from raftd.shared.session.messages import (
     BATCHES_DECODER,
     READ_RESULTS_DECODER,
@@ -19,20 +19,20 @@ from raftd.shared.session.messages import (
     ReadResult,
     Result,
     Written,
-    named,
 )
 
 BATCHES_MAX: Final = 4_096
 """The most batches in one message. Each blocks the receiver for a few microseconds. Our own programs send at
 most `PipelineLimits.message_operations_max`."""
+_pack: Final = msgspec.msgpack.encode
 
 
 def encode_request(batches: Sequence[Batch] = (), reads: Sequence[Read] = ()) -> Request:
     request = Request()
     if batches:
-        request.batches = pack(batches)
+        request.batches = _pack(batches)
     if reads:
-        request.reads = pack(reads)
+        request.reads = _pack(reads)
     return request
 
 
@@ -44,11 +44,11 @@ def encode_reply(
 ) -> Reply:
     reply = Reply() if not_leader is None else Reply(not_leader=not_leader)
     if results:
-        reply.results = pack(results)
+        reply.results = _pack(results)
     if read_results:
-        reply.read_results = pack(read_results)
+        reply.read_results = _pack(read_results)
     if written:
-        reply.written = pack(written)
+        reply.written = _pack(written)
     return reply
 
 

@@ -6,8 +6,10 @@ node inserts the other header fields without parsing it. It cannot just prepend 
 specifies that the two are merged, but protobufjs keeps only the last.
 """
 
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final
+from itertools import repeat
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
@@ -181,3 +183,8 @@ def _node_fields(serialized: bytes) -> NodeFields:
 def node_fields_of(cluster_id: int, member_id: int, raft_term: int) -> NodeFields:
     header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id, raft_term=raft_term)
     return NodeFields(rpc_pb2.PutResponse(header=header).SerializeToString())
+
+
+def named[Row: tuple[Any, ...]](kind: type[Row], rows: Iterable[tuple[Any, ...]]) -> list[Row]:
+    """Convert complete plain tuples to a NamedTuple type, twice as fast as calling its constructor."""
+    return list(map(tuple.__new__, repeat(kind), rows))

@@ -4,8 +4,7 @@ Both ends of the stream use this module. Incoming messages are checked here agai
 below; the receiver validates their meaning.
 """
 
-from collections.abc import Iterable, Sequence
-from itertools import repeat
+from collections.abc import Sequence
 from types import GenericAlias
 from typing import Annotated, Any, Final, NamedTuple, get_type_hints
 
@@ -15,15 +14,10 @@ from raftd.shared.errors import OK, Status
 from raftd.shared.outcomes import Outcome as Outcome
 from raftd.shared.reason_codec import encode_reason, received_status
 from raftd.shared.reasons import Reason
-from raftd.shared.session.fast_codec import headers_only
+from raftd.shared.session.fast_codec import headers_only, named
 from raftd.shared.session.kinds import Kind as Kind
 
 Number = Annotated[int, msgspec.Meta(ge=0)]
-
-
-def named[Row: tuple[Any, ...]](kind: type[Row], rows: Iterable[tuple[Any, ...]]) -> list[Row]:
-    """Convert complete plain tuples to a NamedTuple type, twice as fast as calling its constructor."""
-    return list(map(tuple.__new__, repeat(kind), rows))
 
 
 class Command(NamedTuple):

@@ -12,8 +12,9 @@ from itertools import islice
 
 from raftd.shared import errors
 from raftd.shared.session.deadlines import is_too_late_to_retry, remaining_ms
+from raftd.shared.session.fast_codec import named
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from raftd.shared.session.messages import Read, ReadResult, named
+from raftd.shared.session.messages import Read, ReadResult
 from raftd.shared.session.totals import ReplySummary, Totals
 
 

@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from raftd.shared.limits import CHECK_S
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import spawn_supervised
 
 TICK_S: Final = CHECK_S
@@ -47,7 +48,7 @@ class AwakeClock:
 
     def now(self) -> float:
         """Return the time of Trio's clock, without the pauses."""
-        return min(trio.current_time(), self._tick_at + LATE_S) - self._paused_s
+        return min(current_time(), self._tick_at + LATE_S) - self._paused_s
 
     @contextmanager
     def ticking(self) -> Iterator[None]:
@@ -64,13 +65,13 @@ class AwakeClock:
 
     def _tick_for(self, timeout: Timeout) -> float:
         left_s = timeout.expires_at - self.now()
-        return trio.current_time() + max(0.0, min(TICK_S, timeout.seconds / TICKS_PER_TIMEOUT, left_s))
+        return current_time() + max(0.0, min(TICK_S, timeout.seconds / TICKS_PER_TIMEOUT, left_s))
 
     async def _run(self) -> None:
         while self._tick_at < math.inf:
             with trio.CancelScope(deadline=self._tick_at) as self._timer:
                 await trio.sleep_forever()
-            self._paused_s += max(0.0, trio.current_time() - self._tick_at - LATE_S)
+            self._paused_s += max(0.0, current_time() - self._tick_at - LATE_S)
             self._tick_at = math.inf
             now = self.now() + 1e-6  # a tick at exactly the due time must not miss it by rounding
             for timeout in [timeout for timeout in self._timeouts if timeout.expires_at <= now]:

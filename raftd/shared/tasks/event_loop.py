@@ -8,18 +8,15 @@ blocking get or put 10 to 20 % slower. The daemons and `TrioThread` run this way
 It reads three private attributes of Trio, so it is used only with `TESTED_TRIO_VERSION`.
 """
 
-import os
 import time
-import weakref
-from collections import deque
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
 import trio
 
 from raftd.shared.tasks.clock import read_by
 from raftd.shared.tasks.idle_polling import IdlePolling
+from raftd.shared.tasks.mailbox import Mailbox
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.tasks.priority import LoopPriority
 
@@ -28,53 +25,6 @@ CallFromThread = Callable[[Callable[[], object]], None]
 TESTED_TRIO_VERSION: Final = "0.35.0"
 """The fast path reads private attributes of Trio, whose meaning may change with any other version."""
 _priority: Final[trio.lowlevel.RunVar[LoopPriority]] = trio.lowlevel.RunVar("LoopPriority")
-
-
-class _EventFd:
-    """Closed with its last reference, so that no thread can write to its number after it has been reused."""
-
-    def __init__(self) -> None:
-        self._number = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        weakref.finalize(self, os.close, self._number).atexit = False
-
-    def fileno(self) -> int:
-        return self._number
-
-
-class _Mailbox:
-    """Carries calls from other threads to the poller. It has no lock, because a signal handler or a finalizer
-    may interrupt a caller and wait for another one."""
-
-    def __init__(self, poller: Poller) -> None:
-        self._poller = poller
-        self._token = trio.lowlevel.current_trio_token()
-        self._calls: deque[Callable[[], object]] = deque()
-        wakeup = _EventFd()
-        poller.watch(wakeup, partial(self._receive, wakeup.fileno()))
-        self._wakeup: _EventFd | None = wakeup
-
-    def call(self, function: Callable[[], object]) -> None:
-        self._calls.append(function)  # first, so that either `close` sees the call or this sees `close`
-        if (wakeup := self._wakeup) is None:
-            self._token.run_sync_soon(self._drain)
-        else:
-            os.eventfd_write(wakeup.fileno(), 1)
-
-    def _receive(self, descriptor: int) -> None:
-        os.eventfd_read(descriptor)
-        for _ in range(len(self._calls)):
-            self._poller.call_soon(self._calls.popleft())
-
-    def _drain(self) -> None:
-        while self._calls:
-            self._calls.popleft()()
-
-    def close(self) -> None:
-        """Leave pending and further calls to Trio, which takes them until its run ends."""
-        if self._wakeup is not None:
-            self._poller.forget(self._wakeup)
-        self._wakeup = None
-        self._token.run_sync_soon(self._drain)
 
 
 class _SleepReporter(trio.abc.Instrument):
@@ -96,7 +46,7 @@ class _PollingClock(trio.abc.Clock):
     the poller, and returns as soon as Trio has work of its own."""
 
     def __init__(self, priority: LoopPriority) -> None:
-        self.mailbox: _Mailbox | None = None
+        self.mailbox: Mailbox | None = None
         self.priority = priority
         self._polling: IdlePolling | None = None
 
@@ -109,7 +59,7 @@ class _PollingClock(trio.abc.Clock):
         """Run `main`, with the fast path if possible."""
         try:
             polling = IdlePolling(self.priority)
-            self.mailbox = _Mailbox(Poller.get())
+            self.mailbox = Mailbox(Poller.get())
         except AttributeError:  # no epoll
             trio.lowlevel.add_instrument(_SleepReporter(self.priority))
         else:

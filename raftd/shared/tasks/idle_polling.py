@@ -31,9 +31,18 @@ class IdlePolling:
     def serve(self) -> None:
         for _ in range(ROUNDS_PER_TURN):
             idle_ms = math.ceil(self._idle_s() * 1000)
-            # Trio's epoll contains the poller's. If only the former is ready, the event is Trio's own.
-            if not (idle_ms > 0 and self._sleep(idle_ms) and self._poller.serve_readable()):
+            if idle_ms > 0 and self._sleep(idle_ms):
+                # Trio's epoll contains the poller's. If only the former is ready, the event is Trio's own.
+                if not self._poller.serve_readable():
+                    break
+            elif self._runner.runq or not self._serve_deadline():
                 break
+
+    def _serve_deadline(self) -> bool:
+        """Return True if the deadline that has passed was only that of a `Timer`."""
+        self._poller.serve_readable()  # what has arrived comes first, since it may call the timer off
+        self._poller.serve_deadlines()
+        return self._idle_s() > 0
 
     def _sleep(self, idle_ms: int) -> bool:
         """Return True as soon as a descriptor is ready, or False after this time."""

@@ -5,7 +5,8 @@ sockets are served in one round, and the resulting output is sent at the end of 
 """
 
 import select
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from time import perf_counter
 from typing import Final, Protocol
@@ -96,6 +97,7 @@ class Poller:
         self._due_later: dict[Callable[[], object], int] = {}
         """Each with the number of its failed attempts."""
         self._later = trio.Event()
+        self._at_deadlines: list[Callable[[], None]] = []
         self._is_in_round = False
         self._has_more_sockets = False
         self._idle: trio.lowlevel.Task | None = None
@@ -125,6 +127,23 @@ class Poller:
     def serve_readable(self) -> bool:
         """Run a round now, without waiting for the poller's task. Return False if it served no socket."""
         return isinstance(self._sockets, _EpollWaiter) and self._sockets.serve()
+
+    @contextmanager
+    def at_deadlines(self, function: Callable[[], None]) -> Iterator[None]:
+        """During the block, let `serve_deadlines` call a function."""
+        self._at_deadlines.append(function)
+        try:
+            yield
+        finally:
+            self._at_deadlines.remove(function)
+
+    def serve_deadlines(self) -> None:
+        """Run a round for a deadline of Trio that has passed. Its owner may do the work, and move it."""
+        self._is_in_round = True
+        for function in self._at_deadlines:
+            _call(function)
+        self._is_in_round = False
+        self._call_due()
 
     @uninterrupted
     def call_soon(self, function: Callable[[], object]) -> None:

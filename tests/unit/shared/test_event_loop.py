@@ -20,6 +20,7 @@ from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.idle_polling import ROUNDS_PER_TURN
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.tasks.priority import LoopPriority
+from raftd.shared.tasks.timer import Timer
 from tests.support.waiting import BOUND_S
 
 
@@ -109,6 +110,63 @@ async def test_a_socket_that_is_always_readable_starves_nothing():
             await trio.lowlevel.wait_readable(right)
         assert len(rounds) <= 4 * ROUNDS_PER_TURN
         await trio.to_thread.run_sync(int)
+
+
+@on_event_loop
+async def test_a_timer_fires_at_its_last_time_and_without_a_task(has_fast_path):
+    in_task = []
+
+    def fire():
+        assert current_time() >= due_at
+        in_task.append(is_in_task())
+        fired.set()
+
+    timer = Timer(fire)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(timer.run)
+        for earlier_choice in (math.inf, -math.inf, current_time() + 2 * BOUND_S) * 20:
+            fired, due_at = trio.Event(), current_time() + 0.002
+            timer.set(earlier_choice)
+            timer.set(due_at)
+            await fired.wait()
+        nursery.cancel_scope.cancel()
+    assert len(in_task) == 60
+    assert (False in in_task) == has_fast_path
+
+
+@on_event_loop
+async def test_a_timer_that_is_always_due_takes_turns_with_sockets_and_tasks():
+    steps = []
+
+    def fire():
+        steps.append("timer")
+        timer.set(-math.inf)
+
+    timer = Timer(fire)
+    with watched(lambda _: steps.append("socket")) as writer:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(timer.run)
+            writer.send(b"x")
+            timer.set(-math.inf)
+            while steps.count("timer") < 20:
+                await trio.to_thread.run_sync(int)
+            nursery.cancel_scope.cancel()
+    assert "timer" * 4 not in "".join(steps)
+
+
+@on_event_loop
+async def test_a_timer_fires_while_a_task_never_sleeps_but_not_after_its_run():
+    fired = []
+    timer = Timer(partial(fired.append, None))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(timer.run)
+        timer.set(current_time() + 0.001)
+        while not fired:
+            await trio.lowlevel.checkpoint()
+        nursery.cancel_scope.cancel()
+    timer.set(-math.inf)
+    await trio.sleep(0.001)
+    assert len(fired) == 1
 
 
 def test_deployments_pin_a_tested_trio():
