@@ -19,12 +19,13 @@ from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.clusters.scratch import own_directory
 from bench.clusters.usage import thread_cpu_s
+from bench.clusters.users import enable_users
 from bench.flags import duration, first_error
 from bench.generator.connections import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
-from bench.lone_put import Counts, count_lone_put, with_recorders
+from bench.lone_call import count_lone_call, with_recorders
 from bench.tables import aligned, markdown, number
 from raftd.shared.ports import PortGuard
 
@@ -56,12 +57,15 @@ _Times = Mapping[str, Mapping[str, float]]
     show_default=True,
     help="Length of a run.",
 )
+@click.option("--tls", is_flag=True, help="Use mutual TLS, and a certificate's user.")
 @click.option("--markdown", "as_markdown", is_flag=True, help="Print the table as Markdown.")
-def profile(operation: Operation, clients: Sequence[int], seconds: float, as_markdown: bool) -> None:
+def profile(
+    operation: Operation, clients: Sequence[int], seconds: float, tls: bool, as_markdown: bool
+) -> None:
     """Measure the CPU microseconds per operation of each component, on a temporary cluster.
 
-    For the puts of one client, also count each server's context switches, and the Python calls on its event
-    loop. In a release, those are the calls that leave compiled code.
+    For a lone client at the leader, at a follower and at a proxy, also count each server's context switches
+    and Python calls. In a release, those are the calls that leave compiled code.
     """
     columns: dict[int, dict[str, float]] = {}
     failure: str | None = None
@@ -69,7 +73,7 @@ def profile(operation: Operation, clients: Sequence[int], seconds: float, as_mar
         with own_directory(Path(tempfile.gettempdir()), "profile") as made:
             guard = PortGuard()
             try:
-                record = with_recorders(plan(made, open_layout(made, 3, 1, guard)))
+                record = with_recorders(plan(made, open_layout(made, 3, 1, guard, tls=tls)))
                 counts = trio.run(_run, record, operation, clients, seconds, columns)
             finally:
                 guard.close()
@@ -82,8 +86,8 @@ def profile(operation: Operation, clients: Sequence[int], seconds: float, as_mar
     draw = markdown if as_markdown else aligned
     click.echo(draw(header, rows))
     if counts:
-        header = ["one put of a lone stock client", "calls", "before the reply", "context switches"]
-        click.echo("\n" + draw(header, [[name, *map(number, its)] for name, its in counts.items()]))
+        header = [f"a lone {operation} at", "server", "Python calls", "context switches", "called most"]
+        click.echo("\n" + draw(header, counts))
 
 
 async def _run(
@@ -92,12 +96,19 @@ async def _run(
     clients: Sequence[int],
     seconds: float,
     columns: dict[int, dict[str, float]],
-) -> dict[str, Counts]:
-    """Fill in the columns. Return the counts of a lone put by server, if that is among the runs."""
+) -> list[list[str]]:
+    """Fill in the columns. Return the rows of counts for a lone client, if that is among the runs."""
     async with booted(record) as cluster:
+        if record.tls is not None:
+            await enable_users(cluster)
         for count in clients:
             workload = Workload(
-                operation, cluster.endpoints, clients=count, seconds=seconds, warmup_s=min(1.0, seconds)
+                operation,
+                cluster.endpoints,
+                clients=count,
+                seconds=seconds,
+                warmup_s=min(1.0, seconds),
+                tls=record.tls,
             )
             if operation == "get":
                 await fill(workload)
@@ -111,11 +122,22 @@ async def _run(
             columns[count] = {part: cpu_s / done * 1e6 for part, cpu_s in spent.items()}
             columns[count]["all of them"] = sum(columns[count].values())
             columns[count][f"{operation}s per second"] = done / seconds
-        if operation != "put" or 1 not in clients:
-            return {}
-        roles = {node.name: "leader" if node.name == leader else "follower" for node in record.nodes}
-        counts = await count_lone_put(cluster)
-        return {f"{roles.get(name, 'proxyd')} {name}": its for name, its in counts.items()}
+        return await _count(cluster, operation, leader) if 1 in clients else []
+
+
+async def _count(cluster: ClusterUnderTest, operation: Operation, leader: str) -> list[list[str]]:
+    nodes = dict(zip((node.name for node in cluster.record.nodes), cluster.node_endpoints, strict=True))
+    roles = {name: f"{'leader' if name == leader else 'follower'} {name}" for name in nodes}
+    follower = min(nodes.keys() - {leader})
+    called = {roles[leader]: nodes[leader], roles[follower]: nodes[follower], "proxyd": cluster.endpoints[0]}
+    return [
+        [at, roles.get(name, "proxyd"), number(calls), number(switches), most_called]
+        for at, address in called.items()
+        for name, (calls, switches, most_called) in (
+            await count_lone_call(cluster, operation, address)
+        ).items()
+        if name in roles or at == "proxyd"
+    ]
 
 
 def _sample_cpu(cluster: ClusterUnderTest) -> _Times:

@@ -1,49 +1,42 @@
-"""Runs a server, and records when its event loop calls a Python function or writes to a socket.
+"""Runs a server, and counts the Python functions that its threads call or resume.
 
-`python -m bench.clusters.call_recorder FILE MODULE ARGUMENT...` records between two `TOGGLE` signals, and
-then writes FILE. Compiled functions are invisible to it.
+`python -m bench.clusters.call_recorder FILE MODULE ARGUMENT...` counts between two `TOGGLE` signals, and then
+writes the counts to FILE. Compiled functions are invisible to it.
 """
 
 import json
 import runpy
 import signal
 import sys
-import time
+from collections import Counter
 from pathlib import Path
-from typing import Final, TypedDict
+from types import CodeType
+from typing import Final
 
 TOGGLE: Final = signal.SIGURG
-CALLS_MAX: Final = 5_000_000
-
-
-class Recording(TypedDict):
-    """Times on the monotonic clock, which all processes of a machine share."""
-
-    calls: list[float]
-    sends: list[float]
 
 
 def main() -> None:
     file, module = Path(sys.argv.pop(1)), sys.argv.pop(1)
-    recording = Recording(calls=[], sends=[])
+    monitoring, tool = sys.monitoring, sys.monitoring.PROFILER_ID
+    calls: Counter[str] = Counter()
 
-    def record(_: object, event: str, function: object) -> None:
-        if len(recording["calls"]) >= CALLS_MAX:
-            return
-        if event == "call":
-            recording["calls"].append(time.monotonic())
-        elif event == "c_call" and getattr(function, "__qualname__", "") == "socket.send":
-            recording["sends"].append(time.monotonic())
+    def count(code: CodeType, _: int) -> None:
+        calls[code.co_qualname] += 1
 
     def toggle(*_: object) -> None:
-        if sys.getprofile() is None:
-            sys.setprofile(record)
+        if not monitoring.get_events(tool):
+            calls.clear()
+            monitoring.set_events(tool, monitoring.events.PY_START | monitoring.events.PY_RESUME)
             return
-        sys.setprofile(None)
+        monitoring.set_events(tool, 0)
         part = file.with_suffix(".part")
-        part.write_text(json.dumps(recording))
+        part.write_text(json.dumps(calls.copy()))
         part.rename(file)
 
+    monitoring.use_tool_id(tool, __name__)
+    for event in (monitoring.events.PY_START, monitoring.events.PY_RESUME):
+        monitoring.register_callback(tool, event, count)
     signal.signal(TOGGLE, toggle)
     runpy.run_module(module, run_name="__main__")
 

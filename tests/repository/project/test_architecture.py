@@ -78,7 +78,7 @@ MACHINES_LAYERS = (
 # From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
 BENCH_LAYERS = (
     *("config", "model", "statistics", "tables", "signals", "flags"),
-    *("clusters", "generator", "server_options", "comparison", "lone_put"),
+    *("clusters", "generator", "server_options", "comparison", "lone_call"),
     *("trials", "ranges", "live", "results"),
 )
 

@@ -29,15 +29,12 @@ async def test_each_part_has_its_share() -> None:
     assert shares["leader: receive, propose, replicate, apply, answer"] > 0
 
 
-async def test_a_lone_put_is_counted_at_each_server():
-    done = await run_python("bench", "profile", "--clients", "1", "--seconds", "2")
+@pytest.mark.parametrize("flags", [(), ("--operation", "get", "--tls")], ids=["put", "get with TLS"])
+async def test_a_lone_call_is_counted_at_each_server(flags):
+    done = await run_python("bench", "profile", "--clients", "1", "--seconds", "2", *flags)
     assert done.status == 0, done.stderr
-    rows = [row.replace(",", "").split() for row in done.stdout.split("\n\n")[1].splitlines()[2:]]
-    assert sorted(row[0] for row in rows) == ["follower", "follower", "leader", "proxyd"]
-    calls, before_reply, switches = rows[0][2:]
-    assert float(calls) > 0
-    assert float(switches) >= 1
-    if "(compiled)" in (await run_python("raftd", "--version")).stdout:
-        assert before_reply == "\N{EN DASH}"
-    else:
-        assert float(before_reply) > 0
+    rows = [re.split(r"  +", row.replace(",", "")) for row in done.stdout.split("\n\n")[1].splitlines()[2:]]
+    assert [at.split()[0] for at, *_ in rows] == ["leader"] * 3 + ["follower"] * 3 + ["proxyd"] * 4
+    called = [(float(calls), float(switches)) for at, server, calls, switches, _ in rows if at == server]
+    assert len(called) == 3
+    assert all(calls >= 1 and switches > 0 for calls, switches in called)
