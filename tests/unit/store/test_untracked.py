@@ -12,9 +12,11 @@ ROWS = 1234
 
 def test_no_tracked_container_holds_the_unflushed_rows(tmp_path):
     def look():
-        sizes.update(len(it) for it in gc.get_objects() if type(it) in (dict, list))
+        found.update({id(it): it for it in gc.get_objects() if type(it) in (dict, list) and len(it) == ROWS})
 
-    sizes, frozen = set(), []
+    found, frozen = {}, []
+    look()
+    of_other_tests = set(found)
     with open_member(tmp_path / "data") as store:
         tables = store.begin_write()
         tables.hand_over = frozen.append
@@ -25,7 +27,7 @@ def test_no_tracked_container_holds_the_unflushed_rows(tmp_path):
                 assert view.count_between("keys", b"", None) == ROWS
                 look()
         tables.close()
-    assert ROWS not in sizes
+    assert set(found) == of_other_tests
 
 
 def test_the_contents_live_exactly_as_long_as_their_container():
