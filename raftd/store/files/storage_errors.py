@@ -51,7 +51,7 @@ class StorageErrors:
     def __enter__(self) -> None: ...
 
     def __exit__(self, _: object, error: BaseException | None, trace: object) -> None:
-        if isinstance(error, lmdb.Error | OSError):
+        if error is not None and isinstance(error, lmdb.Error | OSError):  # building the union is slow
             raise self.classify(error) from error
 
     def classify(self, error: lmdb.Error | OSError) -> Exception:
