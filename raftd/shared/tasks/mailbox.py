@@ -19,6 +19,10 @@ class _EventFd:
     def fileno(self) -> int:
         return self._number
 
+    def signal(self) -> None:
+        # The caller keeps `self` alive. Given only the number, compiled code would drop it before the write.
+        os.eventfd_write(self._number, 1)
+
     def __del__(self) -> None:
         os.close(self._number)
 
@@ -40,7 +44,7 @@ class Mailbox:
         if (wakeup := self._wakeup) is None:
             self._token.run_sync_soon(self._drain)
         else:
-            os.eventfd_write(wakeup.fileno(), 1)
+            wakeup.signal()
 
     def _receive(self, descriptor: int) -> None:
         os.eventfd_read(descriptor)

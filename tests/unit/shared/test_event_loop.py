@@ -208,6 +208,32 @@ def test_calls_from_a_thread_run_in_order_until_the_end(has_epoll, has_fast_path
         made[0](int)
 
 
+CALL_AT_THE_END = """
+import os, threading
+from raftd.shared.tasks import event_loop
+
+is_writing, has_ended = threading.Event(), threading.Event()
+
+def write_late(descriptor, _):
+    is_writing.set()
+    has_ended.wait()
+    print(os.readlink(f"/proc/self/fd/{descriptor}"))
+
+async def main():
+    threading.Thread(target=event_loop.call_from_thread(), args=(int,)).start()
+    is_writing.wait()
+
+os.eventfd_write = write_late
+event_loop.run(main)
+has_ended.set()
+"""
+
+
+def test_a_thread_that_calls_while_the_loop_ends_writes_to_no_other_file():
+    output = subprocess.check_output([sys.executable, "-Pc", CALL_AT_THE_END], text=True, timeout=BOUND_S)
+    assert output == "anon_inode:[eventfd]\n"
+
+
 FEW_DESCRIPTORS = """
 import gc, os, resource
 from clientctl.threads.trio_thread import TrioThread
