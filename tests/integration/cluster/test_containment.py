@@ -38,6 +38,7 @@ FATAL = {
     # Raft and the store.
     "raftd/node/node.py:Node.run",
     "raftd/node/node.py:Node._load_log",
+    "raftd/shared/tasks/timer.py:Timer.run",
     "raftd/node/applier.py:Applier.run",
     "raftd/node/read_scheduler.py:ReadScheduler._serve_on_worker",
     # The main sequences, which only wait for the order to stop.
