@@ -10,7 +10,7 @@ build/etcdload: $(wildcard bench/etcdload/*.go)
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a measurement fails,
 # the others are still used, and `make missing-figures` repeats only that one.
 ROUNDS ?= 7
-COMPARISONS = production large-values million plaintext plain equal-timeouts default-timeouts regions zones
+COMPARISONS = production sustained million plaintext plain equal-timeouts default-timeouts regions zones
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
 # A generator and the servers that it starts import the installation's packages, and only `docs` and `tests` from this checkout.
 ON_INSTALLATION = PYTHONSAFEPATH=1 PYTHONPATH="$$(realpath $(INSTALLED)/opt/raftd/venv/lib/python*/site-packages):$(CURDIR)"
@@ -28,7 +28,7 @@ FAILOVERS = --rounds 1 --task 'put, 1 client' --trials 5
 DISTANT = --way stock --task '1 client' --task 'put, 64 clients'
 FLAGS_production = $(PRODUCTION) --third etcd $(IN_README) --task 'put, 1 client' --task 'free lock' \
   --task 'list of ten keys, 64' --task 'linearizable get, 64 clients'
-FLAGS_large-values = $(SUSTAINED) --task kB
+FLAGS_sustained = $(SUSTAINED) $(IN_README) --task kB
 FLAGS_million = $(SUSTAINED) --random-keys 1000000 --write-iops 3000 $(IN_README)
 FLAGS_plaintext = $(PLAINTEXT) --way stock --way proxy --task 'put, 1 client' --task 'put, 64' --task 'put, 256' \
   --task 'get, 1 client' --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'

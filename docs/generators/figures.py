@@ -243,11 +243,11 @@ def headline(production, default_timeouts, equal_timeouts):
 
 
 BLOCKS = {
-    (README, "headline"): (headline, "production", "default-timeouts", "equal-timeouts"),
+    (README, "headline"): (headline, "sustained", "default-timeouts", "equal-timeouts"),
     (PAGE, "resources"): (resources, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (main_set, "production"),
-    (PAGE, "large values"): (production_tables, "large-values"),
+    (PAGE, "sustained"): (production_tables, "sustained"),
     (PAGE, "million"): (production_tables, "million"),
     (PAGE, "rates"): (rates, "plaintext"),
     (PAGE, "busiest"): (busiest, "plaintext"),
