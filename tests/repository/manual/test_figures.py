@@ -99,9 +99,9 @@ def test_one_run_rewrites_every_block(documents, copy):
 
 
 def test_the_readme_shows_a_rate_with_its_latency_and_its_python(documents, copy):
-    production = documents["production"]
-    versions = production["versions"] | {"python": "3.99.1"}
-    fill_pages(copy, documents | {"production": production | {"versions": versions}})
+    sustained = documents["sustained"]
+    versions = sustained["versions"] | {"python": "3.99.1"}
+    fill_pages(copy, documents | {"sustained": sustained | {"versions": versions}})
     block = blocks_in(copy)[README, "headline"]
     assert "| throughput with 64 clients, puts/s | 1,000 | 2,000, 2.00× (2.00–2.00) |" in block
     assert "| write latency with 64 clients, ms | 2.0 | 3.0, 1.50× (1.50–1.50) |" in block

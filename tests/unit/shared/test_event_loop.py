@@ -179,7 +179,7 @@ def test_deployments_pin_a_tested_trio():
 @pytest.mark.parametrize("has_epoll", [True, False])
 def test_calls_from_a_thread_run_in_order_until_the_end(has_epoll, has_fast_path, monkeypatch):
     if not has_epoll:
-        monkeypatch.setattr(event_loop, "select", None)
+        monkeypatch.setattr("raftd.shared.tasks.idle_polling.select", None)
     count, done, made = 10_000, [], []
 
     def send(call, numbers):
