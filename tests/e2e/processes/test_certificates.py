@@ -61,7 +61,8 @@ async def test_etcdctl_by_its_own_flags(cluster: LocalCluster, target: str) -> N
     etcdctl = ("etcdctl", *endpoint, *TIMEOUTS, *flags(cluster))
     assert (await run(*etcdctl, "put", target, "hello")).stdout == "OK\n"
     assert (await run(*etcdctl, "get", target)).stdout == f"{target}\nhello\n"
-    assert "is healthy" in (await run(*etcdctl, "endpoint", "health")).stderr
+    health = await run(*etcdctl, "endpoint", "health")
+    assert "is healthy" in health.stdout + health.stderr  # which one depends on etcdctl's version
     stranger = await run("etcdctl", *endpoint, *flags(cluster)[:2], "--command-timeout=1s", "get", target)
     assert stranger.status != 0
 

@@ -8,7 +8,7 @@ import trio
 
 from tests.support.processes.etcdctl import TIMEOUTS
 
-OF_ONE_CLUSTER = re.compile(r"[0-9a-f]{8,16}|^\||^\+--|http://|^{|Revision|RaftTerm")
+OF_ONE_CLUSTER = re.compile(r"[0-9a-f]{8,16}|^[|┌├└│]|^\+--|http://|^{|Revision|RaftTerm")
 """Addresses, revisions, the IDs of members and leases, and tables that are as wide as these."""
 
 
