@@ -13,7 +13,7 @@ from raftd.shared.tasks.polling import Poller
 class Timer:
     """Calls `fire` once the time that was last set has come, while `run` is running. `fire` must not raise.
 
-    Waking a task by its deadline costs a third of a put, and moving that deadline a tenth of that. So the
+    Waking a task by its deadline takes dozens of Python calls, and moving that deadline several. So the
     deadline is moved only when it is too late or has passed, and an idle event loop calls `_check` itself.
     """
 
