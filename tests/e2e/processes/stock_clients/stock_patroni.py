@@ -43,7 +43,7 @@ def main() -> None:
     seen = second.get_cluster()
     assert (seen.leader.name, {each.name for each in seen.members}) == ("pg1", {"pg1", "pg2"})
     assert first.write_sync_state("pg1", ["pg2"], 0)
-    assert first.manual_failover("pg1", "pg2")
+    assert first.manual_failover("pg1", "pg2", site=None)
     block_until(lambda: second.get_cluster().failover)
     assert second.get_cluster().failover.candidate == "pg2"
     assert first.delete_leader(first.get_cluster().leader, 1235)

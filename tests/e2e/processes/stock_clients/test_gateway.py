@@ -145,7 +145,7 @@ async def test_what_patroni_asks_for(cluster: LocalCluster, tmp_path: Path) -> N
         lease = json.loads(text)["ID"]
         _, text = await curl(address, "/v3/lease/keepalive", {"ID": lease})
         assert json.loads(text)["result"]["TTL"] == "30"
-        key, prefix = b64("/service/demo/leader"), b64("/service/demo/")
+        key, prefix = b64("/service/curl/leader"), b64("/service/curl/")
         put = {"request_put": {"key": key, "value": b64("n1"), "lease": lease}}
         absent = {"target": "CREATE", "create_revision": "0", "key": key}
         held = {"target": "VALUE", "value": b64("n1"), "key": key}
@@ -160,7 +160,7 @@ async def test_what_patroni_asks_for(cluster: LocalCluster, tmp_path: Path) -> N
         watch = {
             "create_request": {
                 "key": prefix,
-                "range_end": b64("/service/demo0"),
+                "range_end": b64("/service/curl0"),
                 "start_revision": reply["header"]["revision"],
                 "filters": ["NOPUT"],
             }
