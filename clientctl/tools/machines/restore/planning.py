@@ -97,15 +97,21 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
             return {**unfinished, "nodes": nodes}
         if command == UNDO:
             digest = _OF_EARLIER_DATA
-        elif puts_back(unfinished) or earlier_copies(seen, {**unfinished, "id": number, "nodes": nodes}):
+        elif puts_back(unfinished) or (
+            earlier_copies(seen, {**unfinished, "id": number, "nodes": nodes})
+            and not _runs_without(seen, unfinished, nodes)
+        ):
             raise InvalidSetup(
                 f"a restore is half undone; first finish that with {seen.mention('restore', UNDO)}"
             )
     if unfinished and (unfinished["digest"] or unfinished["command"]) == (digest or command):
-        ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
-        if set(unfinished["nodes"]) <= set(ready):
+        if all(name in nodes and _can_resume(seen, name, unfinished["id"]) for name in unfinished["nodes"]):
             return unfinished
-        _refuse_if_serving(seen, unfinished, ready)
+        if missing := _runs_without(seen, unfinished, nodes):
+            raise InvalidSetup(
+                f"the restored cluster runs already, but without {', '.join(missing)}; bring that back, or "
+                f"else run {seen.mention('snapshot save', 'FILE')} and {seen.mention('restore', 'FILE')}"
+            )
     returns_to, title = unfinished["returns_to"] if unfinished else number, ""
     if unfinished and is_half_undone:
         title = unfinished["title"]
@@ -177,14 +183,20 @@ def _cluster_id_in(seen: Observation, paths: list[str]) -> int | None:
     return next((cluster_id for cluster_id in ids if cluster_id is not UNKNOWN), UNKNOWN)
 
 
-def _refuse_if_serving(seen: Observation, unfinished: Record, ready: list[str]) -> None:
-    """Raise InvalidSetup if starting a restore over could drop writes that its cluster has acknowledged."""
-    if ready and all(_has_switched(seen, name, unfinished["id"]) for name in ready) and seen.cluster.nodes:
-        missing = ", ".join(name for name in unfinished["nodes"] if name not in ready)
-        raise InvalidSetup(
-            f"the restored cluster runs already, but without {missing}; bring that back, or else run "
-            f"{seen.mention('snapshot save', 'FILE')} and {seen.mention('restore', 'FILE')}"
-        )
+def _runs_without(seen: Observation, unfinished: Record, nodes: list[str]) -> list[str]:
+    """Return the nodes that the cluster of a restore lacks, if it runs. Such a restore cannot be resumed, and
+    starting it over would drop the writes since."""
+    ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
+    # A node that the restore has left out may run too, with other data.
+    running = {
+        member.name
+        for member_id, report in seen.cluster.nodes.items()
+        for member in report.table.members
+        if member.id == member_id
+    }
+    if running.isdisjoint(ready) or not all(_has_switched(seen, name, unfinished["id"]) for name in ready):
+        return []
+    return [name for name in unfinished["nodes"] if name not in ready]
 
 
 def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | ReplaceWith:
@@ -200,7 +212,10 @@ def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | R
             else ReplaceWith(begun["incoming"])
         )
     undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
-    has_ended = any(known["stage"] == DONE for known in undone)
+    # The only nodes that have recorded its end may be dead.
+    has_ended = any(
+        known["stage"] == DONE or _may_have_served(seen, known["id"], known["nodes"]) for known in undone
+    )
     # A node that was left behind in the middle of that move may have got other data since.
     restores = (own for own in _undone_by(record, seen.volumes[name]) if own["command"] != UNDO)
     is_torn = has_ended and any(own["stage"] == EMPTYING for own in restores)

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
+from clientctl.tools.machines.restore.planning import earlier_copies, needs_snapshot
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.members.survey import Survey
@@ -55,7 +56,7 @@ class Cluster(Nodes):
         super().__init__(root)
         self.lineages = {"old": Lineage(1, set(NODES), True)}
         self.enabled, self.dead, self.clock = set(NODES), set(), count(10)
-        self.last_served = "old"
+        self.last_served, self.has_lost_disk = "old", False
         self.written = {"old"}
         """The lineages that have acknowledged writes."""
         self.before = {}
@@ -129,6 +130,7 @@ class Cluster(Nodes):
         self.dead = set()
 
     def lose_disk(self, name):
+        self.has_lost_disk = True
         for path in self.root.glob(f"var/lib/raftd/{name}*"):
             shutil.rmtree(path)
 
@@ -169,6 +171,11 @@ class Cluster(Nodes):
             self.before[named] = self.last_served
         expected = self.before[named] if "from before" in promise else named
         assert self.serves(expected) or served not in self.written or "is lost" in promise
+        copies = earlier_copies(seen, record) if command == "--undo" and needs_snapshot(record) else NODES
+        if self.has_lost_disk and 2 * len(copies) < len(NODES):
+            # The disk may have told the lineages apart. The command warns that this copy may be outdated.
+            expected = Nodes.snapshot_of(self, copies, record)
+            assert self.lineages[expected].id < self.lineages[named].id, promise
         with suppress(Crash):
             self.run(seen, record, made, named, dict([interruption]))
             assert self.serves(expected), promise
@@ -200,6 +207,36 @@ class Cluster(Nodes):
         assert self.running() == dict.fromkeys(NODES, self.serving())
 
 
+def play(steps, root):
+    with pytest.MonkeyPatch.context() as patch:
+        cluster = install(Cluster(root), patch)
+        patch.setattr(restorer, "Systemd", lambda _: SimpleNamespace(control=cluster.control))
+        for name, *arguments in steps:
+            getattr(cluster, name)(*arguments)
+            cluster.serving()
+        cluster.follow_the_remedies()
+    return cluster
+
+
+@pytest.mark.parametrize("lost", NODES)
+@pytest.mark.parametrize("interruption", [("switch", 13), ("start", 0), ("start", 2), ("finish", 0)])
+@pytest.mark.parametrize("dead", [[], [("kill", "n3")]], ids=["all", "two"])
+def test_an_undoing_that_has_lost_a_node_leaves_a_way_out(tmp_path, dead, interruption, lost):
+    play([*dead, ("restore", "a.db"), ("restore", "--undo", interruption), ("lose_disk", lost)], tmp_path)
+
+
+def test_a_node_that_a_restore_has_left_out_is_not_taken_for_its_cluster(tmp_path):
+    steps = [("kill", "n3"), ("restore", "a.db", ("start", 0)), ("lose_disk", "n2"), ("revive",)]
+    assert play(steps, tmp_path).serving().startswith("a.db")
+
+
+@pytest.mark.parametrize("replaced", ["n2", "n3"])
+def test_an_undoing_does_not_return_to_the_restored_data_of_a_new_node(tmp_path, replaced):
+    restore = ("restore", "a.db", ("finish", 1))  # only n1 records its end
+    steps = [restore, ("lose_disk", replaced), ("deliver",), ("kill", "n1"), ("restore", "--undo")]
+    assert play(steps, tmp_path).serving().startswith("old|")
+
+
 @pytest.mark.parametrize("examples", [8, pytest.param(300, marks=pytest.mark.slow)])
 def test_the_data_is_what_the_plan_named_and_the_remedies_end_in_a_working_cluster(tmp_path, examples):
     @settings(max_examples=examples, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
@@ -210,12 +247,6 @@ def test_the_data_is_what_the_plan_named_and_the_remedies_end_in_a_working_clust
     )
     @given(SEQUENCES)
     def check(steps):
-        with pytest.MonkeyPatch.context() as patch:
-            cluster = install(Cluster(tmp_path / "root"), patch)
-            patch.setattr(restorer, "Systemd", lambda _: SimpleNamespace(control=cluster.control))
-            for name, *arguments in steps:
-                getattr(cluster, name)(*arguments)
-                cluster.serving()
-            cluster.follow_the_remedies()
+        play(steps, tmp_path / "root")
 
     check()
