@@ -79,10 +79,7 @@ class Operations:
                 # The command was logged after a password change, and the client has signed in again since.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
-                self._parse_reply(reply, result.body, error_of_result(result))
-                # Checkouts before 0.1.0 do not name the lineage when they register a session.
-                self._session.cluster_id = self._session.cluster_id or self._seen.cluster_id
-                return reply
+                return self._parse_reply(reply, result.body, error_of_result(result))
         return await self._call(request, reply, deadline, is_read=False)
 
     def can_send_with_a_grant(self, txn: TxnRequest) -> bool:

@@ -147,7 +147,7 @@ class Registered(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     session: _builtins.int
     cluster_id: _builtins.int
-    """The history in which the session exists; another may use the same number. 0 from checkouts before 0.1.0."""
+    """The history in which the session exists; another may use the same number."""
     def __init__(
         self,
         *,
