@@ -282,7 +282,8 @@ def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Sn
         *((name, remedy + seen.mention("deliver", "--replace", name)) for name in left_out),
     ]
     warnings = [*delivery.warnings, *(snapshot.warnings if snapshot else ())]
-    if needs_snapshot(record) and record["command"] != UNDO and (unfinished := seen.unfinished_restore):
+    unfinished = seen.unfinished_restore
+    if unfinished and needs_snapshot(record) and (record["command"] != UNDO or unfinished["command"] == UNDO):
         warnings.append(f"this starts over, in place of the unfinished restore of {unfinished['title']}")
     if puts_back(record):
         by_cluster, unknown = _by_earlier_cluster(seen, record)
@@ -388,11 +389,17 @@ def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
     """True if the restore has left a node's data alone, and the node has not joined the restored cluster."""
     if _first_move(seen.volumes[name], undoing) or not seen.claims[name]["has_data"]:
         return False
+    restored_ids = {
+        _cluster_id_in(seen, _restored_data(seen, other, known["id"]))
+        for other, volume in seen.volumes.items()
+        for known in _undone_by(undoing, volume)
+        if known["stage"] >= SWITCHED and not puts_back(known)
+    } - {UNKNOWN, UNFOUNDED}
     kept = (earlier_data(other, _first_move(volume, undoing)) for other, volume in seen.volumes.items())
     earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {UNKNOWN}
     present_id = _cluster_id_in(seen, [present_data(name)])
-    if earlier_ids and present_id not in (UNKNOWN, UNFOUNDED):
-        return present_id in earlier_ids
+    if (restored_ids or earlier_ids) and present_id not in (UNKNOWN, UNFOUNDED):
+        return present_id not in restored_ids if restored_ids else present_id in earlier_ids
     leader = seen.cluster.leader
     return leader is not None and all(
         name not in (member.name, member.expected_name) for member in leader.table.members

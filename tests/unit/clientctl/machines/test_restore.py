@@ -105,6 +105,16 @@ def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
     assert nodes.data("n1") == {"written"}
 
 
+@pytest.mark.parametrize("command", ["", "--undo"])
+def test_a_command_that_starts_over_says_so(nodes, command):
+    nodes.restore("", "written")
+    nodes.restore(command, "first", finishes=False)
+    seen = replace(nodes.seen(), cluster=Survey())
+    assert not nodes.plan(seen, command)[1].warnings
+    seen = replace(nodes.seen(dead=["n3"]), cluster=Survey())
+    assert "this starts over" in str(nodes.plan(seen, command)[1].warnings)
+
+
 def test_resuming_without_a_node_does_not_start_over_once_the_cluster_runs(nodes):
     nodes.restore("", "first", finishes=False)
     with pytest.raises(InvalidSetup, match="runs already, but without n3"):
@@ -372,13 +382,13 @@ def test_data_that_is_half_set_aside_still_shows_that_it_has_not_served(nodes):
 
 
 @pytest.mark.parametrize("members", [NODES, NODES[:2]])
-@pytest.mark.parametrize("unknown", ["the earlier cluster's id", "its own"])
+@pytest.mark.parametrize("unknown", ["the clusters' ids", "its own"])
 def test_without_cluster_ids_the_members_tell_whether_a_node_has_stayed_out(nodes, unknown, members):
     nodes.restore("", "written", dead=["n3"])
     if unknown == "its own":
         nodes.fill("/var/lib/raftd/n3", "never founded")
     else:
-        for log in nodes.root.glob("var/lib/raftd/*.before-1/log.mdb"):
+        for log in nodes.root.glob("var/lib/raftd/n[12]*/log.mdb"):
             log.unlink()
         nodes.fill("/var/lib/raftd/n3", "old")
     nodes.members = members

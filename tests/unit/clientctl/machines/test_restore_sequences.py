@@ -56,7 +56,7 @@ class Cluster(Nodes):
         super().__init__(root)
         self.lineages = {"old": Lineage(1, set(NODES), True)}
         self.enabled, self.dead, self.clock = set(NODES), set(), count(10)
-        self.last_served, self.has_lost_disk = "old", False
+        self.last_served = "old"
         self.written = {"old"}
         """The lineages that have acknowledged writes."""
         self.before = {}
@@ -69,6 +69,10 @@ class Cluster(Nodes):
         return (
             texts[0] if len(texts) == len(FILES) else None
         )  # a node refuses to start with some of its files
+
+    def copies_on(self, names):
+        paths = (path for name in names for path in self.root.glob(f"var/lib/raftd/{name}*/{FILES[0]}"))
+        return {path.read_text() for path in paths}
 
     def running(self):
         return {name: text for name in sorted(self.enabled - self.dead) if (text := self.held_by(name))}
@@ -130,7 +134,6 @@ class Cluster(Nodes):
         self.dead = set()
 
     def lose_disk(self, name):
-        self.has_lost_disk = True
         for path in self.root.glob(f"var/lib/raftd/{name}*"):
             shutil.rmtree(path)
 
@@ -172,10 +175,12 @@ class Cluster(Nodes):
         expected = self.before[named] if "from before" in promise else named
         assert self.serves(expected) or served not in self.written or "is lost" in promise
         copies = earlier_copies(seen, record) if command == "--undo" and needs_snapshot(record) else NODES
-        if self.has_lost_disk and 2 * len(copies) < len(NODES):
-            # The disk may have told the lineages apart. The command warns that this copy may be outdated.
-            expected = Nodes.snapshot_of(self, copies, record)
-            assert self.lineages[expected].id < self.lineages[named].id, promise
+        if 2 * len(copies) < len(NODES):  # the command then warns that the copy may be outdated
+            chosen = Nodes.snapshot_of(self, copies, record)
+            assert self.lineages[chosen].id < self.lineages[named].id, promise
+            # A node may also have the data of a restore that no other node knows, and that never served.
+            if expected not in self.copies_on(record["nodes"]) or not self.lineages[chosen].is_founded:
+                expected = chosen
         with suppress(Crash):
             self.run(seen, record, made, named, dict([interruption]))
             assert self.serves(expected), promise
@@ -235,6 +240,19 @@ def test_an_undoing_does_not_return_to_the_restored_data_of_a_new_node(tmp_path,
     restore = ("restore", "a.db", ("finish", 1))  # only n1 records its end
     steps = [restore, ("lose_disk", replaced), ("deliver",), ("kill", "n1"), ("restore", "--undo")]
     assert play(steps, tmp_path).serving().startswith("old|")
+
+
+@pytest.mark.parametrize("interruption", [("finish", 0), NEVER])
+def test_an_undoing_takes_the_newest_lineage_from_a_node_that_stayed_out(tmp_path, interruption):
+    steps = [("kill", "n1"), ("restore", "a.db"), ("lose_disk", "n2"), ("kill", "n3")]
+    steps += [("restore", "b.db", interruption), ("revive",), ("restore", "--undo")]
+    assert play(steps, tmp_path).serving().startswith("a.db")
+
+
+@pytest.mark.parametrize("interruption", [("finish", 0), NEVER])
+def test_an_undoing_finds_the_only_copy_on_a_node_that_stayed_out(tmp_path, interruption):
+    steps = [("lose_disk", "n1"), ("kill", "n3"), ("restore", "a.db", interruption), ("kill", "n2")]
+    assert play([*steps, ("restore", "--undo")], tmp_path).serving().startswith("old|")
 
 
 @pytest.mark.parametrize("examples", [8, pytest.param(300, marks=pytest.mark.slow)])
