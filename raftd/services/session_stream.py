@@ -130,6 +130,8 @@ class SessionStream(SessionFrontend):
         """True if the node will call `_on_turn_ended` when its current turn has delivered its results."""
         self._epoch = 0
         self._pending_commands = 0
+        self._has_redirected = False
+        """The client leaves at a redirect, and would not wait for the result of a command taken after it."""
         self._reads: set[Read[Any]] = set()
         self._pending_reads = 0
         """The number of requests behind `_reads`, which batches the gets of one message."""
@@ -167,7 +169,7 @@ class SessionStream(SessionFrontend):
         """
         # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
-        if not self._node.is_leader:
+        if self._has_redirected or not self._node.is_leader:
             self._redirect_to_leader()
         elif (
             is_large
@@ -440,7 +442,7 @@ class SessionStream(SessionFrontend):
         The client sends them there under the same numbers, and gets their stored results. A large reply is
         not stored, so this node still sends the results of those that it has taken.
         """
-        leader = self._node.soft_state.leader
+        leader, self._has_redirected = self._node.soft_state.leader, True
         self._replies.set_not_leader(
             session_pb2.NotLeader(
                 leader=leader or 0,
@@ -523,7 +525,7 @@ class RelayedStream(SessionStream):
         return super()._is_full() or self._link.pipeline.size >= RELAYED_BYTES_MAX
 
     def _start_commands(self, batch: Batch) -> None:
-        if self._node.has_leader:
+        if self._node.has_leader and not self._has_redirected:
             self._relayed.start(batch)
         else:
             self._redirect_to_leader()

@@ -83,7 +83,7 @@ class Reply(_message.Message):
     @_builtins.property
     def not_leader(self) -> Global___NotLeader:
         """Set if the stream's node is not the leader. As far as it knows, it has executed none of the unanswered commands.
-        Resend them to the leader under the same sequence numbers.
+        Resend them to the leader under the same sequence numbers. This stream takes no more commands.
         """
 
     def __init__(

@@ -15,7 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from raftd import config
 from raftd.node.node import Node
 from raftd.services.response_header import Headers
-from raftd.services.session_stream import SessionStream, SessionStreams
+from raftd.services.session_stream import RelayedStream, SessionStream, SessionStreams
 from raftd.services.writes import Writes
 from raftd.serving.admission.admission import FairAdmission
 from raftd.serving.frontend import session_replies as replies
@@ -24,6 +24,7 @@ from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.codec import encode_request
 from raftd.shared.session.limits import SERVER_LIMITS, PipelineLimits
 from raftd.shared.session.messages import Batch, Command, Kind, Outcome, Read, ReadResult, Result
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.store import ClusterIdentity, Member
 from tests.integration.node.harness import Nodes, running_nodes
@@ -80,7 +81,7 @@ def put(sequence: int, key: bytes, value: bytes) -> Command:
 
 
 @asynccontextmanager
-async def stream_to(node: Node, admission=None) -> AsyncIterator[Client]:
+async def stream_to(node: Node, admission=None, *, relays=False) -> AsyncIterator[Client]:
     cluster = ClusterIdentity(
         5,
         tuple(
@@ -97,7 +98,9 @@ async def stream_to(node: Node, admission=None) -> AsyncIterator[Client]:
     )
     ours, theirs = in_memory_pair()
     async with trio.open_nursery() as nursery:
-        served = SessionStream(service, admit(theirs, admission) if admission else theirs)
+        stream = admit(theirs, admission) if admission else theirs
+        link = SimpleNamespace(pipeline=Pipeline(), run=trio.sleep_forever)
+        served = RelayedStream(service, stream, link) if relays else SessionStream(service, stream)
         nursery.start_soon(served.serve)
         yield Client(ours, served)
         ours.close()
@@ -173,6 +176,23 @@ async def test_a_follower_names_the_leader(tmp_path: Path, autojump_clock: MockC
             refused = await client.refused()
         assert refused.leader == leader.raft.node_id
         assert refused.client_urls == [f"http://c{leader.raft.node_id}:1"]
+
+
+@pytest.mark.parametrize("relays", [False, True], ids=["direct", "relayed"])
+async def test_a_stream_takes_no_command_after_a_redirect(tmp_path, autojump_clock, relays):
+    """Its client has left, so a reply that is too large to store would be lost."""
+    async with running_nodes(tmp_path, 1) as nodes:
+        node = await nodes.leader()
+        async with stream_to(node, relays=relays) as client:
+            with pytest.MonkeyPatch.context() as patch:
+                for name in ("is_leader", "has_leader"):
+                    patch.setattr(Node, name, False)
+                await client.send(0, 0, Command(sequence=1, kind=Kind.REGISTER))
+                await client.refused()
+            await client.send(0, 0, Command(sequence=2, kind=Kind.REGISTER))
+            with trio.fail_after(60):
+                await client.receive()
+        assert ([it.has_pending for it in client.not_leader], client.results) == ([False, False], {})
 
 
 async def test_a_deposed_leader_gives_its_pending_commands_back(
