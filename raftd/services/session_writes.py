@@ -16,8 +16,7 @@ from raftd.serving.frontend.parsing import off_trio_if_large
 from raftd.serving.frontend.unary_writes import UnaryWrites
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S
+from raftd.shared.limits import REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Kind, Outcome
 from raftd.shared.transport.call import Call
 
@@ -86,8 +85,8 @@ class SessionWrites(UnaryWrites):
     def _timeout_error(self) -> errors.Error:
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
 
-    def _complete_reply(self, body: bytes, peer: str) -> Serialized:
-        return self._headers.complete_any(body if len(body) <= LARGE_MESSAGE_BYTES_MAX else Chunks([body]))
+    def _complete_reply(self, body: bytes, peer: str) -> bytes:
+        return self._headers.complete(body)
 
     async def run(self) -> None:
         """Send the writes to whichever node leads, until cancelled."""

@@ -12,13 +12,13 @@ import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.chunks import Serialized
-from raftd.shared.limits import SHUTDOWN_STEP_S
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, SHUTDOWN_STEP_S
 from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
 from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
 from raftd.shared.tasks.clock import current_time
+from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call
 
 MAX_SESSIONS: Final = 2_048
@@ -75,6 +75,12 @@ class UnaryWrites(ABC):
         next message waits a moment for such callers.
         """
         self._pipeline.batching.on_caller_answered()
+        if len(result.body) <= LARGE_MESSAGE_BYTES_MAX:
+            self._finish(call, result)
+        else:  # it has just been decoded, and its header's fields copy it again: too much for one step
+            Poller.get().call_later(partial(self._finish, call, result))
+
+    def _finish(self, call: Call, result: Result) -> None:
         try:
             if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
                 self.executed += 1
@@ -110,6 +116,6 @@ class UnaryWrites(ABC):
         """Return the error for a write that timed out and is certainly not done."""
 
     @abstractmethod
-    def _complete_reply(self, body: bytes, peer: str) -> Serialized:
+    def _complete_reply(self, body: bytes, peer: str) -> bytes:
         """Return the reply to a successful write of the client at `peer`, and record its revision: as at a
         single etcd node, the client's serializable reads must see it from now on."""
