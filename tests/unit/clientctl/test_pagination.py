@@ -1,5 +1,6 @@
 """Tests of ranges that are read and shown page by page."""
 
+import os
 import random
 import sys
 from collections.abc import Iterator
@@ -247,9 +248,10 @@ def test_an_overtaking_compaction_is_reported(
 async def test_a_closed_output_ends_the_reading() -> None:
     node = Reader([b"%05d" % number for number in range(3000)], b"v" * 1000).node
     async with served(node) as address:
-        command = f"{sys.executable} -m clientctl --endpoints {address} get --prefix '' | head -n 1"
-        done = await trio.run_process(
-            ["bash", "-c", f"{command}; exit ${{PIPESTATUS[0]}}"], capture_stdout=True, capture_stderr=True
-        )
-    assert (done.stdout, done.stderr) == (b"00000\n", b"")
-    assert node.reads < 5
+        argv = [sys.executable, "-m", "clientctl", "--endpoints", address, "get", "--prefix", ""]
+        reader, writer = os.pipe()
+        os.close(reader)
+        with os.fdopen(writer, "wb") as output:
+            done = await trio.run_process(argv, stdout=output, capture_stderr=True)
+    assert done.stderr == b""
+    assert 0 < node.reads <= 2  # the second page may have been on its way

@@ -12,13 +12,13 @@ from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S
 from tests.unit.clientctl.cli.descriptors import socket_pair, terminal
 
-# Closes a descriptor when the command first waits for a stream. Its exit does that too.
+# Writes to a descriptor whenever the command waits for a stream. Its exit closes that.
 PROGRAM = """
 import os, select, signal
 signal.signal(signal.SIGINT, signal.default_int_handler)
 from {package}.main import main
-wait, is_waiting = select.select, open({descriptor}, "wb")
-select.select = lambda *arguments: (is_waiting.close(), wait(*arguments))[1]
+wait, is_waiting = select.select, open({descriptor}, "wb", 0)
+select.select = lambda *arguments: (is_waiting.write(b"."), wait(*arguments))[1]
 set_blocking = os.set_blocking
 os.set_blocking = lambda descriptor, mode: set_blocking(descriptor, mode) if descriptor > 2 else os._exit(99)
 main()
@@ -47,9 +47,9 @@ def waiting(client, line, stream, descriptor, status=0):
     os.set_blocking(descriptor, False)
     ours, theirs = os.pipe()
     argv = [sys.executable, "-c", PROGRAM.format(package=package, descriptor=theirs), *arguments]
-    with subprocess.Popen(argv, pass_fds=[theirs], **{stream: descriptor}) as process, open(ours) as sign:
+    with open(ours) as sign, subprocess.Popen(argv, pass_fds=[theirs], **{stream: descriptor}) as process:
         os.close(theirs)
-        sign.read()
+        sign.read(1)
         assert not os.get_blocking(descriptor)
         os.close(descriptor)
         yield process
