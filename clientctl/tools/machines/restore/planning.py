@@ -398,8 +398,12 @@ def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
     kept = (earlier_data(other, _first_move(volume, undoing)) for other, volume in seen.volumes.items())
     earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {UNKNOWN}
     present_id = _cluster_id_in(seen, [present_data(name)])
-    if (restored_ids or earlier_ids) and present_id not in (UNKNOWN, UNFOUNDED):
-        return present_id not in restored_ids if restored_ids else present_id in earlier_ids
+    if restored_ids and present_id not in (UNKNOWN, UNFOUNDED):
+        # A node that has joined and was then forced has another id too, but a higher revision.
+        reached = max(copy["revision"] for copy in seen.data.values() if copy["cluster_id"] in restored_ids)
+        return present_id not in restored_ids and seen.data[present_data(name)]["revision"] < reached
+    if earlier_ids and present_id not in (UNKNOWN, UNFOUNDED):
+        return present_id in earlier_ids
     leader = seen.cluster.leader
     return leader is not None and all(
         name not in (member.name, member.expected_name) for member in leader.table.members

@@ -137,6 +137,10 @@ class Cluster(Nodes):
         for path in self.root.glob(f"var/lib/raftd/{name}*"):
             shutil.rmtree(path)
 
+    def force(self, name):
+        self.lineages["forced"], self.enabled = Lineage(next(self.clock), {name}, True), {name}
+        self.fill(f"/var/lib/raftd/{name}", "forced")
+
     def deliver(self, *replaced):
         before, made = self.serving(), plan(self.seen(), replaced=replaced)
         if CLUSTER in made.excluded:
@@ -233,6 +237,11 @@ def test_an_undoing_that_has_lost_a_node_leaves_a_way_out(tmp_path, dead, interr
 def test_a_node_that_a_restore_has_left_out_is_not_taken_for_its_cluster(tmp_path):
     steps = [("kill", "n3"), ("restore", "a.db", ("start", 0)), ("lose_disk", "n2"), ("revive",)]
     assert play(steps, tmp_path).serving().startswith("a.db")
+
+
+def test_an_undoing_does_not_return_to_the_restored_data_of_a_forced_node(tmp_path):
+    steps = [("restore", "a.db"), ("lose_disk", "n3"), ("deliver",), ("force", "n3"), ("kill", "n2")]
+    assert play([*steps, ("restore", "--undo")], tmp_path).serving().startswith("old|")
 
 
 @pytest.mark.parametrize("replaced", ["n2", "n3"])
