@@ -260,10 +260,10 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """
         return not self._driver.lacks_sessions
 
-    def continue_session(self, session: int) -> None:
+    def continue_session(self, session: int, cluster_id: int = 0) -> None:
         """Resume a session whose first command has an unknown outcome. This client's first write must be that
         same command. Call this before entering the client."""
-        self._session.resume(session)
+        self._session.resume(session, cluster_id)
 
     # Keys
 

@@ -100,12 +100,12 @@ def run_on_trio[Value](
     operate: Callable[[CommandClient], Awaitable[Value]],
     *,
     waits: bool = False,
-    session: int = 0,
+    session: tuple[int, int] | None = None,
 ) -> Value:
-    """`session` is as in `Client.continue_session`."""
+    """`session` has the arguments of `Client.continue_session`."""
     client = CommandClient(settings)
     if session:
-        client.continue_session(session)
+        client.continue_session(*session)
 
     async def run() -> Value:
         async with client:

@@ -50,7 +50,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
     def __init__(self, settings: Settings) -> None:
         self.endpoints = settings.endpoints
         self.full: Client | None = None
-        self.session_in_doubt = 0
+        self.session_in_doubt: tuple[int, int] | None = None
         """The session of a write without a result, which the full client must continue."""
         self.is_first_endpoint_stalled = False
         self._settings = settings

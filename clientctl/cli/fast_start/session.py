@@ -25,8 +25,9 @@ _CLOSE_S: Final = 0.1
 class OneWrite:
     def __init__(self, kind: Kind, request: Message) -> None:
         self._kind, self._request = kind, request
-        self.session_in_doubt = 0
-        """If the write may have been executed: the session in which to repeat it, as the first command."""
+        self.session_in_doubt: tuple[int, int] | None = None
+        """If the write may have been executed: the session in which to repeat it, as the first command, and
+        its lineage."""
 
     @property
     def is_repeatable(self) -> bool:
@@ -37,11 +38,12 @@ class OneWrite:
         """Return the serialized reply. Raises OSError unless the write has succeeded."""
         # For one write, a hop through a follower costs less than a connection to the leader.
         connection.begin(_STREAM, {RELAY_COMMANDS: "true"})
-        registered = _body(_result(connection, 0, _FIRST, Kind.REGISTER))
-        session = self.session_in_doubt = session_pb2.Registered.FromString(registered).session
+        registered = session_pb2.Registered.FromString(_body(_result(connection, 0, _FIRST, Kind.REGISTER)))
+        session = registered.session
+        self.session_in_doubt = session, registered.cluster_id
         result = _result(connection, session, _FIRST, self._kind, self._request.SerializeToString())
         if result.outcome == Outcome.NOT_DONE:
-            self.session_in_doubt = 0
+            self.session_in_doubt = None
         reply = _body(result)
         with suppress(OSError):  # the session then expires
             _result(connection, session, _FIRST + 1, Kind.CLOSE, timeout_s=_CLOSE_S)

@@ -166,11 +166,12 @@ class Session(CommandQueue):
     def is_idle(self) -> bool:
         return not (self._queue or self._window_bytes)
 
-    def resume(self, session: int) -> None:
-        """Resume a registered session whose first command may have been sent, but has no result.
+    def resume(self, session: int, cluster_id: int = 0) -> None:
+        """Resume a session of this lineage whose first command may have been sent, but has no result.
 
         The next command must be the same one. It gets the same sequence number, so it is not executed twice.
         """
+        self.cluster_id = cluster_id
         self._registration = registration = _Registration(session, self._on_results)
         self._pipeline.resume(session, registration.numbering.first_outstanding, registration.finish)
 

@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from clientctl import sync
 from clientctl.cli.fast_start import connection, dialling
+from clientctl.cli.fast_start import session as fast_session
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.connection.link import MAINTENANCE
@@ -17,9 +18,10 @@ from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.lineage import OTHER_LINEAGE
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmRequest, RangeRequest, RangeResponse
-from raftd.shared.pb.session_pb2 import Reply, Request
+from raftd.shared.pb.session_pb2 import Registered, Reply, Request
 from raftd.shared.session.codec import encode_reply
 from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.testing import Cluster
@@ -234,6 +236,23 @@ async def test_a_lost_answer_is_retried(capfdbinary: pytest.CaptureFixture[bytes
     assert (status, capfdbinary.readouterr()) == (0, (b"OK\n", b""))
     assert node.lost == 1
     assert [pair.version for pair in pairs(node)] == [1]
+
+
+@pytest.mark.parametrize("command", [["put", "k", "v"], ["del", "k"], ["lease", "grant", "60"]], ids=" ".join)
+def test_a_write_in_doubt_is_not_repeated_in_another_lineage(node, monkeypatch, capfd, command):
+    """Its session's id may be somebody else's there."""
+    real = fast_session._result
+
+    def result(connection, session, *arguments):
+        if session:
+            raise ConnectionError
+        registered = Registered.FromString((answer := real(connection, session, *arguments)).body)
+        registered.cluster_id ^= 1
+        return answer._replace(body=registered.SerializeToString())
+
+    monkeypatch.setattr(fast_session, "_result", result)
+    assert run(["--endpoints", node, *PATIENT, *command]) != 0
+    assert OTHER_LINEAGE.text in capfd.readouterr().err
 
 
 async def test_without_any_answer_the_outcome_is_unknown(autojump_clock: MockClock) -> None:
