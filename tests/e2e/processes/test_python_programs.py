@@ -142,13 +142,13 @@ def test_a_fork_without_pythons_hooks(save):
     child crash in `_PyParkingLot_Unpark`, with or without a client.
     """
     program = """
-import ctypes, threading, unittest.mock
+import ctypes, unittest.mock
 from trio._core import _thread_cache
 _thread_cache.IDLE_TIMEOUT = 0.01
 client.put("parent", "")
 client.close()
-while others := set(threading.enumerate()) - {threading.main_thread()}:
-    others.pop().join()
+while len(os.listdir("/proc/self/task")) > 1:  # a thread that `threading` has forgotten may want the GIL
+    os.sched_yield()
 _thread_cache.THREAD_CACHE._idle_workers[unittest.mock.Mock()] = None
 if ctypes.PyDLL(None).fork():
     sys.exit(os.wait()[1] != 0)
