@@ -80,9 +80,9 @@ class Site:
                 )
                 arguments = ["raftd", f"--name={name}", f"--data-dir={self.disk(name)}/data", *NODE_FLAGS]
             self.servers[name] = Program(folder, name, prefix, *arguments, f"--config-file={file}")
-        self.operator_flag = f"--config-file={self.certs}/root/clientctl.toml"
+        operator_flag = f"--config-file={self.certs}/root/clientctl.toml"
         self.uploader = Program(
-            folder, "backup", (), "clientctl", self.operator_flag, "backup", "run", self.backup
+            folder, "backup", (), "clientctl", operator_flag, "backup", "run", self.backup
         )
         self.programs = [*self.servers.values(), self.uploader]
 

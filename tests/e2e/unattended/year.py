@@ -156,15 +156,7 @@ class Year:
             assert (last.version, last.value) == (count, b"%d " % count + VALUE)
             ledger = await self._operator.get(f"app/ledger/{name}/", prefix=True)
             assert len(ledger.kvs) == count // LEDGER_EVERY
-        verify = (
-            sys.executable,
-            "-m",
-            "clientctl",
-            self._site.operator_flag,
-            "backup",
-            "verify",
-            self._site.backup,
-        )
+        verify = (sys.executable, "-m", "clientctl", "backup", "verify", self._site.backup)
 
         async def is_backed_up() -> bool:
             return (await trio.run_process(verify, check=False)).returncode == 0
