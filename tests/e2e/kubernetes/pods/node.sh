@@ -44,7 +44,9 @@ bootstrap() {  # This machine's Debian release, with its mirror and the authorit
   unshare --mount debootstrap --variant=minbase "$release" "$new" "$mirror" >"$dir/debootstrap.log"
   rm -r "$new"/var/cache/apt/archives/*.deb "$new"/usr/share/{doc,locale}/*
   echo force-unsafe-io >"$new/etc/dpkg/dpkg.cfg.d/speed"
-  cp /etc/ssl/certs/ca-certificates.crt "$new/etc/pip.crt"; printf '[global]\ncert = /etc/pip.crt\n' >"$new/etc/pip.conf"
+  local trusted=/usr/local/share/ca-certificates/host.crt  # the package ca-certificates adds it to the system's
+  mkdir -p "$new${trusted%/*}"; cp /etc/ssl/certs/ca-certificates.crt "$new$trusted"
+  printf '[global]\ncert = %s\n' "$trusted" >"$new/etc/pip.conf"
   mv "$new" "$dir/base"
 }
 
