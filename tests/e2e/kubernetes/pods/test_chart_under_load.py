@@ -221,13 +221,13 @@ def test_only_an_installation_founds_a_cluster(kubernetes, tmp_path):
 def test_an_upgrade_from_the_last_release_and_a_rollback(kubernetes, tmp_path):
     """Calls may fail, because the proxies are replaced."""
 
-    def check(event, tag, roles):
+    def check(event, tag):
         load.survives(event, without_errors=False)
         pods = (it for component in ("node", "proxy", "backup") for it in release.pods(component))
         staying = (it for it in pods if "deletionTimestamp" not in it["metadata"])
         assert {it["spec"]["containers"][0]["image"] for it in staying} == {f"localhost/raftd:{tag}"}
         assert (release.voters(), release.certificates()) == identity
-        assert set(release.clientctl("role", "list").split()) == {"root", "app", "ann", *roles}
+        assert set(release.clientctl("role", "list").split()) == {"root", "app", "ann", *records}
         assert "for ann" in release.clientctl("--user=ann:a 'secret'", "get", f"{ODD_PREFIX}key")
         wait_for_backup(release)
 
@@ -240,13 +240,13 @@ def test_an_upgrade_from_the_last_release_and_a_rollback(kubernetes, tmp_path):
     release.clientctl("put", f"{ODD_PREFIX}key", "for ann")
     identity, records = (release.voters(), release.certificates()), ("declared/app", "declared/ann")
     with load_on(release, get("service", release.name)["spec"]["clusterIP"]) as load:
-        check("the last release is installed", "last", ())
+        check("the last release is installed", "last")
         release.chart = "deploy/helm"
         release.upgrade("image.tag=test")
-        check("it is upgraded", "test", records)
+        check("it is upgraded", "test")
         run("helm", "rollback", release.name, *WAIT)
         run("kubectl", "rollout", "status", f"statefulset/{release.name}", f"--timeout={BOUND_S}s")
-        check("it is rolled back", "last", records)
+        check("it is rolled back", "last")
     assert load.keys <= release.keys()
     run("helm", "test", release.name)
 
