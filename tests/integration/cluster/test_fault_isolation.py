@@ -67,6 +67,7 @@ SERVES_ALL = {
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
     "raftd.serving.frontend.unary_writes.UnaryWrites._on_result",
+    "raftd.serving.frontend.unary_writes.UnaryWrites._finish",
     "proxyd.routing.reads.Reads._on_answered",
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
