@@ -54,11 +54,8 @@ class LeaderCheck:
                 await self._wanted.wait()
             served = self._pipeline.replies_served
             await trio.sleep(LEADER_CHECK_S)
-            if (
-                len(self._pipeline)
-                and self._pipeline.is_connected
-                and served == self._pipeline.replies_served
-            ):
+            # The pipeline may have no stream yet, because the server does not even name its lineage.
+            if len(self._pipeline) and self._link.is_provided and served == self._pipeline.replies_served:
                 await self._check()
 
     async def _check(self) -> None:

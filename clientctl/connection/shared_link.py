@@ -82,6 +82,11 @@ class SharedLink:
         return errors.NO_LEADER.status().at(self._leaderless) if self._leaderless else self._last_error
 
     @property
+    def is_provided(self) -> bool:
+        """True if `get` returns at once."""
+        return self._link is not None
+
+    @property
     def has_met_no_leader(self) -> bool:
         """True if a server has turned this link away for lack of a leader, and none has served it since."""
         return self._leaderless is not None

@@ -74,6 +74,7 @@ class Node:
     leads: bool = True
     sessions: bool = True
     silent: bool = False
+    withholds_table: bool = False
     # The code that reads are refused with.
     refuses_reads: int = errors.OK
     leader_urls: tuple[str, ...] = ()
@@ -262,7 +263,7 @@ class _Link:
         ours, theirs = in_memory_pair()
         try:
             node = self._connected()
-            if node.sessions and method.containing_service.name != "LeaderTable":
+            if node.sessions and (node.withholds_table or method.containing_service.name != "LeaderTable"):
                 node.streams.append(theirs)
                 self._nursery.start_soon(node.serve, theirs)
             elif node.sessions:

@@ -288,6 +288,18 @@ async def test_a_read_survives_the_death_of_its_server(autojump_clock: MockClock
     assert (first.up, node.reads) == (False, 1)
 
 
+@pytest.mark.parametrize("call", [("put", "k", "w"), ("get", "k")], ids=["write", "read"])
+async def test_a_server_that_does_not_name_its_lineage_is_left(autojump_clock, call):
+    """Like a balancer that greets for a frozen node."""
+    store = Store()
+    first, mute = Node(store), Node(store, silent=True, withholds_table=True)
+    async with client_of(first, mute, Node(store)) as client:
+        await client.put("k", "v")
+        first.kill()
+        await getattr(client, call[0])(*call[1:])
+    assert mute.dialled
+
+
 async def test_an_unanswered_write_is_unknown(autojump_clock: MockClock) -> None:
     node = Node(Store())
     async with client_of(node) as client:
