@@ -71,9 +71,14 @@ class Cluster:
         await self._called()
         return rpc.RangeResponse(header=self.header)
 
-    async def get_pages(self, key, **_):
+    def get_pages(self, key, **_):
+        """No generator: like the client's pages, these may be dropped half read."""
         self.keys()
-        yield rpc.RangeResponse(header=self.header, kvs=[self.pairs[key] for key in sorted(self.pairs)])
+        page = rpc.RangeResponse(header=self.header, kvs=[self.pairs[key] for key in sorted(self.pairs)])
+        sending, pages = trio.open_memory_channel(1)
+        with sending:
+            sending.send_nowait(page)
+        return pages
 
     def watch(self, key, start_revision, **_):
         self.position, self._next = WatchPosition(rpc.WatchCreateRequest()), start_revision
