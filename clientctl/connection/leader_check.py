@@ -55,7 +55,8 @@ class LeaderCheck:
             served = self._pipeline.replies_served
             await trio.sleep(LEADER_CHECK_S)
             # The pipeline may have no stream yet, because the server does not even name its lineage.
-            if len(self._pipeline) and self._link.is_provided and served == self._pipeline.replies_served:
+            is_connected = self._pipeline.is_connected or self._link.is_connected
+            if len(self._pipeline) and is_connected and served == self._pipeline.replies_served:
                 await self._check()
 
     async def _check(self) -> None:

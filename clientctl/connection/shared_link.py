@@ -17,7 +17,7 @@ from clientctl.config import ClientLimits
 from clientctl.connection.advertised import dial_expected
 from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.last_resort import Deflections
-from clientctl.connection.link import Dial, Link
+from clientctl.connection.link import Dial, Link, unwrapped
 from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
 from raftd.shared.discovery.server_check import ExpectedServer
@@ -26,6 +26,7 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.reasons import Reason
 from raftd.shared.tasks.running_calls import RunningCalls
+from raftd.shared.transport.client.channel import Channel
 
 DIAL_TIMED_OUT: Final = errors.OwnError(errors.UNAVAILABLE, "no connection", Reason.DIAL_TIMED_OUT)
 """Callers get it with the link's `last_error` as its cause."""
@@ -82,9 +83,12 @@ class SharedLink:
         return errors.NO_LEADER.status().at(self._leaderless) if self._leaderless else self._last_error
 
     @property
-    def is_provided(self) -> bool:
-        """True if `get` returns at once."""
-        return self._link is not None
+    def is_connected(self) -> bool:
+        """True once the current server has greeted. A program's own kind of link is connected when it has
+        been dialled."""
+        if self._link is None:
+            return False
+        return not isinstance(channel := unwrapped(self._link), Channel) or channel.is_connected
 
     @property
     def has_met_no_leader(self) -> bool:

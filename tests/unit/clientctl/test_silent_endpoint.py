@@ -20,6 +20,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.transport.client.channel import Channel, Server
+from tests.support.waiting import BOUND_S
 
 
 @pytest.mark.parametrize(
@@ -158,6 +159,17 @@ async def test_a_handshake_that_makes_progress_is_not_given_up_for_an_endpoint_w
     async with Client(ENDPOINTS, timeout=timeout) as client:
         await client.leases()
     assert trio.current_time() == pytest.approx(3 * round_trip_s)
+
+
+@pytest.mark.parametrize("call", [("put", "k", "v"), ("get", "k")], ids=["write", "read"])
+async def test_only_the_race_gives_up_a_sessions_handshake(autojump_clock, network, monkeypatch, call):
+    """Its patience grows with each round, so a distant server is reached if the near ones cannot serve."""
+    network.round_trips_s = (0.8, 0.001, 0.001)
+    serve_tables(monkeypatch, without_leader=())
+    async with Client(ENDPOINTS, timeout=BOUND_S) as client:
+        client.race.head_start_s = 10
+        await getattr(client, call[0])(*call[1:])
+    assert network.called == [0]
 
 
 @pytest.mark.parametrize("near", range(3))

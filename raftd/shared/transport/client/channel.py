@@ -79,6 +79,10 @@ class Server:
         self._last_failure = Status(UNAVAILABLE, _CLOSED)
         self._is_closed = False
 
+    @property
+    def is_connected(self) -> bool:
+        return self._connection is not None and self._connection.takes_calls
+
     async def connection(self, *, wait_for_ready: bool) -> DialedConnection:
         """Return a usable connection, connecting if necessary. Raises Status on failure, unless
         `wait_for_ready` is set."""
@@ -341,6 +345,14 @@ class Channel:
         :meta private:
         """
         return Channel(_SingleConnection(self.address, connection, on_call), self._metadata)
+
+    @property
+    def is_connected(self) -> bool:
+        """True if a call would need no new connection.
+
+        :meta private:
+        """
+        return self._server.is_connected
 
     async def ready(self) -> None:
         """Wait until the channel is connected."""
