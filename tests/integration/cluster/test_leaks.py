@@ -37,9 +37,8 @@ from tests.support.nodes.serving import Process, proxy_of, serving
 from tests.support.waiting import BOUND_S, until
 
 TIMES, WARM_UP_TIMES, AT_ONCE = 1000, 200, 50
-GROWTH_MAX = TIMES * 2 // 5
-"""Half of the calls go through the proxy, so the smallest leak is `TIMES // 2`. Without one, a count grows by
-up to about 250, whatever `TIMES` is."""
+GROWTH_MAX = TIMES // 4
+"""Half of the calls go through the proxy, so the smallest leak is twice as large as this."""
 PASSWORD = "secret"
 MONTH_S = 30 * 86_400
 USAGE_WINDOWS = 3
