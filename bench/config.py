@@ -164,35 +164,6 @@ COMPARE_RUN_EXTRA_S: Final = 1.5
 COMPARE_TRIAL_S: Final = 4.0
 """Rough durations of a run's process startup and teardown, and of one failover trial. Only used to estimate
 the remaining time."""
-GROWTH_VALUE_BYTES: Final = 256
-GROWTH_TIMEOUT_S: Final = 30.0
-"""Timeout of one operation; generous, so that writing a million keys does not fail midway."""
-GROWTH_FILL_PER_S: Final = 20_000.0
-GROWTH_RESTART_S: Final = 3.0
-"""Only used to estimate the remaining time."""
-RANGES_VALUE_BYTES: Final = 100
-RANGES_TIMEOUT_S: Final = 120.0
-"""The default timeout of one operation on all keys (`--timeout`); long, so that slow ones are still
-measured."""
-RANGES_PUTS_BEFORE: Final = 200
-"""The number of baseline puts measured before a node catches up."""
-RANGES_PAGE_KEYS: Final = 1000
-RANGES_LOAD_PUTS: Final = 100
-RANGES_LOAD_BYTES: Final = 1 << 20
-"""Puts, and bytes of values, per transaction when loading a database. etcd accepts 128 and 1.5 MiB."""
-RANGES_LOAD_ATTEMPTS: Final = 20
-RANGES_LOAD_PAUSE_S: Final = 0.2
-"""The attempts for a write that fails temporarily, and the pause between them."""
-RANGES_AFTER_DELETION_S: Final = 5.0
-"""How long other clients are still measured after a deletion, because a server may defer part of the work."""
-RANGES_CHECKED_BYTES: Final = 256 << 20
-"""Larger replies are not parsed, because the message objects would take several times as much memory."""
-RANGES_QUOTA: Final = 64 << 30
-"""The database quota in bytes. 10 million keys need more than etcd's default of 2 GiB."""
-RANGES_KEYS_PER_S: Final = 15_000.0
-RANGES_READ_KEYS_PER_S: Final = 500_000.0
-"""Rough rates at which one cluster loads keys, and reads them in one round. Only used to estimate the
-remaining time."""
 PEER_LOAD_GRACE_S: Final = 60.0
 """How long an external load generator may overrun its requested duration."""
 PEER_LOAD_HELP_S: Final = 5.0

@@ -1,4 +1,4 @@
-"""`raftd-bench`, which is also installed as `bench`: measures clusters, and runs some on this machine."""
+"""`raftd-bench`: measures clusters, and runs temporary ones on this machine."""
 
 from typing import Any
 
@@ -17,7 +17,6 @@ from bench.demo import demo
 from bench.disk import disk
 from bench.failover import failover
 from bench.generator.worker import worker
-from bench.growth import growth
 from bench.kubernetes import kubernetes
 from bench.load import get, mixed, put, watch
 from bench.measure import measure
@@ -29,7 +28,7 @@ from raftd.shared.settings.installed_version import installed_version
 
 _SUBJECTS = {
     "On your running cluster": (measure, failover, put, get, mixed, watch, kubernetes),
-    "On a cluster that it starts on this machine": (demo, cluster, compare, growth, profile),
+    "On a cluster that it starts on this machine": (demo, cluster, compare, profile),
     "Without a cluster": (report, disk),
 }
 _EXAMPLES = (

@@ -9,17 +9,13 @@ import click
 from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Heading, Kind
 from bench.model.compare import CompareDocument, Run
 from bench.model.failover import FailoverDocument, FaultFigures
-from bench.model.growth import GrowthDocument, RangeRun
 from bench.model.load import KubernetesDocument, LoadDocument
 from bench.model.measure import MeasureDocument
-from bench.ranges.measurement import OURS, PEER, TITLES
-from bench.results import compare_tables, growth_tables, range_tables
+from bench.results import compare_tables
 from bench.results.caveats import load_caveats
 from bench.results.compare_tables import cell, p99_of, rate_of, task_names
 from bench.results.document import read_document
-from bench.results.growth_tables import FEW, MANY, OPERATIONS, restart_spread
 from bench.results.measure_summary import caveats, key_figures, server_conditions
-from bench.results.range_tables import time_ms
 from bench.tables import Row, aligned, number
 from bench.trials import outages
 from bench.trials.faults import spoken
@@ -53,7 +49,10 @@ def _read(path: Path) -> _AnyDocument:
     document = read_document(path)
     try:
         if document["kind"] not in _ROWS:
-            raise click.ClickException(f"this release cannot compare a run of {document['kind']}; upgrade it")
+            raise click.ClickException(
+                f"{path} is a run of `{document['kind']}`, which this release does not have; "
+                "compare it with the release that wrote it"
+            )
         list(_comparison(document, document, ("", "")))
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         reason = f"it lacks {error}" if isinstance(error, KeyError) else "a field has a wrong value"
@@ -153,29 +152,6 @@ def _outage_rows(title: str, one: FaultFigures, other: FaultFigures) -> list[Row
     ]
 
 
-def _growth_rows(before: GrowthDocument, after: GrowthDocument) -> list[Row]:
-    rows: list[Row] = []
-    for name in (FEW, MANY):
-        for operation in OPERATIONS:
-            rows += _cell_rows(before["runs"], after["runs"], operation, name, f"{name} keys")
-        one, other = (restart_spread(document, name, "serving_ms") for document in (before, after))
-        for column in ("p50", "p95"):
-            rows.append(_row(f"restart: {name} keys, serving {column} ms", one[column], other[column]))
-    return rows + _range_rows(before.get("ranges", []), after.get("ranges", []))
-
-
-def _range_rows(before: Sequence[RangeRun], after: Sequence[RangeRun]) -> list[Row]:
-    """Return the rows for the operations on all keys that both runs measured."""
-    rows: list[Row] = []
-    for operation, title in TITLES.items():
-        for server in (OURS, PEER):
-            for name in (FEW, MANY):
-                one, other = (time_ms(runs, operation, server, name) for runs in (before, after))
-                if one is not None and other is not None:
-                    rows.append(_row(f"{title}: {server}, {name} keys, ms", one, other))
-    return rows
-
-
 def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
     rows: list[Row] = []
     for one, other in zip(before["runs"], after["runs"], strict=False):  # an interrupted run has fewer
@@ -218,14 +194,12 @@ _ROWS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
     "load": _load_rows,
     "failover": _failover_rows,
     "compare": _compare_rows,
-    "growth": _growth_rows,
     "kubernetes": _kubernetes_rows,
     "disk": _disk_rows,
 }
 _NOTES: dict[Kind, Callable[[Any], list[str]]] = {
     "failover": outages.notes,
     "compare": compare_tables.notes,
-    "growth": lambda document: growth_tables.notes(document) + range_tables.notes(document),
 }
 
 

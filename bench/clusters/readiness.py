@@ -14,14 +14,11 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dial
 from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status, needs_sign_in
 from raftd.shared.pb import health_pb2, rpc_pb2
-from raftd.shared.settings.hosts import split_address
 
 CALL_TIMEOUT_S = 1.0
 RETRY_DELAY_S = 0.05
-LISTEN_RETRY_S = 0.005
 
 _CHECK = health_pb2.DESCRIPTOR.services_by_name["Health"].methods_by_name["Check"]
-_RANGE = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
 _STATUS = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Status"]
 
 
@@ -53,27 +50,3 @@ async def _until(
                 if needs_sign_in(status) or PERMISSION_DENIED_ERROR.matches(status):
                     raise
             await trio.sleep(RETRY_DELAY_S)
-
-
-async def until_reads_served(address: str, dial: Dial = dial) -> float:
-    """Wait until the node at `address` answers a linearizable read. Return when it started listening, on
-    Trio's clock.
-
-    The port is first polled with plain TCP connections, which retry faster than a channel's backoff.
-    """
-    while True:
-        try:
-            stream = await trio.open_tcp_stream(*split_address(address))
-        except OSError:
-            await trio.sleep(LISTEN_RETRY_S)
-            continue
-        listening_at = trio.current_time()
-        await stream.aclose()
-        break
-    while True:
-        try:
-            async with dial(address) as channel:
-                await channel.unary(_RANGE, rpc_pb2.RangeRequest(key=b"health"), timeout=CALL_TIMEOUT_S)
-                return listening_at
-        except Status:
-            await trio.sleep(LISTEN_RETRY_S)  # listening, but without a leader yet

@@ -5,8 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-
-from bench.model.growth import Memory
+from typing import TypedDict
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
@@ -41,6 +40,12 @@ def usage(pids: Iterable[int]) -> Usage:
         anonymous += _number(status, "RssAnon") * 1024
     busy_s, all_s = _machine()
     return Usage(sum(cpu_s.values()), resident, anonymous, busy_s, all_s, cpu_s)
+
+
+class Memory(TypedDict):
+    resident_bytes: int | None
+    proportional_bytes: int | None
+    anonymous_bytes: int | None
 
 
 def memory(pid: int) -> Memory:

@@ -2,7 +2,7 @@
 
 from typing import Literal, TypedDict
 
-Kind = Literal["load", "failover", "measure", "compare", "growth", "kubernetes", "disk"]
+Kind = Literal["load", "failover", "measure", "compare", "kubernetes", "disk"]
 Percentile = Literal["p50", "p90", "p99", "p999", "p9999", "mean", "max"]
 Latencies = dict[Percentile, float | None]
 """In milliseconds; None if nothing was measured."""

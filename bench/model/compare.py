@@ -1,4 +1,4 @@
-"""Loads that are repeated in rounds, and the document of `compare`."""
+"""The rounds and the document of `compare`."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
@@ -18,7 +18,7 @@ class Generated(Samples):
 
 
 class Cost(TypedDict, total=False):
-    """What the servers used for a load. Only `compare` measures it."""
+    """What the servers used for a load."""
 
     cpu_s_per_1000: float | None
     busiest_cpu_s_per_1000: float | None
@@ -28,16 +28,14 @@ class Cost(TypedDict, total=False):
 
 
 class Round(TypedDict):
-    """One round of a task. In `compare`, `way` is the access path. In `growth`, it names the cluster, and
-    `keys` replaces the other optional fields."""
+    """One round of a task. `way` is the access path."""
 
     round: int
     task: str
     way: str
-    what: NotRequired[str]
-    clients: NotRequired[int]
-    rate: NotRequired[float | None]
-    keys: NotRequired[int]
+    what: str
+    clients: int
+    rate: float | None
 
 
 class Run(Round, Generated, Cost):

@@ -31,7 +31,6 @@ SIMILAR_COMMANDS = dict.fromkeys(("raftd-bench get", "raftd-bench mixed", "raftd
 """These commands have most flags of the named sibling, so their sections show only what differs."""
 RELATED_COMMANDS = {
     **{f"raftd-bench {it}": "put" for it in ("failover", "kubernetes", "measure")},
-    "raftd-bench growth": "compare",
     **{f"clientctl certs {it}": "init" for it in ("export", "extend", "issue", "renew", "revoke", "show")},
     **{f"clientctl backup {it}": "restore" for it in ("list", "verify")},
     **{f"clientctl {it}": "get" for it in ("del", "history", "undelete", "watch")},

@@ -6,7 +6,6 @@ from typing import cast
 
 import pytest
 
-from bench.micro.leader import measure
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import NotLeader, Overloaded, Proposed
@@ -312,7 +311,3 @@ def test_too_few_results_are_noticed() -> None:
     client.propose()
     with pytest.raises(ValueError, match="longer than argument 1"):
         client.proposals.on_applied(client.log.entries[0], applied(results(b"1"), results(b"2")))
-
-
-def test_the_leaders_put_path_can_be_measured() -> None:
-    assert list(measure(batches=2, puts=3)) == ["decode", "check", "encode", "results", "reply"]

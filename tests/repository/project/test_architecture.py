@@ -79,7 +79,7 @@ MACHINES_LAYERS = (
 BENCH_LAYERS = (
     *("config", "model", "statistics", "tables", "signals", "flags"),
     *("clusters", "generator", "server_options", "comparison", "lone_call"),
-    *("trials", "ranges", "live", "results"),
+    *("trials", "live", "results"),
 )
 
 # Modules that the deterministic state machine and the pure core must not import.
@@ -169,8 +169,6 @@ def test_imports_point_one_way() -> None:
             allowed = allowed | {f"{SERVING}.process"}  # the uploader serves metrics
         if within(module, {"raftd.testing"}):
             allowed = allowed | {"clientctl"}
-        if within(module, {"bench.micro"}):
-            allowed = allowed | {"raftd"}
         if module in ("clientctl.etcd3.etcdrpc", "bench.generator.grpcio_channel"):
             allowed = allowed | {"proto"}  # grpcio's stubs
         ours = {name for name in imports(path) if within(name, set(PROGRAMS))}

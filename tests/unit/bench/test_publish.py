@@ -10,6 +10,6 @@ from bench.results.publish import publish
 
 def test_a_benchmark_has_finished_when_it_is_published(tmp_path: Path) -> None:
     path = tmp_path / "run.json"
-    document = heading("growth", {}, measure(tmp_path)) | {"interrupted": False, "finished_at": "2000"}
+    document = heading("compare", {}, measure(tmp_path)) | {"interrupted": False, "finished_at": "2000"}
     publish(document, lambda draw: [], [], path, None)
     assert json.loads(path.read_text())["finished_at"] > "2001"

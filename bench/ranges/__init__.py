@@ -1,1 +1,0 @@
-"""Operations on all keys of a database: lists, pages, loads, deletions."""
