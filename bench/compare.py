@@ -101,7 +101,7 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     "sync_delay_ms",
     type=click.IntRange(0, 1000),
     metavar="MS",
-    help="With --production: add this to each sync of both systems, as on a network volume. Needs strace.",
+    help="With --production: delay each sync of both systems by this much, as a network volume would.",
 )
 @click.option(
     "--random-keys",

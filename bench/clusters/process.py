@@ -31,7 +31,7 @@ def start(
 
     This rules out `trio.run_process`, which forks on a pool thread that exits when idle; the fork itself
     takes about a millisecond. The process gets its own process group, so Ctrl-C reaches only the parent,
-    which stops it cleanly. `prefix` is a wrapper that executes `argv` under the same pid (`strace -D`).
+    which stops it cleanly. `prefix` is a wrapper that executes `argv` under the same pid.
     Raises OSError if the log cannot be written.
     """
     with log.open("ab") as output:

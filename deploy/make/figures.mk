@@ -44,7 +44,7 @@ figures:
 
 missing-figures: $(READY) build/etcdload
 	@$(BIN)/python -c 'from bench.clusters import etcd; print("make figures: beside etcd", etcd.version(etcd.find()))'
-	@for program in etcdctl etcdutl nginx strace; do command -v $$program >/dev/null || \
+	@for program in etcdctl etcdutl nginx; do command -v $$program >/dev/null || \
 	  { echo "make figures: this needs $$program on the PATH: see docs/design/benchmarks.md" >&2; exit 1; }; done
 	@$(PIP_INSTALL) --editable '.[plot]'
 	$(AGAIN) installed INSTALL=

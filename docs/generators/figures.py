@@ -93,8 +93,8 @@ def machine(document):
     sentences = (
         f"raftd {versions['raftd']} on Python {versions['python']} is compared with etcd {versions['etcd']}. "
         f"All servers and the client share {host['cores']} cores ({host['cpu']}) and one disk, whose "
-        f"fdatasync takes {document['disk']['fdatasync_p50_ms']:.1f} ms. In the main set, strace adds "
-        f"{document['flags']['sync_delay_ms']} ms to each sync of both systems, as a network volume would."
+        f"fdatasync takes {document['disk']['fdatasync_p50_ms']:.1f} ms. In the main set, each sync of both "
+        f"systems is delayed by {document['flags']['sync_delay_ms']} ms, as on a network volume."
     )
     return textwrap.fill(sentences, LINE_WIDTH)
 

@@ -13,7 +13,7 @@ from bench.clusters.slow_syncs import delaying_prefixes
 from tests.support.processes.commands import patient_environment
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl", "strace")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl")]
 
 LOAD = """
 import json, subprocess, sys
