@@ -55,6 +55,7 @@ from bench.model.compare import (
     PathFailovers,
     Selection,
 )
+from bench.results.caveats import errors_of, failure_of
 from bench.results.compare_tables import headline, notes, tables
 from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
@@ -206,6 +207,8 @@ def compare(
     publish(document, partial(tables, document), notes(document), json_path, markdown_path, plot)
     if failed or any(its["problems"] for paths in document["failover"].values() for its in paths.values()):
         sys.exit(1)
+    if failure := failure_of(errors_of(document["runs"])):
+        raise click.ClickException(failure)
 
 
 def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:

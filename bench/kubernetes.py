@@ -16,6 +16,7 @@ from bench.generator.workload import Workload
 from bench.live.workspace import announce_and_probe, choose_prefix, removed_afterwards
 from bench.model.common import Percentile
 from bench.model.load import KubernetesDocument, KubernetesFlags, KubernetesSize, Outcomes
+from bench.results.caveats import errors_of, failure_of
 from bench.results.document import heading, now, shown_afterwards, write_document
 from bench.results.publish import JSON_OPTION
 from bench.server_options import PREFIX_OPTION, SERVERS, ServerOptions, find_cluster
@@ -102,6 +103,8 @@ def kubernetes(
     with shown_afterwards(_table(figures) + "\nended early" * is_partial, json_path, is_partial=is_partial):
         if json_path is not None:
             write_document(json_path, document)
+    if failure := failure_of(errors_of(figures.values())):
+        raise click.ClickException(failure)
 
 
 async def _run(simulation: Simulation, workload: Workload) -> float:

@@ -41,6 +41,7 @@ from bench.live.workspace import (
     removed_afterwards,
 )
 from bench.model.cluster import Cluster
+from bench.results.caveats import errors_of, failure_of
 from bench.results.document import load_document, shown_afterwards, write_document
 from bench.results.host import host
 from bench.results.load_summary import summary
@@ -294,6 +295,8 @@ def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
     if not document["operations"]:
         when = " after the warm-up" if document["warmup_operations"] else ""
         raise click.ClickException(f"no operation has succeeded{when}")
+    if failure := failure_of(errors_of([document])):
+        raise click.ClickException(failure)
 
 
 def _keeps_keys(workload: Workload) -> bool:

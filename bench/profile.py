@@ -26,6 +26,7 @@ from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
 from bench.lone_call import count_lone_call, with_recorders
+from bench.results.caveats import failure_of
 from bench.tables import aligned, markdown, number
 from raftd.shared.ports import PortGuard
 
@@ -114,6 +115,8 @@ async def _run(
                 await fill(workload)
             leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
             result = await generate(workload, 1, sample=partial(_sample_cpu, cluster))
+            if failure := failure_of(result.recording.errors + result.recording.warmup_errors):
+                raise LoadFailed(failure)
             done = result.recording.completed_in_window
             if not done:
                 raise LoadFailed(f"no operation completed with {count} clients in {seconds:g} s")

@@ -4,7 +4,7 @@ The program keeps this process's id. A seccomp filter reports those two calls to
 each one continue after the delay, and exits with the program. Nothing traces the program, so its other calls,
 threads and signals cost what they always do. A tracer would slow a Go program down more than a Python one.
 
-`bench.clusters.slow_syncs` runs this file by path in a bare interpreter, so it imports nothing from the project.
+`bench.clusters.slow_syncs` runs this file in a bare interpreter, so it imports nothing from the project.
 """
 
 import ctypes

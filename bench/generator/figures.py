@@ -48,6 +48,7 @@ def _samples(recording: Recording) -> Samples:
         "latency_ms": summarize_ns(response),
         "service_latency_ms": summarize_ns(recording.service),
         "errors": dict(recording.errors.most_common()),
+        "warmup_errors": dict(recording.warmup_errors.most_common()),
         "unsent": recording.unsent,
         "delayed": recording.delayed,
         "keys_not_found": recording.not_found,

@@ -6,9 +6,11 @@ They are spawned and not forked, because Trio does not survive a fork. Each uses
 import json
 import subprocess
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import trio
@@ -53,6 +55,8 @@ class _Worker:
     process: trio.Process
     ready: bool = False
     done: dict[str, Any] | None = None
+    intervals: deque[Interval] = field(default_factory=deque)
+    """Its progress reports that are waiting for those of the other processes."""
     _lines: LineReader = field(init=False)
 
     def __post_init__(self) -> None:
@@ -81,22 +85,18 @@ async def generate[T](
     *,
     sample: Callable[[], T],
     on_interval: Callable[[Interval], None] | None = None,
-    on_start: Callable[[float], None] | None = None,
     stop: trio.Event | None = None,
 ) -> LoadResult[T]:
     """Run `workload` on `processes` processes, and merge their results.
 
-    `on_interval` receives each process's statistics for the last half second. `on_start` receives the time on
-    Trio's clock at which the measured window opens. `stop` ends the run early, keeping what was measured.
-    Raises LoadFailed.
+    `on_interval` receives the statistics of all processes for the last half second. `stop` ends the run
+    early, keeping what was measured. Raises LoadFailed.
     """
     stop = trio.Event() if stop is None else stop
     async with _started([workload.share(number, processes) for number in range(processes)]) as workers:
         start = time.monotonic() + START_DELAY_S
         begin = trio.current_time() + START_DELAY_S + workload.warmup_s
         end = begin + workload.seconds if workload.seconds is not None else float("inf")
-        if on_start is not None:
-            on_start(begin)
         sampler = _Sampler(sample, begin, end)
         for worker in workers:
             await worker.send({"start_at": start})
@@ -105,8 +105,9 @@ async def generate[T](
                 nursery.start_soon(sampler.run)
                 nursery.start_soon(_forward_stop, stop, workers, scope, workload.timeout_s)
                 async with trio.open_nursery() as readers:
+                    pass_on = partial(_pass_on_intervals, workers, start, on_interval)
                     for worker in workers:
-                        readers.start_soon(_read, worker, on_interval)
+                        readers.start_soon(_read, worker, pass_on)
                 sampler.finish()
                 nursery.cancel_scope.cancel()
         if any(worker.done is None for worker in workers):
@@ -183,13 +184,33 @@ async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
                     await pipe.aclose()
 
 
-async def _read(worker: _Worker, on_interval: Callable[[Interval], None] | None) -> None:
+async def _read(worker: _Worker, on_report: Callable[[], None]) -> None:
     while worker.done is None:
         message = await worker.next()
         if "done" in message:
             worker.done = message["done"]
-        elif on_interval is not None:
-            on_interval(Interval(message["operations"], message["errors"], message["p99_ms"]))
+        else:
+            worker.intervals.append(Interval(**message))
+            on_report()
+
+
+def _pass_on_intervals(
+    workers: list[_Worker], began: float, on_interval: Callable[[Interval], None] | None
+) -> None:
+    """Pass on the sum of an interval once every running process has reported it."""
+    if any(not worker.intervals and worker.done is None for worker in workers):
+        return
+    parts = [worker.intervals.popleft() for worker in workers if worker.intervals]
+    if on_interval is not None:
+        on_interval(
+            Interval(
+                operations=sum(part.operations for part in parts),
+                errors=sum(part.errors for part in parts),
+                p99_ms=max((part.p99_ms for part in parts if part.p99_ms is not None), default=None),
+                slow=sum(part.slow for part in parts),
+                load_began=began,
+            )
+        )
 
 
 async def _forward_stop(

@@ -34,6 +34,9 @@ class Progress:
         self._p99_ms = 0.0
 
     def take(self, interval: Interval) -> None:
+        if interval.load_began is not None and interval.load_began > self._begin:
+            # The time that the generator processes needed to start is not part of the load.
+            self._begin = self._shown_at = interval.load_began
         self._operations += interval.operations
         self._errors += interval.errors
         self._all_operations += interval.operations
@@ -96,6 +99,10 @@ class StepProgress:
         self._stream.flush()
         if self._stream.isatty():
             self._live = Progress("  now", seconds=planned_s, stream=self._stream)
+
+    def expect(self, left_s: float) -> None:
+        """Replace the plan: the steps after the current one will take this long."""
+        self._left_s = self._step_s + left_s
 
     def take(self, interval: Interval) -> None:
         if self._live is not None:

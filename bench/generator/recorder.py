@@ -13,6 +13,7 @@ all clients were waiting, so a stall counts against every operation that it dela
 """
 
 import base64
+import math
 from array import array
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
@@ -40,7 +41,7 @@ class Recording:
     kind, the evenly spaced waits of operations that have no sample. `unsent` counts operations still
     waiting for a free client at the window's end, `in_flight` those cut off by an early stop, and `not_found`
     the reads that found no key. `window_s` is the window's length, `opened_s` how much later than planned it
-    opened, and `warmup` counts the answers before that.
+    opened, and `warmup` and `warmup_errors` count the answers and the failures before that.
     """
 
     kinds: bytearray = field(default_factory=bytearray)
@@ -51,6 +52,7 @@ class Recording:
     failed: array[int] = field(default_factory=lambda: array("q"))
     backlogs: list[tuple[int, range]] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
+    warmup_errors: Counter[str] = field(default_factory=Counter)
     unsent: int = 0
     in_flight: int = 0
     not_found: int = 0
@@ -132,6 +134,8 @@ class Recording:
         self.failed.extend(ns + later_ns for ns in other.failed)
         for text, count in other.errors.items():
             count_error(self.errors, text, count)
+        for text, count in other.warmup_errors.items():
+            count_error(self.warmup_errors, text, count)
         self.unsent += other.unsent
         self.in_flight += other.in_flight
         self.not_found += other.not_found
@@ -146,6 +150,7 @@ class Recording:
             },
             "backlogs": [(kind, waits.start, waits.stop, waits.step) for kind, waits in self.backlogs],
             "errors": dict(self.errors),
+            "warmup_errors": dict(self.warmup_errors),
             "unsent": self.unsent,
             "in_flight": self.in_flight,
             "not_found": self.not_found,
@@ -168,6 +173,7 @@ class Recording:
             failed=samples("failed"),
             backlogs=[(kind, range(*waits)) for kind, *waits in document["backlogs"]],
             errors=Counter(document["errors"]),
+            warmup_errors=Counter(document["warmup_errors"]),
             unsent=document["unsent"],
             in_flight=document["in_flight"],
             not_found=document["not_found"],
@@ -179,11 +185,17 @@ class Recording:
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """Statistics since the last progress report."""
+    """Statistics since the last progress report.
+
+    `slow` counts the measured operations that exceeded the workload's `slow_ms`. `load_began` is when the
+    whole load began, on the monotonic clock.
+    """
 
     operations: int
     errors: int
     p99_ms: float | None
+    slow: int = 0
+    load_began: float | None = None
 
 
 class _Failure(NamedTuple):
@@ -200,12 +212,13 @@ class Recorder:
     own lateness is not the server's latency.
     """
 
-    def __init__(self, begin: float, *, open_loop: bool) -> None:
+    def __init__(self, begin: float, *, open_loop: bool, slow_ms: float | None = None) -> None:
         self.begin = begin
         self.recording = Recording()
         self._open_loop = open_loop
         self._recent: list[int] = []
-        self._recent_errors = 0
+        self._recent_errors = self._recent_slow = 0
+        self._slow_s = math.inf if slow_ms is None else slow_ms / 1000
         self._awaiting_retry: defaultdict[int, deque[_Failure]] = defaultdict(deque)
         """By kind, the failed operations that are still counting."""
 
@@ -230,6 +243,8 @@ class Recorder:
         if count and moment >= self.begin:
             self.recording.failed.extend([int((moment - self.begin) * 1e9)] * count)
             count_error(self.recording.errors, text, count)
+        elif count:
+            count_error(self.recording.warmup_errors, text, count)
 
     def unanswered(self, kind: int, due: float, sent: float, until: float) -> None:
         """Record an operation that still had no answer at `until`."""
@@ -260,11 +275,13 @@ class Recorder:
         recording.service.append(int((ended - sent) * 1e9))
         if self._open_loop:
             recording.queued.append(int((sent - due) * 1e9))
+            self._recent_slow += ended - due > self._slow_s
 
     def take_interval(self) -> Interval:
         recent, self._recent = sorted(self._recent), []
         errors, self._recent_errors = self._recent_errors, 0
-        return Interval(len(recent), errors, milliseconds(percentile(recent, 0.99)) if recent else None)
+        slow, self._recent_slow = self._recent_slow, 0
+        return Interval(len(recent), errors, milliseconds(percentile(recent, 0.99)) if recent else None, slow)
 
 
 def count_error(errors: Counter[str], text: str, count: int) -> None:

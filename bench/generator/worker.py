@@ -12,6 +12,8 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import asdict
+from itertools import count
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -50,7 +52,7 @@ async def _work() -> None:
         stop = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_handle_commands, commands, stop)
-            nursery.start_soon(_report, generator)
+            nursery.start_soon(_report, generator, start)
             cpu = _CpuMeter()
             nursery.start_soon(cpu.start_at, generator.begin)
             await generator.run(stop)
@@ -97,17 +99,11 @@ async def _handle_commands(commands: LineReader, stop: trio.Event) -> None:
         os._exit(1)
 
 
-async def _report(generator: _Source) -> None:
-    while True:
-        await trio.sleep(PROGRESS_INTERVAL_S)
-        interval = generator.recorder.take_interval()
-        _send(
-            {
-                "operations": interval.operations,
-                "errors": interval.errors,
-                "p99_ms": interval.p99_ms,
-            }
-        )
+async def _report(generator: _Source, start: float) -> None:
+    """Report on a fixed schedule, so that the intervals of all processes coincide."""
+    for number in count(1):
+        await trio.sleep_until(start + number * PROGRESS_INTERVAL_S)
+        _send(asdict(generator.recorder.take_interval()))
 
 
 class _CpuMeter:

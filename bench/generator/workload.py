@@ -23,7 +23,8 @@ class Workload:
     is operations per second across all processes, or None for a closed loop. `clients` and `connections` are
     those of this process, which is number `worker` of `workers` (0 of 1 for the whole run). For `watch`, the
     clients are watchers, `rate` is the single writer's, and `token` separates its keys from other runs'.
-    All keys are below `prefix`. The run ends early after `writes_max` puts."""
+    All keys are below `prefix`. The run ends early after `writes_max` puts. In an open loop, progress
+    reports count the operations that take longer than `slow_ms`."""
 
     DEFAULT_PREFIX: ClassVar[str] = "bench/"
 
@@ -48,6 +49,7 @@ class Workload:
     token: str = ""
     prefix: str = DEFAULT_PREFIX
     writes_max: int | None = None
+    slow_ms: float | None = None
     tls: Tls | None = None
     user: str = ""
     password: str = field(default="", repr=False)

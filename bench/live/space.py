@@ -34,7 +34,7 @@ async def _headroom_bytes(client: Client) -> int:
     """Return how much the data of the fullest member can grow."""
     nodes = (await survey(client, is_patient=False)).nodes.values()
     found = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
-    for endpoint in () if found else client.endpoints:  # an etcd, or a checkout before 0.1.0
+    for endpoint in () if found else client.endpoints:  # an etcd
         if await client.race.is_down(endpoint):
             continue
         with suppress(KeyValueError):

@@ -1,6 +1,6 @@
 """The running cluster that was measured."""
 
-from typing import NotRequired, TypedDict
+from typing import TypedDict
 
 
 class Server(TypedDict):
@@ -20,6 +20,5 @@ class Cluster(TypedDict):
     used_bytes: int | None
     sync_p99_ms: float | None
     round_trip_ms: float | None
-    nginx: NotRequired[bool]
-    servers: NotRequired[list[Server]]
-    """These two are absent from the results of checkouts before 0.1.0."""
+    nginx: bool
+    servers: list[Server]

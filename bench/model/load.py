@@ -22,10 +22,12 @@ class Answers(TypedDict):
 
 class Outcomes(Answers):
     errors: Errors
+    warmup_errors: NotRequired[Errors]
+    """Absent if the load had no warm-up of ours, and from the results of 0.4.0 and earlier."""
 
 
 class Samples(Outcomes):
-    """What a load's samples say. External generators and checkouts before 0.1.0 omit the optional fields."""
+    """What a load's samples say. External generators omit the optional fields."""
 
     ops_per_s: float
     unsent: int

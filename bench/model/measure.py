@@ -1,7 +1,7 @@
 """The document of `measure`."""
 
 from collections.abc import Sequence
-from typing import NotRequired, TypedDict
+from typing import TypedDict
 
 from bench.model.cluster import Cluster
 from bench.model.common import Document
@@ -39,5 +39,5 @@ class MeasureDocument(Document[MeasureFlags]):
     runs: list[Step]
     faults: dict[str, FaultFigures]
     problems: list[str]
-    machines: NotRequired[list[Machine]]
-    """Empty if the loads were interrupted, and absent from the results of checkouts before 0.1.0."""
+    machines: list[Machine]
+    """Empty if the loads were interrupted."""

@@ -1,16 +1,35 @@
-"""Tells when a run's load was not the one that was asked for."""
+"""Tells when a run's operations failed, or its load was not the one that was asked for."""
 
 import math
+from collections import Counter
+from collections.abc import Iterable
 
 from bench.config import DELAYED_SHARE_MAX, OPEN_LOOP_CLIENTS_MAX, TURNS_MIN
-from bench.model.load import LoadDocument, Samples
+from bench.model.load import LoadDocument, Outcomes, Samples
+from bench.tables import counted
+
+
+def errors_of(runs: Iterable[Outcomes]) -> Counter[str]:
+    """Count the failed operations of these runs by their error, including those of the warm-up."""
+    errors: Counter[str] = Counter()
+    for run in runs:
+        errors.update(run["errors"])
+        errors.update(run.get("warmup_errors", {}))
+    return errors
+
+
+def failure_of(errors: Counter[str]) -> str | None:
+    """Return why a run with these errors has failed, or None if there are none."""
+    if not errors:
+        return None
+    ((commonest, _),) = errors.most_common(1)
+    return f"{counted(errors.total(), 'operation')} failed{', most' * (len(errors) > 1)} with: {commonest}"
 
 
 def load_caveats(document: LoadDocument) -> list[str]:
     """Return a line for each way in which the load of `bench put`, `get`, `mixed` or `watch` fell short."""
     flags, lines = document["flags"], []
-    # The results of checkouts before 0.1.0 have neither `delayed` nor `keys_not_found`.
-    delayed, unsent = document.get("delayed", 0), document["unsent"]
+    delayed, unsent = document["delayed"], document["unsent"]
     if delayed + unsent > DELAYED_SHARE_MAX * document["operations"]:
         if flags["operation"] == "watch":
             remedy = f"the writer keeps at most {OPEN_LOOP_CLIENTS_MAX:,} puts in flight; lower --rate"
@@ -19,7 +38,7 @@ def load_caveats(document: LoadDocument) -> list[str]:
         else:
             remedy = "all clients were waiting; raise --clients"
         lines.append(f"THE RATE WAS NOT OFFERED: {delayed:,} sent late and {unsent:,} never: {remedy}")
-    if not_found := document.get("keys_not_found"):
+    if not_found := document["keys_not_found"]:
         lines.append(f"{not_found:,} READS FOUND NO KEY: leave out --no-fill, and let nothing delete bench/")
     if not flags["rate"] and not flags["total"]:
         lines += too_short(document)
@@ -31,4 +50,4 @@ def too_short(run: Samples) -> list[str]:
     latency_s = (run["latency_ms"]["p50"] or 0.0) / 1000
     if not run["operations"] or run.get("duration_s", math.inf) >= TURNS_MIN * latency_s:
         return []
-    return [f"THE RATE IS IMPRECISE: each client had fewer than {TURNS_MIN} turns; raise --seconds"]
+    return [f"THE RATE IS IMPRECISE: each client made fewer than {TURNS_MIN} calls; raise --seconds"]

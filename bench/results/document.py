@@ -59,7 +59,7 @@ def load_document(
     """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
     del flags["password"]
-    for internal in ("worker", "workers", "writes_max"):
+    for internal in ("worker", "workers", "writes_max", "slow_ms"):
         del flags[internal]
     return {
         **heading("load", cast(LoadFlags, flags), disk),

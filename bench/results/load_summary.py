@@ -14,7 +14,7 @@ def summary(document: LoadDocument) -> str:
     flags, latency = document["flags"], document["latency_ms"]
     loop = f"open loop at {flags['rate']:g}/s" if flags["rate"] else "closed loop"
     who = "watcher" if flags["operation"] == "watch" else "client"
-    warmup, late = document.get("warmup_operations", 0), document.get("late_operations", 0)
+    warmup, late = document["warmup_operations"], document["late_operations"]
     lines = [
         f"{flags['operation']} by {counted(flags['clients'], who)} on "
         f"{counted(flags['connections'], 'connection')} ({flags['protocol']}), {loop}, "
@@ -36,6 +36,7 @@ def summary(document: LoadDocument) -> str:
     if flags["operation"] != "watch":
         lines.append(f"  {counted(flags['key_space'], 'key')}, {_KEY_ORDERS[flags['distribution']]}")
     lines += [f"  {count:,} × {text}" for text, count in document["errors"].items()]
+    lines += [f"  {count:,} × {text} (in the warm-up)" for text, count in document["warmup_errors"].items()]
     if document["unsent"]:
         lines.append(f"  {document['unsent']:,} operations were due and never sent: all clients were waiting")
     if document["in_flight_at_end"]:

@@ -119,18 +119,18 @@ def test_the_disk_is_measured(tmp_path: Path) -> None:
 
 
 class FakeEtcd:
-    """etcd's KV as far as a load needs it, and no session stream. From put number `fails_from` on it is out
-    of order."""
+    """etcd's KV as far as a load needs it, and no session stream. The puts from number `fails_from` up to
+    `fails_until` fail."""
 
-    def __init__(self, fails_from: float = float("inf")) -> None:
-        self.fails_from = fails_from
+    def __init__(self, fails_from: float = float("inf"), fails_until: float = float("inf")) -> None:
+        self.fails_from, self.fails_until = fails_from, fails_until
         self.puts = 0
         self.first_put = trio.Event()
 
     async def put(self, request: PutRequest, call: Call) -> PutResponse:
         self.puts += 1
         self.first_put.set()
-        if self.puts >= self.fails_from:
+        if self.fails_from <= self.puts < self.fails_until:
             raise Status(errors.UNAVAILABLE, "etcdserver: no leader")
         return PutResponse()
 
@@ -240,16 +240,26 @@ async def test_a_missing_server_is_reported_in_one_line(protocol: str) -> None:
 async def test_a_server_that_fails_in_mid_run_shows_as_errors(tmp_path: Path, protocol: str) -> None:
     path = tmp_path / "run.json"
     async with FakeEtcd(fails_from=50).serving() as endpoint:
-        status, output, _ = await bench(
+        status, output, complaint = await bench(
             *("put", "--endpoints", endpoint, "--protocol", protocol, "--total", "60", "--warmup", "0"),
             *("--json", str(path)),
         )
-    assert status == 0
+    assert status == 1
+    assert complaint.endswith("Error: 11 operations failed with: UNAVAILABLE: etcdserver: no leader\n")
     document = json.loads(path.read_text())
     check_schema(document)
     assert document["operations"] == 49
     assert document["errors"] == {"UNAVAILABLE: etcdserver: no leader": 11}
     assert "× UNAVAILABLE: etcdserver: no leader" in output
+
+
+@pytest.mark.processes
+async def test_a_failure_in_the_warm_up_fails_the_run() -> None:
+    async with FakeEtcd(fails_from=1, fails_until=2).serving() as endpoint:
+        status, output, _ = await bench(
+            "put", f"--endpoints={endpoint}", "--protocol=etcd", "--total=1", "--warmup=0.5"
+        )
+    assert (status, "1 × UNAVAILABLE: etcdserver: no leader" in output) == (1, True)
 
 
 @pytest.mark.processes

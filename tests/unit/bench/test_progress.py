@@ -49,6 +49,16 @@ def test_a_file_gets_plain_lines_and_fewer(clock: Clock) -> None:
     assert file.getvalue() == "put: 100 ops/s, p99 1.0 ms, 0 errors, 45 s left\n"
 
 
+def test_the_start_of_the_generator_does_not_lower_the_first_rate(clock: Clock) -> None:
+    file = io.StringIO()
+    progress = Progress("put", seconds=12.0, stream=file)
+    began = clock.now = clock.now + 3.0
+    for _ in range(10):
+        clock.now += 0.5
+        progress.take(Interval(50, 0, 1.0, load_began=began))
+    assert file.getvalue() == "put: 100 ops/s, p99 1.0 ms, 0 errors, 7 s left\n"
+
+
 def test_the_time_left_of_many_steps_follows_how_long_the_first_ones_took(clock: Clock) -> None:
     file = io.StringIO()
     progress = StepProgress(10_000.0, file)
