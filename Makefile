@@ -30,6 +30,7 @@ help:
 	@echo '  make release              source archive, wheel, chart, and archives and Debian packages, in build/release'
 	@echo '  make reference            the reference pages, from the code'
 	@echo '  make figures              the figures and plots of the benchmarks, beside an etcd (an hour)'
+	@echo '  make steady-figures       only the throughput and latency in the README (ten minutes)'
 	@echo '  make proto                the code for proto/*.proto'
 	@echo '  make requirements         the hash-pinned Python and libraries of a release'
 

@@ -32,8 +32,8 @@ from bench.comparison import (
     Comparison,
     System,
     access_paths,
+    chosen_tasks,
     order,
-    run_length_s,
     tasks,
 )
 from bench.flags import (
@@ -90,7 +90,11 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     help="Also load a third cluster, which is started and called like etcd: etcd itself as a control, "
     "or, without --production, another build of raftd.",
 )
-@click.option("--quick", is_flag=True, help="A short run: about ten minutes instead of an hour.")
+@click.option(
+    "--quick",
+    is_flag=True,
+    help="A short run without the steady state: about ten minutes instead of an hour.",
+)
 @click.option(
     "--production",
     is_flag=True,
@@ -145,7 +149,8 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     "--seconds",
     "--duration",
     type=duration(0.1, 3600),
-    help=_with_defaults("Length of one run", "seconds"),
+    help=f"Length of one run. Default: {FULL['seconds']:g}, "
+    f"or {config.COMPARE_COMPACTING_S:g} in the steady state.",
 )
 @click.option(
     "--warmup",
@@ -181,7 +186,11 @@ def compare(
     plot_path: Path | None,
     **selection: Unpack[Selection],
 ) -> None:
-    """Compare raftd with etcd. It starts both, and measures throughput, latency, cost and failover."""
+    """Compare raftd with etcd. It starts both, and measures throughput, latency, cost and failover.
+
+    Most rows are short bursts. In the row "steady state", 64 clients overwrite 10,000 keys for a minute while
+    the history is compacted every five seconds. That row has at most three rounds.
+    """
     delays = Delays()
     if sync_delay_ms is not None:
         delays["sync_delay_ms"] = sync_delay_ms
@@ -194,6 +203,7 @@ def compare(
         "peer_load": peer_load_command,
         "rounds": rounds or default["rounds"],
         "seconds": seconds or default["seconds"],
+        "compacting_seconds": seconds or config.COMPARE_COMPACTING_S,
         "warmup": default["warmup"] if warmup is None else warmup,
         "trials": default["trials"] if trials is None else trials,
     }
@@ -289,13 +299,13 @@ async def _run(
     stop = trio.Event()
     production_rows = RANDOM_KEYS if flags["random_keys"] else PRODUCTION
     rows = production_rows if flags["production"] else tasks(flags["quick"], peer_load)
-    chosen = [task for task in rows if any(text in task.name for text in flags["wanted"] or [""])]
+    chosen = chosen_tasks(rows, flags["wanted"], quick=flags["quick"])
     if not chosen:
-        raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
+        raise LoadFailed("--task matches no row; try 'put', '64 clients' or 'steady state'")
     steps = list(order(flags["rounds"], chosen, paths))
     failing = [path for path in paths if path.name in FAILOVER_PATHS]
-    loads_s = sum(run_length_s(path, flags["seconds"], flags["warmup"], peer_load) for _, _, path in steps)
-    progress = StepProgress(loads_s + len(FAULTS) * len(failing) * flags["trials"] * config.COMPARE_TRIAL_S)
+    failovers_s = len(FAULTS) * len(failing) * flags["trials"] * config.COMPARE_TRIAL_S
+    progress = StepProgress(0.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
@@ -312,8 +322,10 @@ async def _run(
                     flags["processes"],
                     progress,
                     flags["peer_load_only"],
+                    flags["compacting_seconds"],
                     flags["random_keys"] or 0,
                 )
+                progress.expect(sum(comparison.estimate_s(*step[1:]) for step in steps) + failovers_s)
                 await comparison.prepare(rows[0].value_bytes)
                 for cluster in clusters.values() if flags["production"] else ():
                     await enable_users(cluster)

@@ -19,6 +19,7 @@ import trio
 from bench import config
 from bench.clusters import process
 from bench.clusters.cluster_under_test import ClusterUnderTest
+from bench.clusters.compaction import compacting
 from bench.clusters.usage import Usage, usage
 from bench.generator.connections import check_endpoints
 from bench.generator.figures import round_figures
@@ -81,9 +82,13 @@ class Task:
     """Processes that compete with the servers for the CPU."""
     is_production: bool = False
     """True if clients go to all nodes or to the proxy, as they do when nobody tunes them, for etcd too."""
+    is_compacting: bool = False
+    """True for a long run during which the history is compacted. Its clients are not tuned either."""
 
     @property
     def name(self) -> str:
+        if self.is_compacting:
+            return f"steady state, {self.clients} writers"
         if self.share_of_peer is not None:
             return f"{self.what} at {self.share_of_peer:.0%} of etcd's maximum"
         clients = f"{self.clients:,} client{'s' * (self.clients != 1)}"
@@ -98,6 +103,11 @@ class Task:
     @property
     def has_large_values(self) -> bool:
         return self.value_bytes > _USUAL_VALUE_BYTES
+
+    @property
+    def prefers_peer_load(self) -> bool:
+        """True if the Python generator is left out wherever a compiled one can run."""
+        return bool(self.stock_operation) or self.is_production or self.is_compacting
 
     @property
     def needs_keys(self) -> bool:
@@ -115,7 +125,7 @@ class Task:
     def runs_on(self, access_path: AccessPath) -> bool:
         """True if this task runs on `access_path`. The open loop skips our unary paths, on which the Python
         generator cannot sustain half of etcd's rate."""
-        if self.is_production:
+        if self.is_production or self.is_compacting:
             return access_path.stock and access_path.name != "stock-leader"
         if self.stock_operation:
             return access_path.stock
@@ -156,6 +166,7 @@ def _stock_task(name: str, clients: int, **fields: Any) -> Task:
 
 PUTS = tuple(Task("put", "linearizable", clients) for clients in (1, 64, 256, 1000))
 EQUAL_RATE = Task("put", "linearizable", config.COMPARE_OPEN_CLIENTS, share_of_peer=0.5)
+STEADY_STATE: Final = Task("put", "linearizable", 64, is_compacting=True)
 _USUAL_VALUE_BYTES: Final = 1000
 _production = partial(Task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
 _stock_production = partial(_stock_task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
@@ -177,6 +188,7 @@ PRODUCTION: Final = (
     _stock_production("list", 64),
     _stock_production("stm", 64),
     _production("put", "linearizable", 64),
+    _production("put", "linearizable", 64, is_compacting=True),
     _production("put", "linearizable", 32, rate=300, value_bytes=20_000),
     _production("put", "linearizable", 16, value_bytes=100_000),
 )
@@ -199,7 +211,7 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
         for clients in (sorted({*usual, _FEW_CONTENDERS}) if name == "handover" else usual)
         if peer_load is not None
     ]
-    return [*PUTS, EQUAL_RATE, *gets, Task("mixed", "linearizable", 64), *others]
+    return [*PUTS, EQUAL_RATE, *gets, Task("mixed", "linearizable", 64), *others, STEADY_STATE]
 
 
 @dataclass(slots=True)
@@ -213,6 +225,7 @@ class Comparison:
     processes: int
     progress: StepProgress
     peer_load_only: bool = False
+    compacting_seconds: float = config.COMPARE_COMPACTING_S
     random_keys: int = 0
     """The number of keys, if etcdload chooses them at random."""
 
@@ -239,19 +252,35 @@ class Comparison:
             for name, cluster in subjects.items()
         }
 
+    def estimate_s(self, task: Task, access_path: AccessPath) -> float:
+        """Estimate the duration of one run, for the progress display."""
+        has_peer_load = access_path.stock and self.peer_load is not None
+        generators = 2 if has_peer_load and not (task.prefers_peer_load or self.peer_load_only) else 1
+        return self.warmup_s + generators * self._seconds_of(task) + config.COMPARE_RUN_EXTRA_S
+
+    def _seconds_of(self, task: Task) -> float:
+        if task.is_compacting:
+            return self.compacting_seconds
+        if task.has_large_values and task.rate is None:
+            return min(self.seconds, config.COMPARE_LARGE_VALUES_S)
+        return self.seconds
+
     async def rounds(self, steps: Sequence[Step], runs: list[Run], stop: trio.Event) -> None:
         """Run all steps, and append the results to `runs` in order. `stop` ends them after the current run.
         Raises LoadFailed, ClusterFailed."""
         for number, task, access_path in steps:
             if stop.is_set():
                 break
-            length_s = run_length_s(access_path, self.seconds, self.warmup_s, self.peer_load)
+            length_s = self.estimate_s(task, access_path)
             self.progress.step(f"{task.name}: round {number}: {access_path.title}", length_s)
             cluster = self.clusters[access_path.system]
             busy_log = Path(cluster.record.nodes[0].log).with_name("busy.log")
             async with _busy_loops(task.busy_loops, busy_log), _puts_beside(task, cluster):
                 rate = rate_for(task, number, runs)
-                outcomes = await self._run(access_path, task, rate, is_first=number == 1)
+                if task.is_compacting:
+                    outcomes = [await self._run_compacting(access_path, task)]
+                else:
+                    outcomes = await self._run(access_path, task, rate, is_first=number == 1)
             which = Round(
                 round=number,
                 task=task.name,
@@ -261,6 +290,14 @@ class Comparison:
                 rate=rate,
             )
             runs.extend({**which, **figures, **cost} for figures, cost in outcomes)
+
+    async def _run_compacting(self, access_path: AccessPath, task: Task) -> tuple[Generated, Cost]:
+        async with compacting(self.clusters[access_path.system]) as compactions:
+            ((figures, cost),) = await self._run(access_path, task, None, is_first=False)
+        figures["errors"] |= compactions.errors
+        cost["compactions"] = compactions.count
+        cost["compaction_catch_up_s"] = round(compactions.catch_up_s, 3)
+        return figures, cost
 
     async def _run(
         self, access_path: AccessPath, task: Task, rate: float | None, *, is_first: bool
@@ -278,7 +315,7 @@ class Comparison:
         )
         if task.is_production and peer_load is None:
             raise LoadFailed("--production needs a --peer-load with etcdload's flag -rate")
-        if not (task.stock_operation or task.is_production or (peer_load and self.peer_load_only)):
+        if peer_load is None or not (task.prefers_peer_load or self.peer_load_only):
             await trio.sleep(config.COMPARE_PAUSE_S)
             processes = min(self.processes, task.clients)
             result = await generate(workload, processes, sample=sample, on_interval=self.progress.take)
@@ -309,7 +346,7 @@ class Comparison:
         cluster = self.clusters[access_path.system]
         endpoints = cluster.node_endpoints if access_path.name == "stock-nodes" else cluster.endpoints
         # Give etcd its best case: a follower would forward each write, and other sites are far away.
-        is_best_at_leader = not task.is_production and (
+        is_best_at_leader = not (task.is_production or task.is_compacting) and (
             task.operation != "get" or cluster.record.relay is not None
         )
         if access_path.name.endswith("leader") or (access_path.system != "raftd" and is_best_at_leader):
@@ -325,9 +362,7 @@ class Comparison:
             protocol=access_path.protocol,
             clients=task.clients,
             connections=connections,
-            seconds=min(self.seconds, config.COMPARE_LARGE_VALUES_S)
-            if task.has_large_values and rate is None
-            else self.seconds,
+            seconds=self._seconds_of(task),
             rate=rate,
             value_size=task.value_bytes,
             key_space=self.random_keys or config.COMPARE_KEY_SPACE,
@@ -379,20 +414,22 @@ def access_paths(names: Sequence[str], *, has_third: bool) -> list[AccessPath]:
     return [path for path in ACCESS_PATHS if is_wanted[path.system] or path.name in names]
 
 
+def chosen_tasks(rows: Sequence[Task], wanted: Sequence[str], *, quick: bool) -> list[Task]:
+    """Return the rows whose names contain one of `wanted`. By default that is all, but a quick comparison
+    has no time for the steady state."""
+    if wanted:
+        return [task for task in rows if any(text in task.name for text in wanted)]
+    return [task for task in rows if not (quick and task.is_compacting)]
+
+
 def order(rounds: int, chosen: Sequence[Task], paths: Sequence[AccessPath]) -> Iterator[Step]:
     """Yield every run. A task has all its rounds before the next, whose background work would distort them.
     Every other round goes backwards, so that a drift in the machine's speed favours no access path."""
     for task, number in product(chosen, range(1, rounds + 1)):
+        if task.is_compacting and number > config.COMPARE_COMPACTING_ROUNDS_MAX:
+            continue
         for access_path in filter(task.runs_on, paths if number % 2 else reversed(paths)):
             yield number, task, access_path
-
-
-def run_length_s(
-    access_path: AccessPath, seconds: float, warmup_s: float, peer_load: PeerLoad | None
-) -> float:
-    """Estimate the duration of one run, for the progress display."""
-    length = warmup_s + seconds + config.COMPARE_RUN_EXTRA_S
-    return length + (seconds + config.COMPARE_PAUSE_S if access_path.stock and peer_load is not None else 0.0)
 
 
 def rate_for(task: Task, round_number: int, runs: list[Run]) -> float | None:

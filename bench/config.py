@@ -160,6 +160,11 @@ COMPARE_STEADY_CLIENTS: Final = 8
 """The clients that share a steady rate in --production, each with its own connection."""
 COMPARE_LARGE_VALUES_S: Final = 3.0
 """The longest closed loop with large values, which fill the disk at 100 MB/s and more."""
+COMPARE_COMPACTING_S: Final = 60.0
+COMPARE_COMPACTING_ROUNDS_MAX: Final = 3
+"""The length of a run with compaction, and the most rounds of it."""
+COMPACTION_INTERVAL_S: Final = 5.0
+COMPACTION_TIMEOUT_S: Final = 300.0
 COMPARE_RUN_EXTRA_S: Final = 1.5
 COMPARE_TRIAL_S: Final = 4.0
 """Rough durations of a run's process startup and teardown, and of one failover trial. Only used to estimate

@@ -22,7 +22,7 @@ from bench.results.publish import JSON_OPTION
 from bench.server_options import PREFIX_OPTION, SERVERS, ServerOptions, find_cluster
 from bench.signals import stop_at_signal
 from bench.statistics import summarize_ns
-from bench.tables import aligned, number
+from bench.tables import aligned, number, wrapped
 from clientctl.cli.options import combined
 from raftd.shared.errors import Status
 
@@ -144,5 +144,8 @@ def _table(figures: dict[str, Outcomes]) -> str:
     ]
     errors = {text for its in figures.values() for text in its["errors"]}
     return "\n".join(
-        [aligned(("latency in ms", "count", "p50", "p99", "max", "failed"), rows), *sorted(errors)]
+        [
+            aligned(("latency in ms", "count", "p50", "p99", "max", "failed"), rows),
+            *(wrapped([text]) for text in sorted(errors)),
+        ]
     )

@@ -25,6 +25,9 @@ class Cost(TypedDict, total=False):
     resident_bytes: int
     anonymous_bytes: int
     machine_busy: float | None
+    compactions: int
+    compaction_catch_up_s: float
+    """These two are only in the row with compaction."""
 
 
 class Round(TypedDict):
@@ -79,6 +82,8 @@ class Delays(TypedDict, total=False):
 
 class CompareFlags(Length, Selection, Delays):
     peer_load: str | None
+    compacting_seconds: NotRequired[float]
+    """Absent from the results of 0.4.0 and earlier."""
 
 
 class CompareResults(Document[CompareFlags]):

@@ -1,26 +1,29 @@
 """Turns the runs of a comparison into tables of medians and ratios, with their caveats."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import product
 from statistics import median
 from typing import Literal
 
 from bench.config import COMPARE_KEY_SPACE
 from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Headline, Percentile
 from bench.model.compare import CompareResults, PathFailovers, Run
+from bench.results.caveats import errors_of
 from bench.statistics import percentile
-from bench.tables import Draw, number
+from bench.tables import UNMEASURED, Draw, Row, measured_part, number
 from bench.trials.outages import PROBLEMS_SHOWN
 
 LIMITED_MARK = "*"
 LIMITED_NOTE = (
-    f"{LIMITED_MARK} etcd's side was driven by a Python generator that was as fast as it could be (it ran, "
-    "or waited for a core, nearly all the time): etcd can do more, and the ratio is too good for us. Give "
-    "--peer-load."
+    f"{LIMITED_MARK} etcd's side was limited by the Python generator, which was running or waiting for a "
+    "core nearly all the time. etcd can do more, so the ratio flatters raftd. Use --peer-load."
 )
 OURS_LIMITED_MARK = "†"
-OURS_LIMITED_NOTE = f"{OURS_LIMITED_MARK} our side was limited by the Python generator: raftd can do more."
+OURS_LIMITED_NOTE = (
+    f"{OURS_LIMITED_MARK} raftd's side was limited by the Python generator, so raftd can do more."
+)
 
 KEPT_SHARE = 0.95
 """An open loop counts as keeping its rate if at least this fraction of it was answered."""
@@ -51,7 +54,7 @@ def cpu_of(run: Run) -> float | None:
 
 
 def busiest_cpu_of(run: Run) -> float | None:
-    return run.get("busiest_cpu_s_per_1000")
+    return run["busiest_cpu_s_per_1000"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +129,7 @@ def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ra
 def ratio_text(ours: Cell | None, other: Cell | None, figure: Figure = rate_of, mark: str = "") -> str:
     found = ratio(ours, other, figure)
     if found is None:
-        return "–"
+        return UNMEASURED
     return f"{found.median:.2f}{mark} ({found.low:.2f}–{found.high:.2f})"
 
 
@@ -157,49 +160,42 @@ def headline(runs: Sequence[Run], task: str, access_path: str) -> Headline:
 
 
 def tables(document: CompareResults, draw: Draw) -> list[tuple[str, str]]:
-    """Return (heading, table) pairs."""
+    """Return (heading, table) pairs, with only the rows and columns that were measured."""
+    measured = ((title, *measured_part(header, rows)) for title, header, rows in _all_tables(document))
+    return [(title, draw(header, rows)) for title, header, rows in measured if rows]
+
+
+def _all_tables(document: CompareResults) -> Iterator[tuple[str, Row, Sequence[Row]]]:
     runs, titles = document["runs"], document["ways"]
-    found = [
-        (
-            "Operations per second (median of the rounds; c: by the compiled client)",
-            draw(["", *titles.values()], _rows(runs, titles, _rate_text)),
-        ),
-        ("Latency in ms, p50 / p99", draw(["", *titles.values()], _rows(runs, titles, _latency_text))),
-        (
-            "CPU seconds per 1,000 operations, all server processes together",
-            draw(["", *titles.values()], _rows(runs, titles, lambda its: number(its.median(cpu_of)))),
-        ),
-        (
-            "The same for the busiest process, which limits a cluster on separate machines",
-            draw(["", *titles.values()], _rows(runs, titles, lambda its: number(its.median(busiest_cpu_of)))),
-        ),
-    ]
-    found += [
-        (
-            f"{title} : {titles[PEER]}, median of the rounds' ratios (quartiles)",
-            draw(_RATIO_HEADER, _ratio_rows(runs, access_path)),
-        )
-        for access_path, title in titles.items()
-        if access_path != PEER
-    ]
-    if rows := _generator_rows(runs):
-        found.append(("etcd by both load generators: Python, compiled", draw(_GENERATOR_HEADER, rows)))
+    header = ["", *titles.values()]
+    yield (
+        "Operations per second (median of the rounds; c: by the compiled client)",
+        header,
+        _rows(runs, titles, _rate_text),
+    )
+    yield "Latency in ms, p50 / p99", header, _rows(runs, titles, _latency_text)
+    yield (
+        "CPU seconds per 1,000 operations, all server processes together",
+        header,
+        _rows(runs, titles, lambda its: number(its.median(cpu_of))),
+    )
+    yield (
+        "The same for the busiest process, which limits a cluster on separate machines",
+        header,
+        _rows(runs, titles, lambda its: number(its.median(busiest_cpu_of))),
+    )
+    for access_path, title in titles.items():
+        if access_path != PEER:
+            heading = f"{title}, divided by {titles[PEER]}: median of the rounds' ratios (quartiles)"
+            yield heading, _RATIO_HEADER, _ratio_rows(runs, access_path)
+    yield "etcd by both load generators: Python, compiled", _GENERATOR_HEADER, _generator_rows(runs)
     memory = [
         ["anonymous", *_memory(runs, titles, "anonymous_bytes")],
         ["resident, mapped files included", *_memory(runs, titles, "resident_bytes")],
     ]
-    found.append(
-        (
-            "Memory in MiB, all server processes together, at the most",
-            draw(["", *titles.values()], memory),
-        )
-    )
-    found += [
-        (FAULT_TITLES[fault], draw(*_failover_table(access_paths)))
-        for fault, access_paths in document["failover"].items()
-        if access_paths
-    ]
-    return found
+    yield "Peak memory in MiB, all server processes together", header, memory
+    for fault, access_paths in document["failover"].items():
+        yield FAULT_TITLES[fault], *_failover_table(access_paths)
 
 
 FAULT_TITLES = {
@@ -233,7 +229,10 @@ def _rows(
     return [
         [
             task,
-            *(show(its) if (its := cell(runs, task, access_path)) else "–" for access_path in access_paths),
+            *(
+                show(its) if (its := cell(runs, task, access_path)) else UNMEASURED
+                for access_path in access_paths
+            ),
         ]
         for task in task_names(runs)
     ]
@@ -295,7 +294,7 @@ def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: MemoryFi
     row = []
     for access_path in access_paths:
         seen = [run[name] for run in runs if run["way"] == access_path]
-        row.append(f"{max(seen) / (1 << 20):,.0f}" if seen else "–")
+        row.append(f"{max(seen) / (1 << 20):,.0f}" if seen else UNMEASURED)
     return row
 
 
@@ -341,11 +340,11 @@ def notes(document: CompareResults) -> list[str]:
     if iops := document.get("flags", {}).get("write_iops"):
         lines.append(f"Each node was limited to {iops:,} writes per second.")
     lines += _open_loop_lines(runs, titles)
+    lines += _compaction_lines(runs, titles)
     if document["idle_cpu_share"]:
         ours, peer = document["idle_cpu_share"]["proxy"], document["idle_cpu_share"][PEER]
         lines.append(
-            f"With nothing to do, all processes of raftd and proxyd used {ours:.1%} of a core, "
-            f"etcd's {peer:.1%}."
+            f"When idle, raftd and proxyd used {ours:.1%} of a core in total, and etcd used {peer:.1%}."
         )
     lines += error_lines(runs, titles)
     for fault, access_paths in document["failover"].items():
@@ -361,7 +360,8 @@ def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str
         rates = [rate for run in runs if run["task"] == task and (rate := run.get("rate"))]
         if not rates:
             continue
-        lines.append(f"{task}: {min(rates):,.0f} to {max(rates):,.0f}/s in an open loop, round by round.")
+        if min(rates) < max(rates):
+            lines.append(f"{task}: the rounds offered {min(rates):,.0f} to {max(rates):,.0f} per second.")
         for access_path, title in titles.items():
             its = cell(runs, task, access_path)
             unsent = sum(run.get("unsent", 0) for run in its.by_round.values()) if its else 0
@@ -370,12 +370,27 @@ def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str
     return lines
 
 
+def _compaction_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str]:
+    """Return how often each cluster was compacted under load, and whether it kept up."""
+    lines = []
+    for task, (access_path, title) in product(task_names(runs), titles.items()):
+        if (its := cell(runs, task, access_path)) and (
+            count := its.median(lambda run: run.get("compactions"))
+        ) is not None:
+            catch_up_s = number(its.median(lambda run: run["compaction_catch_up_s"]))
+            lines.append(
+                f"{task}, {title}: {count:g} compactions per run; removing the rest of the history "
+                f"afterwards took {catch_up_s} s."
+            )
+    return lines
+
+
 def error_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str]:
     """Return notes on failed operations, by task and access path."""
     counts: dict[tuple[str, str, str], int] = {}
     for run in runs:
         not_found = {"the key was not found": run["keys_not_found"]} if run.get("keys_not_found") else {}
-        for text, count in (run["errors"] | not_found).items():
+        for text, count in (dict(errors_of([run])) | not_found).items():
             key = (run["task"], titles[run["way"]], text)
             counts[key] = counts.get(key, 0) + count
     return [f"{task}, {title}: {count:,} × {text}" for (task, title, text), count in counts.items()]

@@ -4,7 +4,7 @@ from bench.clusters.disk_latency import DiskFigures
 from bench.model.common import Latencies, Percentile
 from bench.model.load import GeneratorFigures, LoadDocument
 from bench.results.caveats import load_caveats
-from bench.tables import counted, number
+from bench.tables import counted, number, wrapped
 
 _KEY_ORDERS = {"uniform": "chosen at random", "zipfian": "of which a few are hot", "sequential": "in order"}
 
@@ -46,7 +46,7 @@ def summary(document: LoadDocument) -> str:
         lines.append(f"  {DiskFigures(**document['disk']).line()}")
     else:
         lines.append("  disk: not measured here; on a node, run `sudo raftd-bench disk /var/lib/raftd`")
-    return "\n".join(lines)
+    return wrapped(lines)
 
 
 def _latency_line(latency: Latencies, operations: int) -> str:

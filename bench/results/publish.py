@@ -11,7 +11,7 @@ from bench.clusters.disk_latency import DiskFigures
 from bench.model.common import Document
 from bench.results.document import check_writable, now, shown_afterwards, write_document, write_result
 from bench.results.plots import check_plotting
-from bench.tables import Draw, aligned, markdown
+from bench.tables import Draw, aligned, markdown, wrapped
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
 
@@ -46,7 +46,8 @@ def publish[Flags](
     document["finished_at"] = now()
     disk = DiskFigures(**document["disk"]).line() if document["disk"] else "disk: not measured here"
     ended_early = [_ENDED_EARLY] if document["interrupted"] else []
-    shown = [*(f"\n{title}\n\n{table}" for title, table in tables(aligned)), "", *notes, disk, *ended_early]
+    shown = [f"\n{wrapped([title])}\n\n{table}" for title, table in tables(aligned)]
+    shown += ["", wrapped([*notes, disk, *ended_early])]
     with shown_afterwards("\n".join(shown), json_path, markdown_path, is_partial=document["interrupted"]):
         if json_path is not None:
             write_document(json_path, document)

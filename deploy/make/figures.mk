@@ -1,6 +1,6 @@
 # The comparisons with etcd that the README and the manual show.
 
-.PHONY: figures missing-figures
+.PHONY: figures missing-figures steady-figures
 
 build/etcdload: $(wildcard bench/etcdload/*.go)
 	@test -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 || \
@@ -10,7 +10,7 @@ build/etcdload: $(wildcard bench/etcdload/*.go)
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a measurement fails,
 # the others are still used, and `make missing-figures` repeats only that one.
 ROUNDS ?= 7
-COMPARISONS = production sustained million plaintext plain equal-timeouts default-timeouts regions zones
+COMPARISONS = steady production sustained million plaintext plain equal-timeouts default-timeouts regions zones
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
 # A generator and the servers that it starts import the installation's packages, and only `docs` and `tests` from this checkout.
 ON_INSTALLATION = PYTHONSAFEPATH=1 PYTHONPATH="$$(realpath $(INSTALLED)/opt/raftd/venv/lib/python*/site-packages):$(CURDIR)"
@@ -22,14 +22,15 @@ COMPARE = $(COMPILED_BIN)/raftd-bench compare --quick --peer-load build/etcdload
 PRODUCTION = --production --sync-delay 2
 # A flush comes after ten seconds at the latest, so each of these runs includes one.
 SUSTAINED = $(PRODUCTION) --rounds 3 --seconds 10
-IN_README = --task 'put, 64 clients' --task 'put, 200 per second'
+USUAL_PUTS = --task 'put, 64 clients' --task 'put, 200 per second'
 PLAINTEXT = --seconds 0.5 --way stock-leader --way stock-nodes
 FAILOVERS = --rounds 1 --task 'put, 1 client' --trials 5
 DISTANT = --way stock --task '1 client' --task 'put, 64 clients'
-FLAGS_production = $(PRODUCTION) --third etcd $(IN_README) --task 'put, 1 client' --task 'free lock' \
+FLAGS_steady = $(PRODUCTION) --task 'steady state'
+FLAGS_production = $(PRODUCTION) --third etcd $(USUAL_PUTS) --task 'put, 1 client' --task 'free lock' \
   --task 'list of ten keys, 64' --task 'linearizable get, 64 clients'
-FLAGS_sustained = $(SUSTAINED) $(IN_README) --task kB
-FLAGS_million = $(SUSTAINED) --random-keys 1000000 --write-iops 3000 $(IN_README)
+FLAGS_sustained = $(SUSTAINED) $(USUAL_PUTS) --task kB
+FLAGS_million = $(SUSTAINED) --random-keys 1000000 --write-iops 3000 $(USUAL_PUTS)
 FLAGS_plaintext = $(PLAINTEXT) --way stock --way proxy --task 'put, 1 client' --task 'put, 64' --task 'put, 256' \
   --task 'get, 1 client' --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'
 FLAGS_plain = $(PLAINTEXT) --third $(BIN)/raftd --task 'put, 1 client' --task 'put, 64' --task 'linearizable get, 256'
@@ -50,6 +51,13 @@ missing-figures: $(READY) build/etcdload
 	$(AGAIN) installed INSTALL=
 	@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json) $(GENERATORS:%=build/figures/%.done); \
 	  status=$$?; $(BIN)/python -m docs.generators.figures build/figures && exit $$status
+
+# Only the steady state, which gives the README's throughput and latency. Each of its three rounds takes three minutes, or two
+# with ARGS='--way stock'.
+steady-figures: $(READY) build/etcdload installed
+	@rm -f build/figures/steady.json
+	@$(MAKE) --no-print-directory build/figures/steady.json
+	@$(BIN)/python -m docs.generators.figures build/figures steady
 
 # Only the times of whole commands, beside the etcdctl on the PATH.
 command-figures: $(READY) installed

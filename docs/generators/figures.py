@@ -7,6 +7,8 @@ import textwrap
 from pathlib import Path
 from statistics import median
 
+from bench.comparison import STEADY_STATE
+from bench.config import COMPACTION_INTERVAL_S, COMPARE_KEY_SPACE
 from bench.results.compare_tables import (
     busiest_cpu_of,
     cell,
@@ -62,10 +64,13 @@ def medians(document, task, figure, paths=("stock",), base="etcd"):
     figure is the base's median times its ratio, which its own median could contradict on a noisy machine."""
     first, *others = (cell(document["runs"], task, path) for path in (base, *paths))
     middle, shape = first.median(figure), ",.1f" if figure in (p50_of, p99_of) else ",.0f"
-    return [f"{middle:{shape}}"] + [
-        f"{middle * its.median:{shape}}, {its.median:.2f}× ({its.low:.2f}–{its.high:.2f})" if its else ""
-        for its in (ratio(runs, first, figure) for runs in others)
-    ]
+
+    def shown(its):
+        quartiles = f" ({its.low:.2f}–{its.high:.2f})" if len(first.by_round) > 1 else ""
+        return f"{middle * its.median:{shape}}, {its.median:.2f}×{quartiles}"
+
+    ratios = (ratio(runs, first, figure) for runs in others)
+    return [f"{middle:{shape}}", *(shown(its) if its else "" for its in ratios)]
 
 
 def outages(document, fault, paths=COMPARED):
@@ -81,8 +86,12 @@ def failed_writes(document, fault, paths=COMPARED):
 
 def rounds_and_errors(document):
     """Return what stands below a table of ratios."""
-    flags = document["flags"]
-    rounds = f"These are {flags['rounds']} rounds of {flags['seconds']:g} s."
+    flags, runs = document["flags"], document["runs"]
+    seconds = flags["compacting_seconds" if task_names(runs) == [STEADY_STATE.name] else "seconds"]
+    count = max(run["round"] for run in runs)
+    rounds = (
+        f"These are {count} rounds of {seconds:g} s." if count > 1 else f"This is one round of {seconds:g} s."
+    )
     if not (errors := error_lines(document["runs"], document["ways"])):
         return f"{rounds} No operation failed."
     return f"{rounds} These operations failed:\n\n" + "\n".join(f"- {text(line)}" for line in errors)
@@ -215,13 +224,42 @@ def resources(document):
     return table(["all servers together", "etcd", "raftd, with a proxy"], rows)
 
 
-def headline(production, default_timeouts, equal_timeouts):
-    """Return the README's table and its conditions. The table compares failovers at equal election timeouts,
-    because etcd's longer default would flatter raftd."""
+STEADY_ROWS = {
+    "throughput with 64 clients, puts/s": rate_of,
+    "median write latency at that load, ms": p50_of,
+    "p99 write latency at that load, ms": p99_of,
+}
+
+
+def steady_table(document, paths, header):
     rows = [
-        ["write latency at 200 puts/s, ms", *medians(production, STEADY_PUTS, p50_of)],
-        ["write latency with 64 clients, ms", *medians(production, BUSY_PUTS, p50_of)],
-        ["throughput with 64 clients, puts/s", *medians(production, BUSY_PUTS, rate_of)],
+        [name, *medians(document, STEADY_STATE.name, figure, paths)] for name, figure in STEADY_ROWS.items()
+    ]
+    return table(["", "etcd", *header], rows)
+
+
+def steady_state(document):
+    paths = [path for path in PRODUCTION_PATHS if path in document["ways"]]
+    return f"{steady_table(document, paths, map(PATHS.get, paths))}\n\n{rounds_and_errors(document)}"
+
+
+def readme_speed(document):
+    """Return the README's table of throughput and latency, and its conditions."""
+    flags = document["flags"]
+    conditions = (
+        f"The clients overwrite {COMPARE_KEY_SPACE:,} keys for {flags['compacting_seconds']:g} s, and both "
+        f"systems are compacted every {COMPACTION_INTERVAL_S:g} s. They use TLS and authentication, and each "
+        f"sync is delayed by {flags['sync_delay_ms']} ms. raftd is compiled by mypyc, on Python "
+        f"{document['versions']['python']}."
+    )
+    shown = steady_table(document, ["stock"], ["raftd, through its proxy"])
+    return f"{shown}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
+
+
+def readme_failovers(default_timeouts, equal_timeouts):
+    """Return the README's table of failovers. It compares them at equal election timeouts, because etcd's
+    longer default would flatter raftd."""
+    rows = [
         ["failover after the leader crashes, ms", *outages(equal_timeouts, "kill")],
         ["failover after its machine vanishes, ms", *outages(equal_timeouts, "pause")],
         [
@@ -233,9 +271,7 @@ def headline(production, default_timeouts, equal_timeouts):
     (failed,) = failed_writes(default_timeouts, "kill", ["etcd"])
     conditions = (
         f"In these failovers, etcd has raftd's election timeout. With its longer default, etcd took {outage} "
-        f"ms after a crash, and failed {failed} writes. raftd is compiled by mypyc, on Python "
-        f"{production['versions']['python']}. Latency and throughput are measured with TLS, authentication "
-        f"and {production['flags']['sync_delay_ms']} ms added to each sync."
+        f"ms after a crash, and failed {failed} writes."
     )
     return (
         f"{table(['', 'etcd', 'raftd, through its proxy'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
@@ -243,7 +279,9 @@ def headline(production, default_timeouts, equal_timeouts):
 
 
 BLOCKS = {
-    (README, "headline"): (headline, "sustained", "default-timeouts", "equal-timeouts"),
+    (README, "speed"): (readme_speed, "steady"),
+    (README, "failover"): (readme_failovers, "default-timeouts", "equal-timeouts"),
+    (PAGE, "steady state"): (steady_state, "steady"),
     (PAGE, "resources"): (resources, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (main_set, "production"),
@@ -299,13 +337,16 @@ def draw(folder, document, default_timeouts, equal_timeouts):
     save_figure(figure, folder / "failover.png")
 
 
-def main(folder):
-    found = {path.stem: json.loads(path.read_text()) for path in Path(folder).glob("*.json")}
+def main(folder, only=None):
+    """Publish all comparisons in `folder`, or `only` the one with this name."""
+    found = {path.stem: json.loads(path.read_text()) for path in Path(folder).glob(f"{only or '*'}.json")}
     documents = {name: document for name, document in found.items() if not document["interrupted"]}
     outdated = fill_pages(ROOT, documents)
     if all(plotted := [documents.get(name) for name in ("plaintext", "default-timeouts", "equal-timeouts")]):
         draw(ROOT / IMAGES, *plotted)
-    if outdated:
+    if only and not documents:
+        sys.exit(f"The comparison '{only}' did not finish, so nothing was published.")
+    if outdated and not only:
         sys.exit("\n".join([*outdated, "`make missing-figures` repeats only what has failed."]))
 
 

@@ -59,6 +59,15 @@ def test_all_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
     }
 
 
+def test_both_systems_are_compacted_in_the_steady_state(tmp_path):
+    flags = ("--task=steady state", "--way=stock", "--rounds=1", "--trials=0", "--seconds=6", "--json=-")
+    command = programs.command("bench", "compare", *flags, f"--data-dir={tmp_path}")
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=patient_environment())
+    assert done.returncode == 0, done.stderr
+    runs = json.loads(done.stdout)["runs"]
+    assert {it["way"]: it["compactions"] > 0 for it in runs} == {"stock": True, "etcd": True}
+
+
 def test_the_prefix_delays_each_sync_and_keeps_the_pid(tmp_path):
     cluster = SimpleNamespace(nodes=[SimpleNamespace(name="n1")])
     program = (

@@ -14,7 +14,8 @@ from types import SimpleNamespace
 import pytest
 
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
-from bench.comparison import PRODUCTION, access_paths, order, tasks
+from bench.comparison import PRODUCTION, access_paths, chosen_tasks, order, tasks
+from bench.config import COMPARE_COMPACTING_S
 from bench.main import main
 from bench.results.compare_tables import rate_of
 from docs.generators import large_store
@@ -32,12 +33,13 @@ def flags_of(comparison):
     (arguments,) = re.findall(r"bench compare (.+) --json", recipe)
     # click caches the help option of a command's first context, so this one needs the program's settings.
     given = compare.make_context("compare", shlex.split(arguments), **main.context_settings).params
-    return QUICK | {"third": None} | {name: value for name, value in given.items() if value is not None}
+    defaults = QUICK | {"third": None, "compacting_seconds": COMPARE_COMPACTING_S}
+    return defaults | {name: value for name, value in given.items() if value is not None}
 
 
 def made_up_results(flags):
     rows = PRODUCTION if flags["production"] else tasks(flags["quick"], ETCDLOAD)
-    chosen = [row for row in rows if any(part in row.name for part in flags["wanted"] or [""])]
+    chosen = chosen_tasks(rows, flags["wanted"], quick=flags["quick"])
     paths = access_paths(flags["ways"], has_third=bool(flags["third"]))
     runs = [
         {"round": number, "task": task.name, "way": path.name, "clients": task.clients}
@@ -98,13 +100,18 @@ def test_one_run_rewrites_every_block(documents, copy):
     assert "| leader silent: failed writes in all trials | 4 | 4 | 4 | 4 |" in after[PAGE, "failovers"]
 
 
-def test_the_readme_shows_a_rate_with_its_latency_and_its_python(documents, copy):
-    sustained = documents["sustained"]
-    versions = sustained["versions"] | {"python": "3.99.1"}
-    fill_pages(copy, documents | {"sustained": sustained | {"versions": versions}})
-    block = blocks_in(copy)[README, "headline"]
+def test_the_steady_state_alone_gives_the_readmes_rate_and_latency(documents, copy):
+    steady = documents["steady"]
+    fill_pages(copy, {"steady": steady | {"versions": {"python": "3.99.1"}}})
+    before, after = blocks_in(ROOT), blocks_in(copy)
+    assert [name for (page, name) in after if after[page, name] != before[page, name]] == [
+        "speed",
+        "steady state",
+    ]
+    assert "These are 3 rounds of 60 s." in after[PAGE, "steady state"]
+    block = after[README, "speed"]
     assert "| throughput with 64 clients, puts/s | 1,000 | 2,000, 2.00× (2.00–2.00) |" in block
-    assert "| write latency with 64 clients, ms | 2.0 | 3.0, 1.50× (1.50–1.50) |" in block
+    assert "| median write latency at that load, ms | 2.0 | 3.0, 1.50× (1.50–1.50) |" in block
     assert "3.99.1" in block
 
 
@@ -113,7 +120,7 @@ def test_the_readmes_table_compares_failovers_at_equal_timeouts(documents, copy)
     default = documents["default-timeouts"]
     failover = {fault: {"etcd": results["etcd"] | slow} for fault, results in default["failover"].items()}
     fill_pages(copy, documents | {"default-timeouts": default | {"failover": failover}})
-    block = " ".join(blocks_in(copy)[README, "headline"].split())
+    block = " ".join(blocks_in(copy)[README, "failover"].split())
     assert "| failover after the leader crashes, ms | 70 (60–90) | 70 (60–90) |" in block
     assert "| failover after its machine vanishes, ms | 70 (60–90) | 70 (60–90) |" in block
     assert "| failed writes in 5 crashes | 4 | 4 |" in block

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from bench.comparison import PRODUCTION, access_paths
 from bench.results.compare_tables import (
     LIMITED_NOTE,
     OURS_LIMITED_NOTE,
@@ -14,7 +15,7 @@ from bench.results.compare_tables import (
     ratio_text,
     tables,
 )
-from bench.tables import aligned, markdown
+from bench.tables import TERMINAL_COLUMNS, aligned, markdown
 
 TASK = "put, 64 clients"
 ACCESS_PATHS = {"proxy": "raftd via proxyd", "leader": "raftd", "stock": "stock", "etcd": "etcd"}
@@ -28,7 +29,7 @@ def run(
         "generator": generator, "limited": limited, "errors": {}, "cpu_s_per_1000": 1000 / rate,
         "latency_ms": {"p50": 64_000 / rate, "p90": None, "p99": None, "p999": None, "max": 99.0},
         "cpu_shares": [0.5, 0.25], "wait_shares": [0.0, 0.1],
-        "resident_bytes": 3 << 20, "anonymous_bytes": 1 << 20,
+        "busiest_cpu_s_per_1000": 0.1, "resident_bytes": 3 << 20, "anonymous_bytes": 1 << 20,
     }  # fmt: skip
 
 
@@ -85,8 +86,9 @@ def test_at_an_equal_rate_the_generator_with_the_lower_p99_is_used() -> None:
     its = cell(runs, TASK, "etcd")
     assert its is not None
     assert its.generator == "python"
+    late["rate"] = 990
     said = notes(document(runs))
-    assert f"{TASK}: 1,000 to 1,000/s in an open loop, round by round." in said
+    assert f"{TASK}: the rounds offered 990 to 1,000 per second." in said
     assert f"{TASK}, raftd via proxyd: 7 were due and never sent: no client was free." in said
 
 
@@ -113,11 +115,22 @@ def test_a_ratio_that_python_limited_is_marked_and_the_mark_explained() -> None:
     assert LIMITED_NOTE not in notes(fair)
 
 
-def test_what_was_not_run_is_a_dash() -> None:
-    runs = [run("proxy", 1, 4000)]
-    assert cell(runs, TASK, "etcd") is None
-    shown = [table.splitlines()[-1].split()[-1] for _, table in tables(document(runs), aligned)[:4]]
-    assert shown == ["–"] * 4
+def test_only_what_was_measured_is_shown() -> None:
+    runs = [run(way, 1, 4000, generator="compiled") for way in ("stock", "etcd")]
+    shown = tables(document(runs), aligned)
+    assert [title for title, _ in shown if "divided by" in title] == [
+        "stock, divided by etcd: median of the rounds' ratios (quartiles)"
+    ]
+    assert not [table for _, table in shown if "raftd" in table or "same generator" in table]
+
+
+def test_the_widest_comparison_fits_a_terminal_and_loses_no_figure() -> None:
+    ways = {path.name: path.title for path in access_paths((), has_third=True)}
+    latency = {"latency_ms": {"p50": 1234.0, "p99": 12_345.0}}
+    runs = [run(way, 1, 54_321) | latency | {"task": task.name} for way in ways for task in PRODUCTION]
+    shown = "\n".join(table for _, table in tables(document(runs) | {"ways": ways}, aligned))
+    assert max(map(len, shown.splitlines())) <= TERMINAL_COLUMNS
+    assert shown.count("54,321") == shown.count("1,234 / 12,345") == len(runs)
 
 
 def test_errors_are_listed_with_where_they_occurred() -> None:

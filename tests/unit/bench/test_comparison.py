@@ -4,7 +4,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from bench.comparison import EQUAL_RATE, access_paths, order, rate_for, tasks
+from bench.comparison import EQUAL_RATE, STEADY_STATE, access_paths, chosen_tasks, order, rate_for, tasks
 from bench.generator.peer_load import PeerLoad
 
 ACCESS_PATHS = access_paths((), has_third=False)
@@ -14,8 +14,8 @@ def test_each_round_runs_every_task_on_every_access_path_that_supports_it() -> N
     steps = order(3, tasks(quick=False), ACCESS_PATHS)
     runs = Counter((number, task.name, way.name) for number, task, way in steps)
     assert set(runs.values()) == {1}
-    closed = [task for task in tasks(quick=False) if task is not EQUAL_RATE]
-    assert len(runs) == 3 * (len(closed) * len(ACCESS_PATHS) + len(ACCESS_PATHS) - 3)
+    closed = [task for task in tasks(quick=False) if task not in (EQUAL_RATE, STEADY_STATE)]
+    assert len(runs) == 3 * (len(closed) * len(ACCESS_PATHS) + len(ACCESS_PATHS) - 3 + 3)
     assert (1, EQUAL_RATE.name, "stock") not in runs
 
 
@@ -24,6 +24,15 @@ def test_a_task_goes_back_and_forth_over_the_chosen_paths_before_the_next_begins
     steps = order(2, chosen, access_paths(["stock"], has_third=True))
     ways = ("stock", "etcd", "third", "third", "etcd", "stock")
     assert [(task, way.name) for _, task, way in steps] == [(task, way) for task in chosen for way in ways]
+
+
+def test_the_steady_state_has_few_rounds_and_a_quick_run_has_it_only_on_request() -> None:
+    steps = [(number, way.name) for number, _, way in order(11, [STEADY_STATE], ACCESS_PATHS)]
+    assert set(steps) == {(number, way) for number in (1, 2, 3) for way in ("stock", "stock-nodes", "etcd")}
+    rows = tasks(quick=True)
+    assert STEADY_STATE in chosen_tasks(rows, (), quick=False)
+    assert STEADY_STATE not in chosen_tasks(rows, (), quick=True)
+    assert chosen_tasks(rows, ["steady"], quick=True) == [STEADY_STATE]
 
 
 def test_even_a_quick_one_reads_at_1_64_and_256_clients() -> None:
