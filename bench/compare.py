@@ -61,7 +61,7 @@ from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
-from bench.trials.faults import Fault, Kill, Pause, Term, spoken
+from bench.trials.faults import SIGNAL_FAULTS, Fault, spoken
 from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial, failover_run
 from raftd.shared.ports import PortGuard
@@ -69,7 +69,6 @@ from raftd.shared.ports import PortGuard
 QUICK: Length = {"rounds": 3, "seconds": 1.0, "warmup": 0.3, "trials": 3}
 FULL: Length = {"rounds": 11, "seconds": 1.0, "warmup": 0.3, "trials": 30}
 
-FAULTS: dict[str, Fault] = {"kill": Kill(), "pause": Pause(), "term": Term()}
 HEADLINE = ("put, 256 clients", "proxy")
 """The task and access path that provide the comparison's headline figures."""
 PRODUCTION_HEADLINE = ("put, 200 per second", "stock")
@@ -233,7 +232,7 @@ def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
             **heading("compare", flags, measure(base)),
             "ways": {path.name: path.title for path in paths},
             "runs": [],
-            "failover": {name: {} for name in FAULTS},
+            "failover": {name: {} for name in SIGNAL_FAULTS},
             "idle_cpu_share": {},
             "interrupted": True,
         }
@@ -304,7 +303,7 @@ async def _run(
         raise LoadFailed("--task matches no row; try 'put', '64 clients' or 'steady state'")
     steps = list(order(flags["rounds"], chosen, paths))
     failing = [path for path in paths if path.name in FAILOVER_PATHS]
-    failovers_s = len(FAULTS) * len(failing) * flags["trials"] * config.COMPARE_TRIAL_S
+    failovers_s = len(SIGNAL_FAULTS) * len(failing) * flags["trials"] * config.COMPARE_TRIAL_S
     progress = StepProgress(0.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
@@ -333,7 +332,7 @@ async def _run(
                         limits.apply_to(node.pid for node in cluster.record.nodes)
                 document["idle_cpu_share"] = await comparison.idle()
                 await comparison.rounds(steps, document["runs"], stop)
-                for name, fault in FAULTS.items() if flags["trials"] else ():
+                for name, fault in SIGNAL_FAULTS.items() if flags["trials"] else ():
                     found = document["failover"][name]
                     await _failovers(clusters, failing, name, fault, flags["trials"], found, progress, stop)
         finally:

@@ -13,6 +13,8 @@ OPEN_LOOP_CLIENTS_MAX: Final = 10_000
 """The most operations that a fixed rate keeps in flight, unless --clients says otherwise."""
 DELAYED_SHARE_MAX: Final = 0.01
 """A fixed rate counts as offered if at most this fraction of the operations was sent late or never."""
+KEPT_SHARE: Final = 0.95
+"""An open loop counts as keeping its rate if at least this fraction of it was answered."""
 PROCESSES_MAX: Final = 256
 CONNECTIONS_MAX: Final = 10_000
 GRPCIO_THREADS_MAX: Final = 1_000
@@ -126,8 +128,15 @@ ETCD_QUOTA_BYTES: Final = 2 << 30
 UNKNOWN_HEADROOM_BYTES: Final = 256 << 20
 """What is assumed of servers that do not tell this user their size."""
 
-MEASURE_STEP_S: Final = 5.0
-MEASURE_WARMUP_S: Final = 1.0
+MEASURE_STEP_S: Final = 2.0
+MEASURE_WARMUP_S: Final = 0.5
+MEASURE_STEP_EXTRA_S: Final = 0.7
+"""Roughly how long a step's processes take to start and end. Only used to estimate the remaining time."""
+MEASURE_STEP_SPACE_SHARE: Final = 1 / 16
+"""The share of a run's space that one step may fill. The search gets what the steps leave."""
+MEASURE_P99_MS: Final = 50.0
+MEASURE_LOCAL_TRIALS: Final = 5
+MEASURE_LIGHT_S: Final = 4.0
 MEASURE_LIGHT_RATE: Final = 100.0
 MEASURE_CLIENTS: Final = (1, 8, 64, 256, 1024)
 MEASURE_KEYS: Final = 1000
@@ -137,6 +146,26 @@ MEASURE_RISING_SHARE: Final = 0.1
 """The rate is still rising if the last step beats all earlier ones by more than this fraction."""
 MEASURE_OTHER_CPU_SHARE: Final = 0.2
 """A machine counts as busy with something else if other programs took more of its CPU time than this."""
+
+SEARCH_RATE_MIN: Final = 10.0
+SEARCH_CONFIRMATION_S: Final = 12.0
+"""Long enough to include a flush, which a node puts off for at most ten seconds."""
+SEARCH_FIRST_STRIDE: Final = 1.25
+"""The factor between the first two probes. It is squared until one rate has passed and another has failed."""
+SEARCH_PRECISION: Final = 1.06
+"""Probing ends when a rate that failed is within this factor of one that passed."""
+SEARCH_PROBES_MAX: Final = 10
+SEARCH_SECOND_CHANCES: Final = 2
+"""This many failed probes are repeated. Otherwise, one hiccup of the machine would cap all later ones."""
+SEARCH_BACKOFFS: Final = (1.07, 1.15, 2.0)
+"""What the rate is divided by after each failed confirmation. After one more, the search gives up."""
+SEARCH_NOISE_FACTOR: Final = 1.15
+"""A result counts as noisy if the runs do not pin it down to within this factor."""
+SEARCH_CLIENTS_MIN: Final = 64
+SEARCH_CLIENTS_MARGIN: Final = 4
+"""An attempt has this many times the clients that its rate would need if every operation took the bound."""
+SEARCH_USUAL_PROBES: Final = 7
+"""Only used to estimate the remaining time."""
 
 CLUSTER_START_S: Final = 60.0
 CLUSTER_STOP_S: Final = 10.0

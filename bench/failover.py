@@ -33,7 +33,7 @@ from bench.live.options import (
     SYNONYMS,
     FaultChoice,
     LiveOptions,
-    faults_over_ssh,
+    faults_by_signal,
     given,
     operator_of,
     passed_on,
@@ -56,7 +56,7 @@ from bench.server_options import (
     has_configured_cluster,
 )
 from bench.signals import stop_at_signal
-from bench.trials.faults import FAULTS, Fault, FaultName, Kill, Pause, Term, check_voters
+from bench.trials.faults import FAULTS, SIGNAL_FAULTS, Fault, FaultName, check_voters
 from bench.trials.outages import failover_figures, notes, report_trial, tables, totals
 from bench.trials.trial import Trial, failover_run
 from clientctl.cli.options import combined
@@ -241,7 +241,7 @@ def _over_ssh(flags: _Options) -> _Outcome:
     refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
     if flags["observe"]:
         refuse("does not go with --observe, which harms nothing; give one of them", "wanted")
-    faults = faults_over_ssh(flags["wanted"] if given("wanted") else None)
+    faults = faults_by_signal(flags["wanted"] if given("wanted") else None)
     passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
     trials = flags["trials"] or config.OVER_SSH_TRIALS
     order = Order(
@@ -375,11 +375,10 @@ class FaultPlan:
 def _prepared(fault: FaultName, base: Path, flags: _Options) -> Iterator[FaultPlan]:
     """Prepare addresses, directories and, for a partition, the network, before any thread is started. They
     are removed afterwards, but the logs are kept if the benchmark fails. Raises ClusterFailed."""
-    simple: dict[str, Callable[[], Fault]] = {"kill": Kill, "term": Term, "pause": Pause}
     if directory := flags["cluster_directory"]:
         running = adopted(directory.absolute())
         check_voters(len(running.record.nodes))
-        yield FaultPlan(fault, simple[fault](), running=running)
+        yield FaultPlan(fault, SIGNAL_FAULTS[fault], running=running)
         return
     nodes, proxies = flags["nodes"], flags["proxies"]
     with own_directory(base, "failover") as made:
@@ -394,7 +393,7 @@ def _prepared(fault: FaultName, base: Path, flags: _Options) -> Iterator[FaultPl
                 )
                 planned, tls_of = plan(made, layout), made if flags["tls"] else None
                 peer = etcd.plan(etcd.find(), made, _EQUAL_TIMEOUTS, guard, tls_of) if flags["peer"] else None
-                yield FaultPlan(fault, simple[fault](), planned=planned, peer=peer)
+                yield FaultPlan(fault, SIGNAL_FAULTS[fault], planned=planned, peer=peer)
 
 
 async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: _Options) -> bool:

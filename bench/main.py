@@ -32,7 +32,8 @@ _SUBJECTS = {
     "Without a cluster": (report, disk),
 }
 _EXAMPLES = (
-    ("measure", "the cluster of clientctl"),
+    ("measure --local", "a temporary cluster"),
+    ("measure", "the cluster that clientctl uses"),
     ("measure --dir certs --fault kill", "an installed one, over SSH"),
     ("put --clients 64 --seconds 30", "one load"),
     ("failover --local --trials 3", "start a cluster, kill leaders"),

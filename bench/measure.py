@@ -1,12 +1,10 @@
-"""`bench measure`: the whole report on a running cluster."""
+"""`raftd-bench measure`: a full report on a running cluster, or on a temporary one."""
 
-import os
-import sys
+import tempfile
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 from pathlib import Path
 from typing import Any, Unpack, cast
 
@@ -15,31 +13,28 @@ import trio
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed
-from bench.flags import VALUE_SIZE, duration, first_error
+from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
 from bench.generator.connections import NoServer
-from bench.generator.figures import load_figures
-from bench.generator.preload import fill
-from bench.generator.processes import LoadFailed, generate
-from bench.generator.progress import StepProgress
-from bench.generator.workload import PROTOCOLS, Operation, Protocol, Workload
-from bench.live.conditions import described, machines, take_reading
-from bench.live.leaders import check_survives_failure
-from bench.live.observation import Observation
+from bench.generator.credentials import Credentials
+from bench.generator.processes import LoadFailed
+from bench.generator.workload import PROTOCOLS, Protocol, Workload
+from bench.live.conditions import described
+from bench.live.local_cluster import local_cluster
+from bench.live.measurement import Failovers, measure_cluster
 from bench.live.options import (
-    OVER_SSH,
+    BY_SIGNAL,
     SSH_OPTIONS,
     FaultChoice,
     LiveOptions,
-    faults_over_ssh,
+    faults_by_signal,
     given,
     operator_of,
     passed_on,
     refuse,
 )
 from bench.live.over_ssh import Order, run_over_ssh
-from bench.live.space import check_space, writes_allowed
-from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
 from bench.model.measure import MeasureDocument, MeasureFlags
+from bench.results.caveats import failure_of
 from bench.results.document import (
     check_writable,
     heading,
@@ -50,23 +45,25 @@ from bench.results.document import (
 )
 from bench.results.measure_page import page
 from bench.results.measure_summary import summary
+from bench.results.sustainable import sustainable_rate, unexpected_errors
 from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, find_cluster
-from bench.tables import counted
-from bench.trials.outages import failover_figures, report_trial
-from bench.trials.trial import Trial
-from clientctl.cli.options import combined
+from bench.tables import number
+from clientctl.cli.options import Quantity, combined
 from clientctl.cli.output.paths import OutputPath
 from clientctl.files.output_file import names_standard_output
 from clientctl.tools.members.survey import Survey
 
-_OPERATIONS: tuple[Operation, ...] = ("put", "get")
-
 
 class _Options(LiveOptions):
+    local: bool
+    directory: Path | None
+    tls: bool
     protocol: Protocol | None
+    p99_ms: float
     seconds: float
     value_size: int
     failover: bool
+    wanted: str | None
 
 
 def _output_option(name: str, about: str) -> Callable[[Any], Any]:
@@ -75,7 +72,30 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
 
 
 @click.command()
+@click.option(
+    "--local",
+    is_flag=True,
+    help="Measure a temporary cluster of three nodes and a proxy on this machine, including its failovers.",
+)
+@directory_option(
+    "--data-dir", "directory", "With --local: where to put its data. Default: the temporary directory."
+)
+@click.option("--tls", is_flag=True, help="With --local: use mutual TLS.")
 @combined(*SERVERS, PREFIX_OPTION)
+@click.option(
+    "--p99",
+    "p99_ms",
+    type=Quantity("ms", FiniteRange(0, 1000 * config.OPERATION_TIMEOUT_S, min_open=True)),
+    default=config.MEASURE_P99_MS,
+    show_default=True,
+    help="A rate is sustainable if 99 % of the operations finish within this time. A bare number is ms.",
+)
+@click.option(
+    "--min-rate",
+    type=FiniteRange(0, config.RATE_MAX, min_open=True),
+    metavar="N",
+    help="Exit with status 1 unless the cluster sustains at least N puts per second.",
+)
 @click.option(
     "--protocol", type=click.Choice(PROTOCOLS), help="As for `put`. Default: session, or etcd for an etcd."
 )
@@ -85,49 +105,43 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     type=duration(0, config.SECONDS_MAX, min_open=True),
     default=config.MEASURE_STEP_S,
     show_default=True,
-    help="Duration of each step.",
+    help=f"Duration of each step. A lower value also shortens the {config.SEARCH_CONFIRMATION_S:g} s "
+    "for which a rate is confirmed.",
 )
 @click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True, help="Size of each value.")
-@click.option(
-    "--failover", is_flag=True, help="Also measure a failover, which you cause when you are asked to."
-)
+@click.option("--failover", is_flag=True, help="Also measure a failover, which you cause when prompted.")
 @click.option(
     "--fault",
     "wanted",
-    type=FaultChoice(OVER_SSH),
-    help="Also measure failovers, and cause them; needs --dir.",
+    type=FaultChoice(BY_SIGNAL),
+    help="Cause this fault, and measure the failovers. Needs --dir or --local; the latter implies kill.",
 )
 @click.option(
     "--trials",
     type=click.IntRange(1, config.TRIALS_MAX),
-    help="Failovers of each kind. Default: 1, or 3 with --fault.",
+    help=f"Failovers of each kind. Default: 1 if you cause them, {config.OVER_SSH_TRIALS} over SSH, and "
+    f"{config.MEASURE_LOCAL_TRIALS} with --local.",
 )
 @SSH_OPTIONS
 @_output_option("json", "Write all figures as JSON.")
 @_output_option("html", "Write the report as one page.")
 def measure(
-    wanted: str | None, json_path: Path | None, html_path: Path | None, **flags: Unpack[_Options]
+    min_rate: float | None, json_path: Path | None, html_path: Path | None, **flags: Unpack[_Options]
 ) -> None:
-    """Write a report on latency, throughput and failover. It takes about two minutes.
+    """Report latency, sustainable throughput and failover time, in about two minutes.
 
-    It measures the latency of puts and gets at a light load, and their throughput as clients are added. It
+    The sustainable rate is the highest one at which the p99 stays within --p99 and nothing fails. The command
     works below a fresh prefix, which it deletes afterwards, and stops before space runs short.
+
+    It exits with status 1 if operations fail, other than during a failover, or if --min-rate is not reached.
     """
     is_piped = any(path and names_standard_output(path) for path in (json_path, html_path))
     if not is_piped:
         stem, context = f"raftd-report-{datetime.now():%Y%m%d-%H%M%S}", click.get_current_context()
         json_path = json_path or check_writable(context, None, Path(f"{stem}.json"))
         html_path = html_path or check_writable(context, None, Path(f"{stem}.html"))
-    if flags["setup_directory"] is None:
-        refuse("needs --dir, the directory of `clientctl setup`; or give --failover", "wanted", "yes")
-        document = _measure_here(flags)
-    else:
-        refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
-        arguments = ["measure", *passed_on(flags, "protocol", "seconds", "value_size"), *given("failover")]
-        arguments += [] if wanted else passed_on(flags, "trials")
-        faults, trials = faults_over_ssh(wanted), flags["trials"] or config.OVER_SSH_TRIALS
-        order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
-        document = cast(MeasureDocument, run_over_ssh(order))
+    _check_combination(flags)
+    document = _measure_over_ssh(flags) if flags["setup_directory"] else _measure_here(flags)
     is_partial = document["interrupted"]
     shown = shown_afterwards(f"\n{summary(document)}", html_path, json_path, is_partial=is_partial)
     with nullcontext() if given("cues") else shown:
@@ -138,13 +152,57 @@ def measure(
     if not is_piped and not is_partial:
         with suppress(BrokenPipeError):
             click.echo(f"\nWrote {html_path} and {json_path}.")
-    if document["failure"] or document["problems"]:
-        sys.exit(1)
+    if not given("cues") and (failure := _failure(document, min_rate)):  # with cues, the caller judges
+        raise click.ClickException(failure)
+
+
+def _check_combination(flags: _Options) -> None:
+    if flags["local"]:
+        others = ("setup_directory", "failover", "yes", "cues", *SERVER_PARAMETERS)
+        refuse("does not go with --local, which starts its own cluster and fails its leader", *others)
+        return
+    refuse("needs --local", "directory", "tls")
+    if flags["setup_directory"]:
+        refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
+    else:
+        refuse("needs --dir, the directory of `clientctl setup`", "yes")
+        refuse("needs --dir or --local; to cause the fault yourself, use --failover", "wanted")
+
+
+def _failure(document: MeasureDocument, min_rate: float | None) -> str | None:
+    """Return why the command exits with status 1, if it does."""
+    if document["problems"]:
+        return "writes were lost or applied twice"
+    if failure := document["failure"] or failure_of(unexpected_errors(document)):
+        return failure
+    if min_rate is None:
+        return None
+    rate = sustainable_rate(document, "put")
+    if rate is None:
+        return "--min-rate cannot be checked, because the sustainable rate was not measured"
+    if rate < min_rate:
+        return (
+            f"the cluster sustains {number(rate)} puts per second, which is below --min-rate {min_rate:.10g}"
+        )
+    return None
+
+
+def _measure_over_ssh(flags: _Options) -> MeasureDocument:
+    assert flags["setup_directory"] is not None
+    arguments = [
+        "measure",
+        *passed_on(flags, "protocol", "p99_ms", "seconds", "value_size"),
+        *given("failover"),
+    ]
+    arguments += [] if flags["wanted"] else passed_on(flags, "trials")
+    faults, trials = faults_by_signal(flags["wanted"]), flags["trials"] or config.OVER_SSH_TRIALS
+    order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
+    return cast(MeasureDocument, run_over_ssh(order))
 
 
 def _measure_here(flags: _Options) -> MeasureDocument:
     """Return the document. Raises ClickException if nothing was measured."""
-    endpoints, credentials = find_cluster(flags)
+    endpoints, credentials = ((), Credentials()) if flags["local"] else find_cluster(flags)
     workload = Workload(
         "put",
         endpoints,
@@ -159,9 +217,11 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         endpoints=endpoints,
         seconds=flags["seconds"],
         value_size=workload.value_size,
-        tls=bool(workload.tls),
+        tls=bool(workload.tls) or flags["tls"],
         user=workload.user,
         protocol=workload.protocol,
+        p99_ms=flags["p99_ms"],
+        local=flags["local"],
     )
     document: MeasureDocument = {
         **heading("measure", recorded, None),
@@ -169,12 +229,13 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         "failure": "",
         "cluster": described(Survey()),
         "runs": [],
+        "sustainable": {},
         "faults": {},
         "problems": [],
         "machines": [],
     }
     try:
-        trio.run(_Measurement(document, flags).run, workload)
+        trio.run(_on_local_cluster if flags["local"] else _on_running_cluster, workload, document, flags)
     except* (NoServer, LoadFailed, ClusterFailed) as failures:
         document["failure"] = first_error(failures)
     if not any(run["operations"] for run in document["runs"]):
@@ -186,80 +247,25 @@ def _measure_here(flags: _Options) -> MeasureDocument:
     return document | {"finished_at": now(), "problems": problems}
 
 
-class _Measurement:
-    """Adds each result to `document` as soon as it has it."""
-
-    def __init__(self, document: MeasureDocument, flags: _Options) -> None:
-        self._document = document
-        self._flags = flags
-        self._has_failovers = flags["failover"] or bool(flags["cues"])
-        self._trials: dict[str, list[Trial]] = {}
-
-    async def run(self, workload: Workload) -> None:
-        """Raises NoServer, LoadFailed or ClusterFailed."""
-        workload = await choose_prefix(workload, self._flags["prefix"])
-        workload = await announce_and_probe(workload, may_switch_protocol=self._flags["protocol"] is None)
-        self._document["flags"]["protocol"] = workload.protocol
-        if self._has_failovers:
-            await check_survives_failure(workload)
-        await in_workspace(workload, partial(self._all_steps, workload))
-
-    async def _all_steps(self, workload: Workload) -> None:
-        before = await take_reading(workload)
-        self._document["cluster"] = described(before.survey)
-        await self._loads(workload)
-        self._document["machines"] = machines(before, await take_reading(workload))
-        if self._has_failovers:
-            await self._failovers(workload)
-        self._document["interrupted"] = False
-
-    async def _loads(self, workload: Workload) -> None:
-        assert workload.seconds is not None
-        steps = _steps(workload)
-        allowed = await writes_allowed(workload)
-        check_space(2 * workload.key_space, allowed, "lower --value-size")
-        await fill(workload)
-        # The last share is for the failovers.
-        share = (allowed - workload.key_space) // (1 + sum(step.operation == "put" for step, _ in steps))
-        step_s = workload.warmup_s + workload.seconds + config.COMPARE_RUN_EXTRA_S
-        progress = StepProgress(step_s * len(steps))
-        try:
-            for step, processes in steps:
-                load = f"{step.rate:g} per second" if step.rate else counted(step.clients, "client")
-                progress.step(f"{step.operation}, {load}", step_s)
-                step = replace(step, writes_max=share)
-                result = await generate(step, processes, sample=lambda: None, on_interval=progress.take)
-                self._document["runs"].append(
-                    {
-                        "operation": step.operation,
-                        "clients": step.clients,
-                        "rate": step.rate,
-                        **load_figures(result),
-                    }
-                )
-        finally:
-            progress.close()
-
-    async def _failovers(self, workload: Workload) -> None:
-        operator, faults = operator_of(self._flags["cues"])
-        trials = self._flags["trials"] or 1
-
-        def on_trial(fault: str, trial: Trial) -> None:
-            report_trial(fault, trial, trials)
-            self._trials.setdefault(fault, []).append(trial)
-            self._document["faults"][fault] = failover_figures(self._trials[fault])
-
-        steady = replace(workload, rate=config.FAILOVER_RATE, value_size=config.FAILOVER_VALUE_BYTES)
-        await Observation(steady, operator, on_trial).run(faults, trials)
+async def _on_running_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
+    failovers = None
+    if flags["failover"] or flags["cues"]:
+        failovers = Failovers(*operator_of(flags["cues"]), flags["trials"] or 1)
+    await measure_cluster(
+        workload, document, failovers, prefix=flags["prefix"], may_switch_protocol=not flags["protocol"]
+    )
 
 
-def _steps(workload: Workload) -> list[tuple[Workload, int]]:
-    """Return each load, with the number of processes that generate it."""
-    light = replace(workload, rate=config.MEASURE_LIGHT_RATE, clients=config.COMPARE_OPEN_CLIENTS)
-    steps = [(replace(light, operation=operation), 1) for operation in _OPERATIONS]
-    cores = min(len(os.sched_getaffinity(0)), config.MEASURE_PROCESSES_MAX)
-    for operation in _OPERATIONS:
-        for clients in config.MEASURE_CLIENTS:
-            processes = max(1, min(cores, clients // config.MEASURE_CLIENTS_PER_PROCESS))
-            steps.append((replace(workload, operation=operation, clients=clients), processes))
-    return [(step.with_default_connections(processes), processes) for step, processes in steps]
+async def _on_local_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
+    click.echo("Starting a temporary cluster of three nodes and a proxy.", err=True)
+    faults, trials = (
+        faults_by_signal(flags["wanted"] or "kill"),
+        flags["trials"] or config.MEASURE_LOCAL_TRIALS,
+    )
+    async with local_cluster(flags["directory"] or Path(tempfile.gettempdir()), tls=flags["tls"]) as operator:
+        workload = replace(workload, endpoints=operator.cluster.endpoints, tls=operator.cluster.record.tls)
+        document["flags"]["endpoints"] = workload.endpoints
+        failovers = Failovers(operator, faults, trials)
+        await measure_cluster(
+            workload, document, failovers, prefix=flags["prefix"], may_switch_protocol=False
+        )

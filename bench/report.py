@@ -1,22 +1,25 @@
-"""`bench report A.json B.json`: compares two runs, and lists how their setups differed."""
+"""`raftd-bench report`: compares two runs, lists how their setups differed, and can fail on a regression."""
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
 import click
 
+from bench.live.workspace import chosen_part
 from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Heading, Kind
 from bench.model.compare import CompareDocument, Run
 from bench.model.failover import FailoverDocument, FaultFigures
 from bench.model.load import KubernetesDocument, LoadDocument
-from bench.model.measure import MeasureDocument
-from bench.results import compare_tables
+from bench.model.measure import MeasureDocument, Step
+from bench.results import compare_tables, regressions
 from bench.results.caveats import load_caveats
 from bench.results.compare_tables import cell, p99_of, rate_of, task_names
 from bench.results.document import read_document
 from bench.results.measure_summary import caveats, key_figures, server_conditions
-from bench.tables import Row, aligned, number
+from bench.results.sustainable import sustainable_rate
+from bench.tables import Row, aligned, counted, number, wrapped
 from bench.trials import outages
 from bench.trials.faults import spoken
 
@@ -32,16 +35,57 @@ _NOISE_MS = 0.2
 report their syncs in buckets, each twice as long as the last."""
 
 
+class _Percentage(click.ParamType[float]):
+    """A share, given as `20%` or `20`."""
+
+    name = "percent"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if not (found := re.fullmatch(r"(\d+(?:\.\d+)?) ?%?", str(value))):
+            self.fail(f"{value!r} is not a percentage, such as 20%", param, ctx)
+        return float(found[1]) / 100
+
+
+class _CannotJudge(click.ClickException):
+    """Has its own exit status, so that a script can tell it from a regression."""
+
+    exit_code = 2
+
+
 @click.command()
-@click.argument("first", type=click.Path(dir_okay=False, path_type=Path))
-@click.argument("second", type=click.Path(dir_okay=False, path_type=Path))
-def report(first: Path, second: Path) -> None:
+@click.argument("first", metavar="BEFORE", type=click.Path(dir_okay=False, path_type=Path))
+@click.argument("second", metavar="AFTER", type=click.Path(dir_okay=False, path_type=Path))
+@click.option(
+    "--fail-above",
+    "tolerance",
+    type=_Percentage(),
+    help="Exit with status 1 if a headline figure got worse by more than this, such as 20%, or if operations "
+    "failed in AFTER. The status is 2 if the runs are not comparable.",
+)
+def report(first: Path, second: Path, tolerance: float | None) -> None:
     """Compare two runs that were written with --json."""
-    before, after = _read(first), _read(second)
-    if before["kind"] != after["kind"]:
-        raise click.ClickException(f"{first} is a run of {before['kind']}, {second} one of {after['kind']}")
+    try:
+        before, after = _read(first), _read(second)
+        if (kind := before["kind"]) != after["kind"]:
+            raise click.ClickException(f"{first} is a run of {kind}, but {second} is one of {after['kind']}")
+    except click.ClickException as refusal:
+        raise refusal if tolerance is None else _CannotJudge(refusal.message) from None
     names = (first.name, second.name) if first.name != second.name else (str(first), str(second))
     click.echo("\n".join(_comparison(before, after, names)))
+    if tolerance is not None:
+        _judge(before, after, names, tolerance)
+
+
+def _judge(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str], tolerance: float) -> None:
+    """Raise ClickException unless the second run is about as good as the first."""
+    if obstacles := regressions.obstacles(before, after, names):
+        raise _CannotJudge(f"the runs are not comparable: {'; '.join(obstacles)}")
+    changes, allowed = regressions.changes(before, after), f"{100 * tolerance:g}%"
+    worse = [str(change) for change in changes if change.is_worse_by_over(tolerance)]
+    if worse := [*worse, *regressions.failures(after)]:
+        lines = wrapped(f"  {line}" for line in worse)
+        raise click.ClickException(f"{names[1]} has regressed (the tolerance is {allowed}):\n{lines}")
+    click.echo(f"\nNo headline figure got worse by more than {allowed} ({len(changes)} compared).")
 
 
 def _read(path: Path) -> _AnyDocument:
@@ -54,6 +98,8 @@ def _read(path: Path) -> _AnyDocument:
                 "compare it with the release that wrote it"
             )
         list(_comparison(document, document, ("", "")))
+        regressions.obstacles(document, document, ("", ""))
+        list(regressions.failures(document))
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         reason = f"it lacks {error}" if isinstance(error, KeyError) else "a field has a wrong value"
         raise click.ClickException(f"{path} is damaged: {reason}; measure again") from None
@@ -64,15 +110,19 @@ def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str
     if before["kind"] == "measure":
         for pair in zip(*(key_figures(cast(MeasureDocument, its)) for its in (before, after)), strict=True):
             yield pair[0].title
-            yield from (
+            yield wrapped(
                 f"  {name}: {its.value} ({its.detail})" for name, its in zip(names, pair, strict=True)
             )
         yield ""
-    yield aligned(("", *names, "second : first"), _ROWS[before["kind"]](before, after))
-    if before["kind"] == "disk":  # it records no conditions
-        return
+    yield aligned(("", *names, "after : before"), _ROWS[before["kind"]](before, after))
+    if before["kind"] != "disk":  # it records no conditions
+        yield wrapped(_circumstances(before, after, names))
+
+
+def _circumstances(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
     differences = differing(before, after)
-    yield "\nAlso different:" if differences else "\nSame flags, machine, versions and commit."
+    yield ""
+    yield "Also different:" if differences else "Same flags, machine, versions and commit."
     for name, (one, other) in differences.items():
         yield f"  {name}: {'–' if one is None else one} | {'–' if other is None else other}"
     for name, document in zip(names, (before, after), strict=True):
@@ -154,16 +204,24 @@ def _outage_rows(title: str, one: FaultFigures, other: FaultFigures) -> list[Row
 
 def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
     rows: list[Row] = []
-    for one, other in zip(before["runs"], after["runs"], strict=False):  # an interrupted run has fewer
-        title = f"{one['operation']}, " + (
-            f"{one['rate']:g}/s" if one["rate"] else f"{one['clients']} clients"
-        )
-        rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
-        for name in ("p50", "p99"):
-            rows.append(_row(f"{title}: {name} ms", one["latency_ms"][name], other["latency_ms"][name]))
+    for operation in ("put", "get"):
+        rates = [sustainable_rate(document, operation) for document in (before, after)]
+        if None not in rates:
+            rows.append(_row(f"{operation}, sustainable: ops/s", *rates))
+    later = {_step_title(step): step for step in after["runs"]}
+    for one in before["runs"]:
+        if other := later.get(title := _step_title(one)):
+            rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
+            for name in ("p50", "p99"):
+                rows.append(_row(f"{title}: {name} ms", one["latency_ms"][name], other["latency_ms"][name]))
     for fault in (fault for fault in before["faults"] if fault in after["faults"]):
         rows += _outage_rows(spoken(fault), before["faults"][fault], after["faults"][fault])
     return rows
+
+
+def _step_title(step: Step) -> str:
+    load = f"{step['rate']:g}/s" if step["rate"] else counted(step["clients"], "client")
+    return f"{step['operation']}, {load}"
 
 
 def _kubernetes_rows(before: KubernetesDocument, after: KubernetesDocument) -> list[Row]:
@@ -220,6 +278,12 @@ def _are_alike(name: str, one: Any, other: Any) -> bool:
 def _facts(document: _AnyDocument) -> dict[str, object]:
     facts = {**_cluster_facts(document), **document["flags"], **document["versions"], **document["host"]}
     del facts["load_average"]
+    # Each run chooses these at random: its own part of the prefix, and a temporary cluster's ports.
+    facts.pop("token", None)
+    if "prefix" in facts:
+        facts["prefix"] = chosen_part(str(facts["prefix"]))
+    if facts.get("local"):
+        del facts["endpoints"]
     if disk := document["disk"]:
         facts["disk's directory"] = disk["directory"]
         facts[_SYNC] = round(disk["fdatasync_p50_ms"], 2)
@@ -230,17 +294,19 @@ def _cluster_facts(document: _AnyDocument) -> dict[str, object]:
     if not document.get("cluster"):
         return {}
     recorded = cast(MeasureDocument, document)
-    cluster = recorded["cluster"]
+    cluster, is_temporary = recorded["cluster"], recorded["flags"].get("local")
     facts: dict[str, object] = {
         "members": ", ".join(sorted(cluster["members"])) or None,
         "servers' releases": ", ".join(cluster["releases"]) or None,
         "proxies": cluster["proxies"],
-        "NGINX": cluster.get("nginx"),
-        "bytes of data": cluster["used_bytes"],
+        "NGINX": cluster["nginx"],
+        "bytes of data": None if is_temporary else cluster["used_bytes"],
         _SLOWEST_SYNC: cluster["sync_p99_ms"],
         _ROUND_TRIP: cluster["round_trip_ms"],
     }
-    for title, text in server_conditions(recorded):
+    for title, named in server_conditions(recorded):
+        # A proxy is named by its address, which a temporary cluster chooses at random.
+        text = named.replace(f" {recorded['flags']['endpoints'][0]}", "") if is_temporary else named
         facts[title] = f"{facts[title]}; {text}" if title in facts else text
     return facts
 

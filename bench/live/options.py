@@ -13,8 +13,8 @@ from clientctl.cli.options import combined
 
 ALL: Final = "all"
 SYNONYMS: Final = {"stop": "term", "freeze": "pause"}
-OVER_SSH: Final = ("kill", "term", "pause")
-"""The faults that can be caused on other machines."""
+BY_SIGNAL: Final = ("kill", "term", "pause")
+"""The faults that take only a signal, and so can also be caused on other machines."""
 
 SSH_OPTIONS = combined(
     click.option(
@@ -55,11 +55,11 @@ class FaultChoice(click.Choice[str]):
         return super().convert(spoken(value), param, ctx)
 
 
-def faults_over_ssh(wanted: str | None) -> list[str]:
+def faults_by_signal(wanted: str | None) -> list[str]:
     """Raises UsageError."""
     if wanted == "partition":
         raise click.UsageError("--fault partition only works on a cluster of its own")
-    return [] if wanted is None else list(OVER_SSH) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
+    return [] if wanted is None else list(BY_SIGNAL) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
 
 
 def operator_of(cues: str) -> tuple[Operator, list[str]]:

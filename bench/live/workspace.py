@@ -1,5 +1,6 @@
 """The keys of one run: a fresh prefix, which is deleted afterwards."""
 
+import re
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -25,6 +26,11 @@ from raftd.shared.pb.auth_pb2 import Permission
 def below_fresh_prefix(workload: Workload) -> Workload:
     """Return the workload with a prefix below its own, which no other run or program uses."""
     return replace(workload, prefix=f"{workload.prefix}bench-{secrets.token_hex(6)}/")
+
+
+def chosen_part(prefix: str) -> str:
+    """Return a prefix without the random part that `below_fresh_prefix` has added."""
+    return re.sub(r"bench-[0-9a-f]{12}/$", "", prefix)
 
 
 async def own_prefix(workload: Workload) -> str | None:

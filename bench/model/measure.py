@@ -1,7 +1,7 @@
 """The document of `measure`."""
 
 from collections.abc import Sequence
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from bench.model.cluster import Cluster
 from bench.model.common import Document
@@ -15,6 +15,22 @@ class Step(LoadFigures):
     operation: str
     clients: int
     rate: float | None
+
+
+class Attempt(Step):
+    """A run of the search: a short probe, or a long confirmation. One that fails ends early."""
+
+    is_confirmation: bool
+    passed: bool
+
+
+class Search(TypedDict):
+    """`rate` is the sustainable one. It is None if none held, or if the search is not finished."""
+
+    rate: float | None
+    is_finished: bool
+    is_short_of_space: bool
+    attempts: list[Attempt]
 
 
 class Machine(TypedDict):
@@ -31,12 +47,17 @@ class MeasureFlags(TypedDict):
     tls: bool
     user: str
     protocol: str
+    p99_ms: NotRequired[float]
+    local: NotRequired[bool]
+    """These two are absent from the results of 0.4.0 and earlier."""
 
 
 class MeasureDocument(Document[MeasureFlags]):
     failure: str
     cluster: Cluster
     runs: list[Step]
+    sustainable: NotRequired[dict[str, Search]]
+    """By operation. Absent from the results of 0.4.0 and earlier."""
     faults: dict[str, FaultFigures]
     problems: list[str]
     machines: list[Machine]

@@ -3,18 +3,20 @@
 import math
 from collections import Counter
 from collections.abc import Iterable
+from typing import cast
 
 from bench.config import DELAYED_SHARE_MAX, OPEN_LOOP_CLIENTS_MAX, TURNS_MIN
+from bench.model.failover import Totals
 from bench.model.load import LoadDocument, Outcomes, Samples
 from bench.tables import counted
 
 
-def errors_of(runs: Iterable[Outcomes]) -> Counter[str]:
+def errors_of(runs: Iterable[Outcomes | Totals]) -> Counter[str]:
     """Count the failed operations of these runs by their error, including those of the warm-up."""
     errors: Counter[str] = Counter()
     for run in runs:
         errors.update(run["errors"])
-        errors.update(run.get("warmup_errors", {}))
+        errors.update(cast(Outcomes, run).get("warmup_errors", {}))
     return errors
 
 

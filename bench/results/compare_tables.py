@@ -7,7 +7,7 @@ from itertools import product
 from statistics import median
 from typing import Literal
 
-from bench.config import COMPARE_KEY_SPACE
+from bench.config import COMPARE_KEY_SPACE, KEPT_SHARE
 from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Headline, Percentile
 from bench.model.compare import CompareResults, PathFailovers, Run
 from bench.results.caveats import errors_of
@@ -24,9 +24,6 @@ OURS_LIMITED_MARK = "†"
 OURS_LIMITED_NOTE = (
     f"{OURS_LIMITED_MARK} raftd's side was limited by the Python generator, so raftd can do more."
 )
-
-KEPT_SHARE = 0.95
-"""An open loop counts as keeping its rate if at least this fraction of it was answered."""
 
 PEER = "etcd"
 PYTHON, COMPILED = "python", "compiled"

@@ -32,8 +32,9 @@ class _Axis(NamedTuple):
         return 100 * (value - self.low) / (self.high - self.low)
 
 
-def latency_by_throughput(steps: Sequence[Step]) -> str:
-    """Draw the median and the p99 latency of each step at its rate. Empty if no step has an answer."""
+def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, sustained: float | None) -> str:
+    """Draw the median and the p99 latency of each step at its rate, and mark the bound on the p99 and the
+    sustainable rate. Empty if no step has an answer."""
     measured = [
         (step, p50, p99)
         for step in steps
@@ -42,8 +43,9 @@ def latency_by_throughput(steps: Sequence[Step]) -> str:
     if not measured:
         return ""
     steps, medians, tails = zip(*measured, strict=True)
-    rates = _linear(0, 1.08 * max(step["ops_per_s"] for step in steps))
-    latencies = _logarithmic(min(medians) / 2, max(tails) * 1.5)
+    rates = _linear(0, 1.08 * max(sustained or 0.0, *(step["ops_per_s"] for step in steps)))
+    shown_ms = [*medians, *tails, *filter(None, [bound_ms])]
+    latencies = _logarithmic(min(shown_ms) / 2, max(shown_ms) * 2.5)
     xs = [rates.percent(step["ops_per_s"]) for step in steps]
     operation = steps[0]["operation"]
     shapes = list(_bottom_axis(rates, f"{operation}s per second"))
@@ -55,6 +57,12 @@ def latency_by_throughput(steps: Sequence[Step]) -> str:
         for values in (tails, medians)
     )
     shapes += [*_curve(upper, "tail"), *_curve(lower, "median"), *_client_counts(steps, lower)]
+    if bound_ms:
+        y = 100 - latencies.percent(bound_ms)
+        label = _text(0, y, f"p99 bound: {bound_ms:g} ms", "label bound", dx=4, dy=-5)
+        shapes += [_line(0, y, 100, y, "bound"), label]
+    if sustained:
+        shapes += _marker(rates.percent(sustained), 0, f"sustains {number(sustained)}")
     return _figure(f"curves {operation}", f"Latency of {operation}s", shapes)
 
 
@@ -92,7 +100,7 @@ def time_line(trial: TrialFigures, caption: str) -> str:
 
 def _marker(x: float, y: float, label: str) -> list[str]:
     """Draw a vertical line with a label, which is on its left if the right edge is near."""
-    style, dx = ("label end", -5) if x > 2 / 3 * 100 else ("label", 5)
+    style, dx = ("label end", -5) if x > 60 else ("label", 5)
     return [_line(x, y, x, 100, "marker"), _text(x, y, label, style, dx=dx, dy=11)]
 
 

@@ -6,13 +6,15 @@ from html import escape
 from bench.model.measure import MeasureDocument
 from bench.results import measure_summary as content
 from bench.results.measure_charts import latency_by_throughput, time_line
+from bench.results.sustainable import sustainable_rate
 from bench.tables import number
 from bench.trials.outages import FAULT_WORDS
 
 _STYLE = """
-:root { --put: #2b6cb0; --get: #26734d; --muted: #59636e; --line: #8884; print-color-adjust: exact }
+:root { --put: #2b6cb0; --get: #26734d; --bound: #b4432f; --muted: #59636e; --line: #8884;
+  print-color-adjust: exact }
 @media screen and (prefers-color-scheme: dark) {
-  :root { color-scheme: dark; --put: #74b0f4; --get: #62c996; --muted: #a0aab5 } }
+  :root { color-scheme: dark; --put: #74b0f4; --get: #62c996; --bound: #f2937f; --muted: #a0aab5 } }
 body { font: 16px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 1.5rem auto; padding: 0 1rem }
 h1, aside, .words td + td { overflow-wrap: anywhere }
 h1 { font-size: 1.4rem } h2 { font-size: 1.2rem; margin: 2rem 0 0 }
@@ -34,7 +36,9 @@ text { font-size: 12px; fill: var(--muted) } .end { text-anchor: end } .middle {
 .label { fill: CanvasText; stroke: Canvas; stroke-width: 3; paint-order: stroke }
 .grid { stroke: var(--line) } .axis { stroke: var(--muted) } rect { fill: #8883 }
 .median, .tail, .write { stroke: var(--colour) } .median { fill: var(--colour); stroke-width: 2 }
-.tail { fill: Canvas } line.tail { stroke-dasharray: 4 3 } .marker { stroke: CanvasText; stroke-width: 1.5 }
+.tail { fill: Canvas } line.tail { stroke-dasharray: 4 3 }
+line.bound { stroke: var(--bound); stroke-width: 1.5 } text.bound { fill: var(--bound) }
+.marker { stroke: CanvasText; stroke-width: 1.5 }
 table { border-collapse: collapse; margin-top: 1rem; display: block; overflow-x: auto }
 th, td { padding: .2rem 0 .2rem min(1.5rem, 2.5vw); border-bottom: 1px solid var(--line); text-align: right;
   vertical-align: top }
@@ -45,7 +49,7 @@ tr > :first-child { padding-left: 0 } tr > :first-child, .words td { text-align:
 
 
 def page(document: MeasureDocument) -> str:
-    title = escape(f"Measurement of {', '.join(document['flags']['endpoints'])}")
+    title = escape(f"Measurement of {content.subject(document)}")
     figures = "".join(
         f"<div><dt>{escape(figure.title)}</dt><dd>{escape(figure.value)}</dd>"
         f"<dd>{'<br>'.join(map(escape, figure.detail.split('; ')))}</dd></div>"
@@ -58,10 +62,12 @@ def page(document: MeasureDocument) -> str:
             '<!doctype html><html lang="en"><meta charset="utf-8">',
             '<meta name="viewport" content="width=device-width, initial-scale=1">',
             f"<title>{title}</title><style>{_STYLE}</style><h1>{title}</h1><dl>{figures}</dl>",
+            f"<p>{escape(' '.join(content.peaks(document)))}</p>",
             f'<aside aria-label="Warnings">{caveats}</aside>' if caveats else "",
             _section("Latency against throughput", _throughput(document)),
             _section("Failover", _failovers(document)),
             _section("All figures", (_table(*table) for table in content.tables(document))),
+            _section("Search for the sustainable rate", _search(document)),
             _section("Conditions", [f'<table class="words">{conditions}</table>']),
             "</html>\n",
         ]
@@ -77,11 +83,29 @@ def _throughput(document: MeasureDocument) -> Iterator[str]:
     if not content.closed_runs(document, "put"):
         return
     yield (
-        "<p>Each point is a number of clients, which call again as soon as they have an answer. The solid "
-        "line is the median, and the dashed one is p99. The limit is where they turn straight up.</p>"
+        "<p>Each point is a number of clients that call again as soon as they get an answer. The solid line "
+        "is their median latency, and the dashed one is their p99. The sustainable rate comes from separate "
+        "runs, which send on schedule however late the answers are.</p>"
     )
-    charts = (latency_by_throughput(content.closed_runs(document, operation)) for operation in ("put", "get"))
+    charts = (
+        latency_by_throughput(
+            content.closed_runs(document, operation),
+            document["flags"].get("p99_ms"),
+            sustainable_rate(document, operation),
+        )
+        for operation in ("put", "get")
+    )
     yield f'<div class="charts">{"".join(charts)}</div>'
+
+
+def _search(document: MeasureDocument) -> Iterator[str]:
+    header, rows = content.search_table(document)
+    if rows:
+        yield (
+            "<p>Short runs narrow the rate down, and a long one confirms it. A run ends as soon as it has "
+            "failed. A short one is close if a long one could absorb its slow operations.</p>"
+        )
+        yield f"<details><summary>All {len(rows)} runs</summary>{_table(header, rows)}</details>"
 
 
 def _failovers(document: MeasureDocument) -> Iterator[str]:

@@ -1,14 +1,28 @@
-"""The key figures, tables, conditions and caveats of `bench measure`, for the terminal and for its page."""
+"""The key figures, tables, conditions and caveats of `measure`, for the terminal and for its page."""
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from bench.config import FAILOVER_RATE, MEASURE_KEYS, MEASURE_OTHER_CPU_SHARE, MEASURE_RISING_SHARE
+from bench.config import (
+    FAILOVER_RATE,
+    MEASURE_KEYS,
+    MEASURE_OTHER_CPU_SHARE,
+    MEASURE_RISING_SHARE,
+    SEARCH_CONFIRMATION_S,
+)
 from bench.model.common import Percentile
-from bench.model.measure import MeasureDocument, Step
-from bench.results.caveats import too_short
-from bench.tables import Row, aligned, counted, number
+from bench.model.measure import MeasureDocument, Search, Step
+from bench.results.caveats import errors_of, too_short
+from bench.results.sustainable import (
+    all_loads,
+    confirmation,
+    finished_searches,
+    is_limited_by_generator,
+    outcome,
+    search_caveats,
+    unexpected_errors,
+)
+from bench.tables import Row, aligned, counted, number, wrapped
 from bench.trials.outages import FAULT_WORDS, verdict
 
 Table = tuple[Row, Sequence[Row]]
@@ -26,29 +40,52 @@ class KeyFigure(NamedTuple):
 def key_figures(document: MeasureDocument) -> list[KeyFigure]:
     return [
         KeyFigure("Write latency", *_write_latency(document)),
-        KeyFigure("Peak throughput", *_peak_throughput(document)),
+        KeyFigure("Sustainable rate", *_sustainable_rate(document)),
         KeyFigure("Failover time", *_failover_time(document)),
     ]
 
 
+def light_puts(document: MeasureDocument) -> Step | None:
+    return next(
+        (run for run in light_runs(document) if run["operation"] == "put" and run["operations"]), None
+    )
+
+
 def _write_latency(document: MeasureDocument) -> tuple[str, str]:
-    for run in light_runs(document):
-        if run["operation"] == "put" and run["operations"]:
-            p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
-            return f"{p50} ms", f"median at {run['rate']:g} puts/s; 99% within {p99} ms"
-    return _UNMEASURED, "no put succeeded"
+    if (run := light_puts(document)) is None:
+        return _UNMEASURED, "no put succeeded"
+    p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
+    return f"{p50} ms", f"median at {run['rate']:g} puts/s; 99% within {p99} ms"
+
+
+def _sustainable_rate(document: MeasureDocument) -> tuple[str, str]:
+    if "sustainable" not in document:
+        return _UNMEASURED, "this needs a release after 0.4.0"
+    searches = finished_searches(document)
+    if "put" not in searches:
+        return _UNMEASURED, "the run ended early"
+    puts, *gets = (_sustained_text(operation, search) for operation, search in searches.items())
+    return puts, "; ".join([f"99% within {document['flags']['p99_ms']:g} ms, and no errors", *gets])
+
+
+def _sustained_text(operation: str, search: Search) -> str:
+    if search["rate"] is None:
+        return f"none for {operation}s"
+    return f"{number(search['rate'])}{'*' * is_limited_by_generator(search)} {operation}s/s"
 
 
 def peak_run(document: MeasureDocument, operation: str) -> Step | None:
     return max(closed_runs(document, operation), key=lambda run: run["ops_per_s"], default=None)
 
 
-def _peak_throughput(document: MeasureDocument) -> tuple[str, str]:
-    puts, gets = peak_run(document, "put"), peak_run(document, "get")
-    if puts is None:
-        return _UNMEASURED, "the run ended early"
-    reads = f"; {rate_text(gets)} gets/s with {counted(gets['clients'], 'client')}" if gets else ""
-    return f"{rate_text(puts)} puts/s", f"with {counted(puts['clients'], 'client')}{reads}"
+def peaks(document: MeasureDocument) -> list[str]:
+    """Return a sentence on the highest rate of each operation, whatever its latency."""
+    return [
+        f"{run['operation'].capitalize()}s peaked at {rate_text(run)} per second, with "
+        f"{counted(run['clients'], 'client')} and a p99 of {number(run['latency_ms']['p99'])} ms."
+        for run in (peak_run(document, "put"), peak_run(document, "get"))
+        if run and run["operations"]
+    ]
 
 
 def _failover_time(document: MeasureDocument) -> tuple[str, str]:
@@ -58,7 +95,7 @@ def _failover_time(document: MeasureDocument) -> tuple[str, str]:
         for fault, its in document["faults"].items()
     ]
     if not medians:
-        return _UNMEASURED, "on three or more nodes, add --failover"
+        return _UNMEASURED, "on three or more nodes, add --failover; or try --local"
     (longest_ms, how), *others = sorted(medians, reverse=True)
     details = [
         f"median outage when the leader was {how}",
@@ -103,6 +140,35 @@ def throughput_table(document: MeasureDocument) -> Table:
     return ("clients", "puts/s", "p99 ms", "gets/s", "p99 ms"), rows
 
 
+def confirmation_table(document: MeasureDocument) -> Table:
+    rows = [
+        (
+            _sustained_text(operation, search),
+            *(number(run["latency_ms"][name]) for name in _PERCENTILES),
+            number(run["duration_s"]),
+        )
+        for operation, search in finished_searches(document).items()
+        if (run := confirmation(search))
+    ]
+    return ("sustained, in ms", *_PERCENTILES, "for seconds"), rows
+
+
+def search_table(document: MeasureDocument) -> Table:
+    """Return every run of the searches, in order."""
+    rows = [
+        (
+            f"{number(run['rate'])} {operation}s/s",
+            number(run["duration_s"]),
+            number(run["latency_ms"]["p50"]),
+            number(run["latency_ms"]["p99"]),
+            outcome(run, document["flags"]["p99_ms"]),
+        )
+        for operation, search in document.get("sustainable", {}).items()
+        for run in search["attempts"]
+    ]
+    return ("offered", "seconds", "p50 ms", "p99 ms", "outcome"), rows
+
+
 def failover_table(document: MeasureDocument) -> Table:
     rows = [
         (
@@ -119,7 +185,12 @@ def failover_table(document: MeasureDocument) -> Table:
 
 def tables(document: MeasureDocument) -> list[Table]:
     """Return the tables that have rows."""
-    found = (latency_table(document), throughput_table(document), failover_table(document))
+    found = (
+        latency_table(document),
+        confirmation_table(document),
+        throughput_table(document),
+        failover_table(document),
+    )
     return [(header, rows) for header, rows in found if rows]
 
 
@@ -129,11 +200,18 @@ def caveats(document: MeasureDocument) -> list[str]:
     lines = verdict(document["problems"]) if document["problems"] else []
     if document["interrupted"]:
         lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
-    if busy := [it for it in document.get("machines", ()) if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
+    lines += search_caveats(document)
+    confirmations = filter(None, map(confirmation, finished_searches(document).values()))
+    if any(round(run["duration_s"]) < SEARCH_CONFIRMATION_S for run in confirmations):
+        lines.append(
+            "The confirming runs were so short that they may have missed a flush. Leave out --seconds."
+        )
+    if busy := [it for it in document["machines"] if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
         shares = "; ".join(f"{it['other_cpu_share']:.0%} beside {_listed(it['programs'])}" for it in busy)
         lines.append(
-            f"Something else took CPU time on {counted(len(busy), 'machine')} ({shares}): other programs, or "
-            "the hypervisor, as when a burstable instance has no CPU credits. Measure again when idle."
+            f"The figures are noisy, because something else took CPU time on {counted(len(busy), 'machine')} "
+            f"({shares}). That may be another program, or the hypervisor if a burstable instance has run out "
+            "of CPU credits. Measure again when it is idle."
         )
     if rising := [
         f"{operation}s" for operation in ("put", "get") if _is_rising(closed_runs(document, operation))
@@ -141,19 +219,24 @@ def caveats(document: MeasureDocument) -> list[str]:
         lines.append(
             f"The rate of {_listed(rising)} was still rising at the last step, so the peak may be higher."
         )
-    peaks = filter(None, (peak_run(document, "put"), peak_run(document, "get")))
-    lines += {line for peak in peaks for line in too_short(peak)}
-    if any(run["generator"]["limited"] for run in runs if not run["rate"]):
+    highest = filter(None, (peak_run(document, "put"), peak_run(document, "get")))
+    if any(map(too_short, highest)):
+        lines.append("The peak is imprecise, because each client made only a few calls. Raise --seconds.")
+    is_peak_limited = any(run["generator"]["limited"] for run in runs if not run["rate"])
+    if is_peak_limited or any(map(is_limited_by_generator, finished_searches(document).values())):
         lines.append(
-            "* The load generator was the limit, so the cluster can do at least this much. "
+            "* At this rate the load generator was the limit, so the cluster can do at least this much. "
             "Measure from a machine with more cores."
         )
     if any(run["generator"]["space_limit_reached"] for run in runs):
-        lines.append("Some steps ended early, so that the cluster's space does not run short.")
-    errors: Counter[str] = Counter()
-    for part in (*runs, *document["faults"].values()):
-        errors.update(part["errors"])
-    lines += [f"{count:,} × {text}" for text, count in errors.most_common()]
+        lines.append("Some steps ended early, so that the cluster would not run short of space.")
+    unexpected = unexpected_errors(document)
+    for errors, when in (
+        (unexpected, ""),
+        (errors_of(all_loads(document)) - unexpected, " (above the sustainable rate)"),
+        (errors_of(document["faults"].values()), " (during failovers)"),
+    ):
+        lines += [f"{count:,} × {text}{when}" for text, count in errors.most_common()]
     return lines
 
 
@@ -169,7 +252,7 @@ def _listed(names: Sequence[str]) -> str:
 def server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
     """Yield a row for each group of equal servers, and for each machine that several programs share."""
     groups: dict[str, list[str]] = {}
-    for server in document["cluster"].get("servers", ()):
+    for server in document["cluster"]["servers"]:
         build = "compiled" if server["compiled"] else "plain Python"
         text = f"{counted(server['cores'], 'core')}, {server['memory_bytes'] / (1 << 30):.1f} GiB, {build}"
         groups.setdefault(_UNREPORTED if server["compiled"] is None else text, []).append(server["name"])
@@ -177,9 +260,15 @@ def server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
         yield "servers", f"{_listed(names)}: {text}"
     if not groups:
         yield "servers", _UNREPORTED
-    for machine in document.get("machines", ()):
+    for machine in document.get("machines", ()):  # `report` also passes the documents of single loads
         if len(machine["programs"]) > 1:
             yield "on one machine", _listed(machine["programs"])
+
+
+def subject(document: MeasureDocument) -> str:
+    """Return what was measured."""
+    flags = document["flags"]
+    return "a temporary local cluster" if flags.get("local") else ", ".join(flags["endpoints"])
 
 
 def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
@@ -190,9 +279,9 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
         if flags["protocol"] == "session"
         else "tasks that make one call of etcd's API for each operation"
     )
-    rows = [("endpoints", f"{', '.join(flags['endpoints'])} ({', '.join(access)})")]
+    rows = [("endpoints", f"{subject(document)} ({', '.join(access)})")]
     if cluster["members"]:
-        proxy = "NGINX and a proxy" if cluster.get("nginx") else "a proxy"
+        proxy = "NGINX and a proxy" if cluster["nginx"] else "a proxy"
         route = f"through {proxy}" if cluster["proxies"] else "without a proxy"
         rows.append(
             ("cluster", f"{', '.join(cluster['members'])}, {route}; {', '.join(cluster['releases'])}")
@@ -203,7 +292,10 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
         rows.append(("slowest disk", f"99 % of the syncs take at most {number(cluster['sync_p99_ms'])} ms"))
         rows.append(("farthest members", f"{number(cluster['round_trip_ms'])} ms for a round trip"))
     rows.append(
-        ("load", f"values of {flags['value_size']:,} bytes, linearizable gets, {flags['seconds']:g} s a step")
+        (
+            "load",
+            f"values of {flags['value_size']:,} bytes, linearizable gets, {flags['seconds']:g} s per step",
+        )
     )
     rows.append(("keys", f"{MEASURE_KEYS:,}, chosen at random"))
     rows.append(("clients", clients))
@@ -216,10 +308,11 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
 
 def summary(document: MeasureDocument) -> str:
     parts = [
-        "\n".join(
-            f"{figure.title + ':':17}{figure.value} ({figure.detail})" for figure in key_figures(document)
+        wrapped(
+            f"{figure.title + ':':18}{figure.value} ({figure.detail})" for figure in key_figures(document)
         ),
-        "\n".join(caveats(document)),
+        wrapped(peaks(document)),
+        wrapped(caveats(document)),
         *(aligned(header, rows) for header, rows in tables(document)),
     ]
     if document["faults"] and not document["problems"]:

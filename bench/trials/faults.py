@@ -1,7 +1,7 @@
 """The faults that are injected into a leader, and how they are healed."""
 
 import signal
-from typing import Literal, Protocol, get_args
+from typing import Final, Literal, Protocol, get_args
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
@@ -63,3 +63,6 @@ class Pause:
 
     async def heal(self, cluster: ClusterUnderTest, leader: str) -> None:
         cluster.signal(leader, signal.SIGCONT)
+
+
+SIGNAL_FAULTS: Final[dict[str, Fault]] = {"kill": Kill(), "pause": Pause(), "term": Term()}

@@ -61,10 +61,11 @@ def test_bench_fails_the_leader(site):
 
 
 def test_a_report_from_the_laptop_asks_once(site):
-    line = "raftd-bench measure --dir certs --fault stop --trials 2 --seconds 0.5 --html report.html"
+    line = "raftd-bench measure --dir certs --fault stop --trials 2 --seconds 0.5 --p99 1s --html report.html"
     status, shown = site.in_terminal(line, {"Continue?": "y\n"})
     assert (status, shown.count("Continue?"), shown.count(": stop")) == (0, 1, 2), shown
-    assert "The leader was stopped" in site.laptop.shell("cat report.html")
+    page = site.laptop.shell("cat report.html")
+    assert ("The leader was stopped" in page, "p99 bound: 1000 ms" in page) == (True, True)
 
 
 def test_an_interrupted_report_from_the_laptop_is_saved_and_shown_once(site):

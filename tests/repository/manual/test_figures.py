@@ -13,11 +13,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
+from bench.compare import FAILOVER_PATHS, QUICK, compare
 from bench.comparison import PRODUCTION, access_paths, chosen_tasks, order, tasks
 from bench.config import COMPARE_COMPACTING_S
 from bench.main import main
 from bench.results.compare_tables import rate_of
+from bench.trials.faults import SIGNAL_FAULTS
 from docs.generators import large_store
 from docs.generators.figures import BLOCKS, OF_OTHER_MODULES, PAGE, README, ROOT, fill_pages, medians
 
@@ -59,7 +60,7 @@ def made_up_results(flags):
         "flags": flags,
         "ways": {path.name: path.title for path in paths},
         "runs": runs,
-        "failover": dict.fromkeys(FAULTS, dict.fromkeys(failing, outage)),
+        "failover": dict.fromkeys(SIGNAL_FAULTS, dict.fromkeys(failing, outage)),
         "idle_cpu_share": {"etcd": 0.05, "proxy": 0.1},
         "host": {"cores": 2, "cpu": "some CPU"},
         "versions": dict.fromkeys(("raftd", "python", "etcd"), "1.0"),

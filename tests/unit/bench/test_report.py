@@ -15,7 +15,9 @@ from bench.model.common import Kind
 from bench.report import _ROWS
 from bench.results.document import heading, shown_afterwards
 from bench.results.measure_page import page
-from bench.results.measure_summary import caveats, key_figures
+from bench.results.measure_summary import caveats, key_figures, summary
+from bench.results.regressions import _FIGURES
+from bench.results.sustainable import unexpected_errors
 from bench.statistics import summarize_ns
 from bench.trials.outages import failover_figures
 from bench.trials.trial import Trial
@@ -32,14 +34,29 @@ def step(clients, ops_per_s, rate=None):
     }
 
 
+def attempt(rate, p99_ms, *, is_confirmation=False, **changes):
+    figures = {"latency_ms": summarize_ns([p99_ms * 1_000_000]), "duration_s": 12 if is_confirmation else 2}
+    verdict = {"is_confirmation": is_confirmation, "passed": p99_ms <= 50}
+    return step(64, rate, rate) | figures | verdict | changes
+
+
+def search(rate, *attempts):
+    """Return the search for a rate of puts, by default one that has pinned it down."""
+    attempts = attempts or (attempt(1.05 * rate, 90), attempt(rate, 40, is_confirmation=True))
+    return {"put": {"rate": rate, "is_finished": True, "is_short_of_space": False, "attempts": attempts}}
+
+
 def report(rates=(200, 5000, 4800), **changes):
     flags = {"endpoints": ["a:1"], "seconds": 1, "value_size": 1, "tls": False, "user": "", "protocol": ""}
+    flags |= {"p99_ms": 50, "local": False}
     trial = Trial(1, "<n1>", elected=60, unavailable=80, acknowledged_at=[-500, -5, 0, 80, 85, 400])
     return {
         **heading("measure", flags, None),
         "runs": [step(1, 100, rate=100), *map(step, (1, 8, 64), rates, strict=False)],
         "faults": {"kill": failover_figures([trial])},
         "cluster": described(Survey()),
+        "sustainable": search(3000),
+        "machines": [],
         "interrupted": False,
         "problems": [],
         **changes,
@@ -48,7 +65,8 @@ def report(rates=(200, 5000, 4800), **changes):
 
 def test_it_begins_with_three_figures():
     top = page(report()).partition("<section")[0]
-    assert re.findall("</dt><dd>(.+?)<", top) == ["4 ms", "5,000 puts/s", "80 ms"]
+    assert re.findall("</dt><dd>(.+?)<", top) == ["4 ms", "3,000 puts/s", "80 ms"]
+    assert "Puts peaked at 5,000 per second, with 8 clients and a p99 of 32 ms." in top
     assert key_figures(report(faults={}))[2].value == "not measured"
 
 
@@ -64,6 +82,17 @@ def test_good_news_is_no_warning():
         ({"rates": (200, 5000, 6000)}, "puts was still rising"),
         ({"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]}, "50% beside n1 and n2"),
         ({"problems": ["k is lost"]}, "k is lost"),
+        (
+            {"sustainable": search(None, attempt(10, 70))},
+            "Even at the lowest rate, 10 puts per second, the p99 of 70",
+        ),
+        ({"sustainable": search(None, attempt(900, 9), attempt(400, 70))}, "too noisy to confirm"),
+        ({"sustainable": search(700, attempt(900, 9), attempt(700, 9, is_confirmation=True))}, "noisy"),
+        ({"sustainable": search(700, attempt(700, 9))}, "may have missed a flush"),
+        (
+            {"sustainable": search(700, attempt(730, 99, generator={"limited": True}), attempt(700, 9))},
+            "the load generator was the limit",
+        ),
         ({"interrupted": True, "failure": "", "rates": ()}, "partial"),
     ],
 )
@@ -94,8 +123,33 @@ def test_each_step_with_an_answer_is_drawn_inside_the_chart(rates, points):
     assert all(0 <= float(percent) <= 100 for point in found for percent in point)
 
 
+def test_the_chart_marks_the_bound_and_the_sustainable_rate():
+    shown = page(report((1500, 3000), sustainable=search(3000), flags=report()["flags"] | {"p99_ms": 32}))
+    x, y = re.findall('<circle cx="([^"]+)" cy="([^"]+)"[^>]+"tail"', shown)[-1]  # 3,000 a second, 32 ms
+    assert re.search(f'y1="{y}"[^>]+"bound"', shown)
+    assert re.search(f'x1="{x}"[^>]+"marker"', shown)
+
+
+def test_the_summary_fits_a_terminal():
+    busy = [{"programs": [f"node number {it}" for it in range(9)], "other_cpu_share": 0.5}]
+    assert max(map(len, summary(report(machines=busy)).splitlines())) <= 120
+
+
+@pytest.mark.parametrize(
+    ("rate", "error", "is_expected"),
+    [
+        (800, "RESOURCE_EXHAUSTED: too many", True),
+        (600, "RESOURCE_EXHAUSTED: too many", False),
+        (800, "UNAVAILABLE: gone", False),
+    ],
+)
+def test_only_refusals_above_the_sustainable_rate_are_expected(rate, error, is_expected):
+    attempts = attempt(rate, 9, errors={error: 1}, passed=False), attempt(700, 9)
+    assert bool(unexpected_errors(report(sustainable=search(700, *attempts)))) != is_expected
+
+
 def test_the_time_line_marks_the_fault_and_the_election_between_the_writes():
-    shown = page(report())
+    shown = page(report(sustainable={}))
     (_, last, first, _), (fault, election) = (
         map(float, re.findall(f'<line x1="([^%]+)[^>]+"{style}"', shown)) for style in ("write", "marker")
     )
@@ -147,10 +201,10 @@ def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
     assert "through NGINX" in page(report(cluster=described(before.survey) | {"members": ["n1"]}))
 
 
-def compared(folder, one, other, encoding="utf-8"):
+def compared(folder, one, other, encoding="utf-8", flags=()):
     for name, document in (("one", one), ("other", other)):
         (folder / name).write_text(json.dumps(document), encoding)
-    arguments = ["report", str(folder / "one"), str(folder / "other")]
+    arguments = ["report", str(folder / "one"), str(folder / "other"), *flags]
     return CliRunner().invoke(main, arguments, catch_exceptions=False)
 
 
@@ -166,7 +220,7 @@ def test_a_comparison_names_each_difference_between_the_clusters(tmp_path, field
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_comparison_keeps_the_key_figures_and_the_caveats(tmp_path, encoding):
     output = compared(tmp_path, report(), report((1, 2, 6000), problems=["k is lost"]), encoding).output
-    for words in "one: 4 ms (median", "other: 6,000 puts/s", "still rising", "other: k is lost":
+    for words in "one: 4 ms (median", "other: 3,000 puts/s", "still rising", "other: k is lost":
         assert words in output
 
 
@@ -194,8 +248,91 @@ def test_noise_is_no_difference(tmp_path, one_ms, other_ms):
     assert "Same flags" in compared(tmp_path, run(one_ms), run(other_ms)).output
 
 
+def judged(folder, one, other):
+    result = compared(folder, one, other, flags=["--fail-above", "20%"])
+    return result.exit_code, " ".join(result.stderr.split())
+
+
+def light_load(p50_ms, **changes):
+    return [step(1, 100, rate=100) | {"latency_ms": summarize_ns([int(p50_ms * 1e6)])} | changes]
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        (
+            {"sustainable": search(2300)},
+            "sustainable rate of puts went from 3,000 to 2,300 per second (-23.3%)",
+        ),
+        ({"sustainable": search(None, attempt(10, 70))}, "sustainable rate of puts went from 3,000 to 0"),
+        ({"runs": light_load(5)}, "write latency went from 4 to 5 ms (+25.0%)"),
+        ({"faults": {"kill": failover_figures([Trial(1, "n1", unavailable=100)])}}, "failover time (kill)"),
+        ({"runs": light_load(1, errors={"gone": 2})}, "2 operations failed with: gone"),
+        ({"problems": ["k is lost"]}, "writes were lost"),
+    ],
+)
+def test_a_regression_fails_and_is_named(tmp_path, changes, words):
+    status, complaint = judged(tmp_path, report(), report(**changes))
+    assert (status, words in complaint) == (1, True), complaint
+    assert compared(tmp_path, report(), report(**changes)).exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"sustainable": search(2400)},
+        {"sustainable": search(9000)},
+        {"runs": light_load(1)},
+        {"rates": (1, 2)},
+    ],
+)
+def test_a_small_loss_a_gain_and_a_lower_peak_are_no_regression(tmp_path, changes):
+    assert judged(tmp_path, report(), report(**changes)) == (0, "")
+
+
+@pytest.mark.parametrize("flag", [{"p99_ms": 20}, {"value_size": 9}, {"tls": True}, {"protocol": "etcd"}])
+def test_runs_of_different_loads_are_not_judged(tmp_path, flag):
+    status, complaint = judged(tmp_path, report(), report(flags=report()["flags"] | flag))
+    assert (status, "not comparable" in complaint) == (2, True)
+
+
+def test_a_partial_run_is_not_judged(tmp_path):
+    status, complaint = judged(tmp_path, report(), report(interrupted=True, failure=""))
+    assert (status, "other ended early" in complaint) == (2, True)
+
+
+@pytest.mark.parametrize("text", ["-5%", "nan", "a fifth", ""])
+def test_a_tolerance_must_be_a_percentage(tmp_path, text):
+    assert (
+        "is not a percentage" in compared(tmp_path, report(), report(), flags=[f"--fail-above={text}"]).stderr
+    )
+
+
+def test_a_report_of_0_4_0_is_judged_by_its_peak(tmp_path):
+    old = report()
+    del old["sustainable"], old["flags"]["p99_ms"], old["flags"]["local"]
+    assert judged(tmp_path, old, report()) == (0, "")
+    assert "peak rate of puts went from 5,000 to 900" in judged(tmp_path, old, report((200, 900)))[1]
+    assert "not measured" in page(old)
+
+
+def test_what_a_run_chooses_at_random_is_no_difference(tmp_path):
+    def run(port, prefix):
+        flags = {
+            "local": True,
+            "endpoints": [f"h:{port}"],
+            "prefix": f"{prefix}bench-{port:012}/",
+            "token": port,
+        }
+        cluster = described(Survey(proxies={f"h:{port}": ServerReport()}))
+        return report(flags=report()["flags"] | flags, cluster=cluster)
+
+    assert "Same flags" in compared(tmp_path, run(1, "a/"), run(2, "a/")).output
+    assert "prefix: a/ | b/" in compared(tmp_path, run(1, "a/"), run(2, "b/")).output
+
+
 def test_every_kind_of_result_can_be_compared():
-    assert set(_ROWS) == set(get_args(Kind))
+    assert set(_ROWS) == set(_FIGURES) == set(get_args(Kind))
 
 
 def test_disks_are_compared(tmp_path):

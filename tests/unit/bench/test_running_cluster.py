@@ -62,6 +62,10 @@ def test_the_cluster_is_found_as_clientctl_finds_it(tmp_path, monkeypatch):
         ("failover --dir . --fault partition", "only works on a cluster of its own"),
         ("failover --dir . --fault kill", "cluster.toml does not exist"),
         ("measure --fault kill --json -", "--fault needs --dir"),
+        ("measure --local --endpoints 127.0.0.1:1 --json -", "--endpoints does not go with --local"),
+        ("measure --local --failover --json -", "--failover does not go with --local"),
+        ("measure --tls --json -", "--tls needs --local"),
+        ("measure --p99 0 --json -", "is not in the range"),
         ("measure --dir . --endpoints 127.0.0.1:1 --json -", "--endpoints does not go with --dir"),
         (f"put --prefix {'x' * 81}", "at most 80 bytes"),
     ],
@@ -169,14 +173,28 @@ async def test_the_whole_report(tmp_path):
         assert status == 0, complaint
         assert not (await members.all[0].call(KV["Range"], ALL_KEYS)).kvs
     document = json.loads(figures.read_text())
-    assert [run["clients"] for run in document["runs"] if not run["rate"]] == [1, 8, 64, 256, 1024] * 2
+    assert {run["operation"] for run in document["runs"] if run["clients"] == 1} == {"put", "get"}
+    assert [search["is_finished"] for search in document["sustainable"].values()] == [True, True]
     assert (document["interrupted"], document["cluster"]["members"]) == (False, ["n1"])
     assert "put, 100 per second" in output
     assert re.search(r"n1: \d+ cores?, [\d.]+ GiB, (compiled|plain Python)", page.read_text())
     assert [it["programs"] for it in document["machines"]] == [["n1", "the load generator"]]
     tags = Tags(page.read_text()).found
     assert (tags.count("figure"), {"src", "href", "script"} & set(tags)) == (2, set())
-    assert "put, 64 clients: ops/s" in (await bench("report", str(figures), str(figures)))[1]
+    assert "put, sustainable: ops/s" in (await bench("report", str(figures), str(figures)))[1]
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_a_local_report_has_a_failover_and_fails_below_the_minimum_rate(tmp_path):
+    flags = ("--local", f"--data-dir={tmp_path}", "--seconds=0.1", "--trials=1", "--p99=0.001", "--json=-")
+    status, output, complaint = await bench("measure", *flags, "--min-rate=1")
+    assert (status, "which is below --min-rate 1" in complaint) == (1, True), complaint
+    assert "Even at the lowest rate, 10 puts per second" in complaint
+    document = json.loads(output)
+    assert (document["interrupted"], document["problems"], document["cluster"]["proxies"]) == (False, [], 1)
+    assert document["faults"]["kill"]["summary_ms"]["unavailable"]["p50"] > 0
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.slow

@@ -1,0 +1,175 @@
+"""Decides whether two runs are comparable, and which headline figures of the second are worse."""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from bench.model.common import Kind
+from bench.model.compare import CompareDocument
+from bench.model.failover import FailoverDocument
+from bench.model.load import KubernetesDocument, LoadDocument
+from bench.model.measure import MeasureDocument
+from bench.results.caveats import errors_of, failure_of
+from bench.results.compare_tables import PEER, cell, p50_of, p99_of, rate_of, task_names
+from bench.results.measure_summary import light_puts, peak_run
+from bench.results.sustainable import sustainable_rate, unexpected_errors
+from bench.tables import number
+from bench.trials.faults import spoken
+
+_Document = Mapping[str, Any]
+_LOAD_FLAGS: Final = (
+    *("operation", "protocol", "clients", "connections", "processes", "rate", "value_size", "key_space"),
+    *("distribution", "consistency", "read_ratio", "p99_ms", "fault", "nodes", "proxies", "round_trip_ms"),
+    *("production", "sync_delay_ms", "random_keys", "write_iops", "pods", "changes", "watchers", "page"),
+)
+"""The flags that define what was measured. Durations, addresses and names do not."""
+_NEWER_FLAGS: Final = ("p99_ms",)
+"""The results of 0.4.0 and earlier lack these, and also the figures that depend on them."""
+
+
+class Figure(NamedTuple):
+    """A rate, for which more is better, or else a time in milliseconds. None if it was not measured."""
+
+    name: str
+    value: float | None
+    is_rate: bool = False
+
+
+class Change(NamedTuple):
+    name: str
+    before: float
+    after: float
+    is_rate: bool
+
+    def is_worse_by_over(self, share: float) -> bool:
+        loss = self.before - self.after if self.is_rate else self.after - self.before
+        return loss > share * self.before
+
+    def __str__(self) -> str:
+        unit = "per second" if self.is_rate else "ms"
+        percent = f" ({self.after / self.before - 1:+.1%})" if self.before else ""
+        return f"{self.name} went from {number(self.before)} to {number(self.after)} {unit}{percent}"
+
+
+def obstacles(before: _Document, after: _Document, names: tuple[str, str]) -> list[str]:
+    """Return the reasons why two runs of the same kind cannot show a regression."""
+    runs = zip(names, (before, after), strict=True)
+    found = [f"{name} ended early" for name, document in runs if document.get("interrupted")]
+    one, other = _conditions(before), _conditions(after)
+    for name in one | other:
+        first, second = one.get(name), other.get(name)
+        if first != second and not (name in _NEWER_FLAGS and None in (first, second)):
+            found.append(f"{name} differs ({first or 'none'} and {second or 'none'})")
+    if not found and not changes(before, after):
+        found.append("they have no figure in common")
+    return found
+
+
+def _conditions(document: _Document) -> dict[str, object]:
+    if document["kind"] == "disk":
+        return {}
+    flags = document["flags"]
+    found = {name: flags[name] for name in _LOAD_FLAGS if flags.get(name)}
+    found |= {
+        "TLS": "on" if flags.get("tls") else "off",
+        "authentication": "on" if flags.get("user") else "off",
+    }
+    if cluster := document.get("cluster"):
+        found |= {
+            "the number of members": len(cluster["members"]),
+            "the number of proxies": cluster["proxies"],
+        }
+    return found | {"the generator's number of cores": document["host"]["cores"]}
+
+
+def changes(before: _Document, after: _Document) -> list[Change]:
+    """Return the headline figures that both runs have measured."""
+    figures_of = _FIGURES[before["kind"]]
+    if before["kind"] == "measure" and not ("sustainable" in before and "sustainable" in after):
+        figures_of = _measure_figures_with_peaks
+    later = {figure.name: figure.value for figure in figures_of(after)}
+    return [
+        Change(name, value, other, is_rate)
+        for name, value, is_rate in figures_of(before)
+        if value is not None and (other := later.get(name)) is not None
+    ]
+
+
+def failures(document: Any) -> Iterator[str]:
+    """Yield what went wrong in a run, whatever its speed. Failing quickly must not pass for being fast."""
+    match document["kind"]:
+        case "measure":
+            errors = unexpected_errors(document)
+        case "load":
+            errors = errors_of([document])
+        case "compare":
+            errors = errors_of(run for run in document["runs"] if run["way"] != PEER)
+        case "kubernetes":
+            errors = errors_of(document["operations"].values())
+        case _:  # the errors of a failover are its fault's
+            errors = errors_of([])
+    if failure := failure_of(errors):
+        yield failure
+    if document.get("problems"):
+        yield "writes were lost or applied twice"
+
+
+def _measure_figures(document: MeasureDocument) -> Iterator[Figure]:
+    if light := light_puts(document):
+        yield Figure("write latency", light["latency_ms"]["p50"])
+    for operation in ("put", "get"):
+        yield Figure(f"sustainable rate of {operation}s", sustainable_rate(document, operation), is_rate=True)
+    yield from _failover_figures(document)
+
+
+def _measure_figures_with_peaks(document: MeasureDocument) -> Iterator[Figure]:
+    """Up to 0.4.0, the headline had the peak rates."""
+    yield from _measure_figures(document)
+    for operation in ("put", "get"):
+        if peak := peak_run(document, operation):
+            yield Figure(f"peak rate of {operation}s", peak["ops_per_s"], is_rate=True)
+
+
+def _failover_figures(document: FailoverDocument | MeasureDocument) -> Iterator[Figure]:
+    for fault, figures in document["faults"].items():
+        yield Figure(f"failover time ({spoken(fault)})", figures["summary_ms"]["unavailable"]["p50"])
+
+
+def _load_figures(document: LoadDocument) -> Iterator[Figure]:
+    yield Figure("throughput", document["ops_per_s"], is_rate=True)
+    yield Figure("median latency", document["latency_ms"]["p50"])
+    yield Figure("p99 latency", document["latency_ms"]["p99"])
+
+
+def _compare_figures(document: CompareDocument) -> Iterator[Figure]:
+    ours = {path: title for path, title in document["ways"].items() if path not in (PEER, "third")}
+    for path, title in ours.items():
+        for task in task_names(document["runs"]):
+            if its := cell(document["runs"], task, path):
+                yield Figure(f"throughput ({task}: {title})", its.median(rate_of), is_rate=True)
+                yield Figure(f"median latency ({task}: {title})", its.median(p50_of))
+                yield Figure(f"p99 latency ({task}: {title})", its.median(p99_of))
+        for fault, paths in document["failover"].items():
+            if path in paths:
+                outage_ms = paths[path]["summary_ms"]["unavailable"]["p50"]
+                yield Figure(f"failover time ({spoken(fault)}: {title})", outage_ms)
+
+
+def _kubernetes_figures(document: KubernetesDocument) -> Iterator[Figure]:
+    for name, outcomes in document["operations"].items():
+        yield Figure(f"median latency of {name}", outcomes["latency_ms"]["p50"])
+        yield Figure(f"p99 latency of {name}", outcomes["latency_ms"]["p99"])
+
+
+def _disk_figures(document: _Document) -> Iterator[Figure]:
+    yield Figure("median fdatasync", document["disk"]["fdatasync_p50_ms"])
+    yield Figure("p99 fdatasync", document["disk"]["fdatasync_p99_ms"])
+
+
+_FIGURES: Final[dict[Kind, Callable[[Any], Iterator[Figure]]]] = {
+    "measure": _measure_figures,
+    "load": _load_figures,
+    "failover": _failover_figures,
+    "compare": _compare_figures,
+    "kubernetes": _kubernetes_figures,
+    "disk": _disk_figures,
+}
