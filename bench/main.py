@@ -16,7 +16,6 @@ from bench.compare import compare
 from bench.demo import demo
 from bench.disk import disk
 from bench.failover import failover
-from bench.generator.worker import worker
 from bench.kubernetes import kubernetes
 from bench.load import get, mixed, put, watch
 from bench.measure import measure
@@ -60,7 +59,7 @@ class _Commands(click.Group):
 
 @click.group(
     cls=_Commands,
-    commands=[worker, *(command for commands in _SUBJECTS.values() for command in commands)],
+    commands=[command for commands in _SUBJECTS.values() for command in commands],
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(installed_version(), prog_name="raftd-bench")

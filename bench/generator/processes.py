@@ -159,7 +159,7 @@ async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
     try:
         for _ in shares:
             process = await trio.lowlevel.open_process(
-                [*programs.command("bench", "worker")],
+                programs.command("bench.generator"),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 # Ctrl-C should reach only the parent, which stops them cleanly.

@@ -1,4 +1,4 @@
-"""One generator process, `python -m bench worker`. `bench.generator.processes` controls it with JSON lines.
+"""One generator process, which `bench.generator.processes` controls with JSON lines.
 
 Input: the workload, the start time, and optionally `stop`. It exits when its input ends, so it cannot outlive
 its parent. Output: a ready message, periodic progress, and finally all samples.
@@ -17,7 +17,6 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Protocol
 
-import click
 import trio
 
 from bench.config import PROGRESS_INTERVAL_S
@@ -28,11 +27,12 @@ from bench.generator.recorder import Recorder
 from bench.generator.watchers import open_watchers
 from bench.generator.workload import Workload
 from bench.signals import endings
+from raftd.shared.crashes import log_stacks_on_crash
 
 
-@click.command(hidden=True)
-def worker() -> None:
+def main() -> None:
     """Generate load as instructed by the parent process."""
+    log_stacks_on_crash()
     for number in endings():  # systemd signals all processes, and the parent still needs the samples
         signal.signal(number, signal.SIG_IGN)
     trio.run(_work)
