@@ -161,6 +161,8 @@ SEARCH_BACKOFFS: Final = (1.07, 1.15, 2.0)
 """What the rate is divided by after each failed confirmation. After one more, the search gives up."""
 SEARCH_NOISE_FACTOR: Final = 1.15
 """A result counts as noisy if the runs do not pin it down to within this factor."""
+SEARCH_JITTER_S: Final = 0.1
+"""A pause of this length at the end of a run does not count as falling behind the schedule."""
 SEARCH_CLIENTS_MIN: Final = 64
 SEARCH_CLIENTS_MARGIN: Final = 4
 """An attempt has this many times the clients that its rate would need if every operation took the bound."""

@@ -195,8 +195,8 @@ class _Loads:
         share = 1 - _SLOW_SHARE * self._confirmation_s / seconds
         passed = (
             not (result.interrupted or step["errors"] or step["warmup_errors"])
-            and result.recording.completed_in_window >= math.floor(config.KEPT_SHARE * rate * seconds)
             and bool(latencies)
+            and _has_kept_up(workload, result.recording.completed_in_window, latencies[0] / 1e9)
             and milliseconds(percentile(latencies, share)) <= self._bound_ms
         )
         search["attempts"].append({**step, "is_confirmation": is_confirmation, "passed": passed})
@@ -223,6 +223,15 @@ class _Loads:
 def _figures(workload: Workload, result: LoadResult[None]) -> Step:
     what = workload.operation
     return {"operation": what, "clients": workload.clients, "rate": workload.rate, **load_figures(result)}
+
+
+def _has_kept_up(workload: Workload, answers: int, fastest_s: float) -> bool:
+    """True if the answers came at the offered rate. Below a generous bound, a queue could grow unnoticed."""
+    assert workload.rate is not None
+    assert workload.seconds is not None
+    before_first_answer_s = max(0.0, fastest_s - workload.warmup_s)
+    answering_s = workload.seconds - before_first_answer_s - config.SEARCH_JITTER_S
+    return answers >= math.floor(config.KEPT_SHARE * workload.rate * answering_s)
 
 
 def _would_time_out(last: Step, clients: int, timeout_s: float) -> bool:

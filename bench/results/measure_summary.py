@@ -94,8 +94,10 @@ def _failover_time(document: MeasureDocument) -> tuple[str, str]:
         (its["summary_ms"]["unavailable"]["p50"] or 0.0, FAULT_WORDS[fault])
         for fault, its in document["faults"].items()
     ]
+    if not medians and document["interrupted"]:
+        return _UNMEASURED, "the run ended early"
     if not medians:
-        return _UNMEASURED, "on three or more nodes, add --failover; or try --local"
+        return _UNMEASURED, "on three or more nodes, add --failover, or try --local"
     (longest_ms, how), *others = sorted(medians, reverse=True)
     details = [
         f"median outage when the leader was {how}",

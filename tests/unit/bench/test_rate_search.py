@@ -5,6 +5,8 @@ import math
 import pytest
 
 from bench.config import RATE_MAX, SEARCH_BACKOFFS, SEARCH_PROBES_MAX, SEARCH_RATE_MIN
+from bench.generator.workload import Workload
+from bench.live.measurement import _has_kept_up
 from bench.live.rate_search import RateSearch
 
 
@@ -54,6 +56,14 @@ async def test_it_ends_although_no_long_run_holds():
     server = Server(0, burst=40_000)
     assert await server.search(20) is None
     assert (len(server.probed), len(server.confirmed)) == (SEARCH_PROBES_MAX, 1 + len(SEARCH_BACKOFFS))
+
+
+@pytest.mark.parametrize(
+    ("answers", "fastest_s", "is_kept"), [(2000, 0.01, True), (1500, 1.0, True), (1500, 0.2, False)]
+)
+def test_a_distant_server_keeps_up_and_one_with_a_growing_queue_does_not(answers, fastest_s, is_kept):
+    workload = Workload("put", (), seconds=2, warmup_s=0.5, rate=1000)
+    assert _has_kept_up(workload, answers, fastest_s) == is_kept
 
 
 @pytest.mark.parametrize(("rate_max", "found"), [(500, 500), (5, None)])
