@@ -1,14 +1,18 @@
 """The S3 storage, with the real boto3 and a fake server on loopback. `test_s3.py` has a real server."""
 
 import io
+import json
 import os
+import ssl
 import threading
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
 
+from clientctl.main import run
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
 from clientctl.tools.backup.storage import open_storage, s3
@@ -175,3 +179,51 @@ def test_a_reader_outlasts_a_transient_fault(server, monkeypatch, fault, outage_
         assert list(items) == [("name", 7)]
     else:
         assert b"".join(items) == b"content"
+
+
+@pytest.mark.parametrize("place", ["SSL_CERT_FILE", "SSL_CERT_DIR", "AWS_CA_BUNDLE", "nowhere"])
+def test_the_machines_authorities_apply(server, tmp_path, monkeypatch, place):
+    certs = tmp_path / "certs"
+    assert run(["certs", "init", f"--dir={certs}", "--node=store=127.0.0.1"]) == 0
+    (context := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(
+        certs / "store/server.crt", certs / "store/server.key"
+    )
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    bundle = (certs / "authorities/server-ca.crt").copy(tmp_path / "ca-certificates.crt")
+    monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
+    # boto3's own variable takes precedence over another list of the machine's.
+    monkeypatch.setenv(
+        "SSL_CERT_FILE", str(certs / ("absent" if place == "SSL_CERT_DIR" else "store/peer-ca.crt"))
+    )
+    if place != "nowhere":
+        monkeypatch.setenv(place, str(tmp_path if place == "SSL_CERT_DIR" else bundle))
+    bucket = open_storage("s3://bucket", server.url.replace("http", "https"))
+    with (
+        pytest.raises(StorageError, match="CERTIFICATE_VERIFY_FAILED")
+        if place == "nowhere"
+        else nullcontext()
+    ):
+        assert bucket.exists("ours")
+
+
+@pytest.mark.parametrize(
+    ("zone", "variables", "region"),
+    [
+        ("us-gov-west-1a", {}, "us-gov-west-1"),
+        ("us-west-2-lax-1a", {}, "us-west-2"),
+        ("cn-north-1a", {"AWS_DEFAULT_REGION": "eu-central-1"}, "eu-central-1"),
+    ],
+)
+def test_an_instance_with_a_role_uses_its_own_region(server, monkeypatch, zone, variables, region):
+    """The fake server stands in for the metadata service too."""
+    keys = dict.fromkeys(("AccessKeyId", "SecretAccessKey", "Token"), "x") | {
+        "Expiration": "2100-01-01T00:00:00Z"
+    }
+    answers = {"placement/availability-zone/": zone, "iam/security-credentials/": "role"}
+    answers["iam/security-credentials/role"] = json.dumps(keys)
+    server.objects = {f"latest/meta-data/{path}": text.encode() for path, text in answers.items()}
+    for name, value in {"AWS_EC2_METADATA_SERVICE_ENDPOINT": server.url, **variables}.items():
+        monkeypatch.setenv(name, value)
+    for name in ("AWS_EC2_METADATA_DISABLED", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.delenv(name)
+    assert s3._open_session(None).region_name == region

@@ -2,6 +2,7 @@
 
 import os
 import re
+import ssl
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -10,6 +11,7 @@ from typing import IO, Any, Final
 from urllib.parse import urlsplit
 
 import boto3
+import botocore.session
 from boto3.exceptions import Boto3Error
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
@@ -21,12 +23,16 @@ from botocore.exceptions import (
     NoCredentialsError,
 )
 from botocore.exceptions import ConnectionError as NotConnected
+from botocore.utils import IMDSRegionProvider
 from urllib3.exceptions import HTTPError
 
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
 
 _AMAZON: Final = re.compile(r"\.amazonaws\.com(\.cn)?$")
+_REGION: Final = re.compile(r"[a-z-]+\d+")
+"""How the name of a zone begins. That of a Local Zone has more parts than its region's."""
+_DEBIAN_BUNDLE: Final = "ca-certificates.crt"
 _NETWORK_ERRORS: Final = (NotConnected, HTTPClientError, IncompleteReadError, HTTPError)
 _CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")
 
@@ -45,7 +51,7 @@ class Bucket:
             raise BackupError(f"{url} names no bucket: write s3://BUCKET/PREFIX")
         try:
             with self._translated_errors():
-                session = boto3.Session()
+                session = _open_session(endpoint)
                 self._lister = _connect(session, endpoint, read_timeout=config.S3_LIST_TIMEOUT_S)
                 # Several other servers refuse boto3's trailing checksums. Each upload is read back anyway.
                 is_amazon = _AMAZON.search(urlsplit(self._lister.meta.endpoint_url).hostname or "")
@@ -156,6 +162,29 @@ def _unless_absent() -> Iterator[None]:
     except ClientError as error:
         if error.response["ResponseMetadata"]["HTTPStatusCode"] != HTTPStatus.NOT_FOUND:
             raise
+
+
+def _open_session(endpoint: str | None) -> Any:
+    """Return a session that defaults to this machine's certificate authorities and, on EC2, its region."""
+    settings = botocore.session.get_session()
+    if not (settings.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")):
+        settings.set_config_variable("ca_bundle", _machines_authorities())
+    region = None
+    if not (endpoint or settings.get_config_variable("region")):
+        # Only a machine that has got its credentials from the metadata service is known to have one.
+        credentials = settings.get_credentials()
+        if credentials is not None and credentials.method == "iam-role":
+            found = _REGION.match(IMDSRegionProvider(settings).provide() or "")
+            region = found[0] if found else None
+    return boto3.Session(botocore_session=settings, region_name=region)
+
+
+def _machines_authorities() -> str | None:
+    """Return the file of the authorities that this machine trusts; None to use botocore's own list. botocore
+    cannot read a directory, but Debian also keeps a bundle in OpenSSL's."""
+    paths = ssl.get_default_verify_paths()
+    candidates = (paths.cafile, paths.capath and os.path.join(paths.capath, _DEBIAN_BUNDLE))
+    return next((path for path in candidates if path and os.path.isfile(path)), None)
 
 
 def _connect(session: Any, endpoint: str | None, **options: object) -> Any:
