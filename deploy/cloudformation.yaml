@@ -3,13 +3,14 @@ Description: >-
   Five machines for raftd in three zones, and a bucket for the backup. Nothing is installed: type the output Setup, and then
   run clientctl deliver (docs/guides/ec2.md).
 
+# Changing Image, InstanceType or KeyName affects an instance only once you replace it (docs/guides/ec2.md).
 Parameters:
   Zone1: {Type: "AWS::EC2::AvailabilityZone::Name", Description: "Zone of the node n1, the proxy and the client."}
   Zone2: {Type: "AWS::EC2::AvailabilityZone::Name", Description: Zone of the node n2.}
   Zone3: {Type: "AWS::EC2::AvailabilityZone::Name", Description: Zone of the node n3.}
   # Not an SSM parameter that names the newest image: each update of the stack would then replace the instances.
   Image: {Type: "AWS::EC2::Image::Id", Description: "Ubuntu 24.04 or later, for the processor of InstanceType."}
-  InstanceType: {Type: String, Default: m7i.large, Description: A Nitro type. T types are throttled or cost extra under load.}
+  InstanceType: {Type: String, Default: m7i.large, Description: "A Nitro type, for new instances only. T types are throttled or cost extra under load."}
   KeyName: {Type: "AWS::EC2::KeyPair::KeyName", Description: The key pair for SSH.}
   SshFrom:
     Type: String
@@ -209,7 +210,8 @@ Resources:
     UpdateReplacePolicy: Retain
     Properties: {AvailabilityZone: !Ref Zone3, Size: !Ref DataVolumeGiB, VolumeType: gp3, Encrypted: true}
 
-  # The instances keep the first version of their template, so no update of the stack replaces them.
+  # The instances keep their version of the template, so no update of the stack replaces them. To replace one, rename it
+  # (docs/guides/ec2.md).
   Node1:
     Type: AWS::EC2::Instance
     DependsOn: [DefaultRoute, Routes1]

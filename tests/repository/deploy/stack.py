@@ -20,11 +20,11 @@ ZONES = tuple(f"{REGION}{letter}" for letter in "abc")
 needs_aws = pytest.mark.needs("moto", "cfnlint")
 
 
-def template() -> Mapping[str, Any]:
+def template(path: Path = TEMPLATE) -> Mapping[str, Any]:
     """The parsed template, with short forms (`!Ref X`) expanded (`{"Ref": "X"}`)."""
     from cfnlint.decode import decode
 
-    document, problems = decode(str(TEMPLATE))
+    document, problems = decode(str(path))
     assert not problems
     # Converts cfn-lint's own types to dicts and lists.
     plain: Mapping[str, Any] = json.loads(json.dumps(document))

@@ -22,12 +22,14 @@ def resources(kind):
     return [it for it in template()["Resources"].values() if it["Type"] == kind]
 
 
-def test_the_linter_finds_nothing():
+def lint(path):
     linter = Path(sys.executable).with_name("cfn-lint")
-    done = subprocess.run(
-        [linter, "--include-checks=I", "--template", TEMPLATE], capture_output=True, text=True
-    )
-    assert done.returncode == 0, done.stdout
+    done = subprocess.run([linter, "--include-checks=I", "--template", path], capture_output=True, text=True)
+    return done.stdout + done.stderr if done.returncode else ""
+
+
+def test_the_linter_finds_nothing():
+    assert lint(TEMPLATE) == ""
 
 
 @pytest.mark.parametrize(("ssh_from", "address"), [(OPERATOR, "PrivateIpAddress"), ("none", "InstanceId")])
@@ -60,3 +62,15 @@ def test_the_guide_gives_each_parameter_that_has_no_default():
     (flags,) = re.findall(r"(?s)--parameter-overrides (Zone1.*?[^\\])\n", guide)
     required = {name for name, it in template()["Parameters"].items() if "Default" not in it}
     assert set(re.findall(r"(\w+)=", flags)) == required
+
+
+@pytest.mark.parametrize("resource", ["Node1", "Proxy", "Client", "Volume1"])
+def test_the_guides_renaming_changes_one_resource_and_leaves_a_valid_template(tmp_path, resource):
+    guide = (DEPLOY.parent / "docs/guides/ec2.md").read_text()
+    (tmp_path / "deploy").mkdir()
+    edited = TEMPLATE.copy_into(tmp_path / "deploy")
+    subprocess.run(
+        re.search(r"perl .*", guide)[0].replace("Node1", resource), shell=True, cwd=tmp_path, check=True
+    )
+    assert template(edited)["Resources"].keys() ^ template()["Resources"].keys() == {resource, f"{resource}b"}
+    assert lint(edited) == ""
