@@ -16,10 +16,12 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 import rattler
-from rattler.exceptions import InstallerError
+from rattler.exceptions import InstallerError, SolverError
 
 HERE: Final = Path(__file__).parent
 VERSION: Final = "3.15"
+OPENSSL: Final = "3.5"
+"""The long-term series, supported until April 2030. The solver would otherwise pick a short-lived one."""
 GLIBC_MINOR: Final = 28
 """That of the oldest glibc 2 on which a release runs; the wheels of its libraries need no less."""
 SUBDIRS: Final = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
@@ -68,12 +70,16 @@ def pin() -> None:
         for name, it in system.items()
     ]
     # grpcio's wheel needs libstdcxx.
-    wanted = [f"python {VERSION}.* *_cp{VERSION.replace('.', '')}", "libstdcxx"]
+    wanted = [f"python {VERSION}.* *_cp{VERSION.replace('.', '')}", f"openssl {OPENSSL}.*", "libstdcxx"]
     for processor, subdir in SUBDIRS.items():
         subdirs = [rattler.Subdir(subdir), rattler.Subdir("noarch")]
-        records = asyncio.run(
-            rattler.solve([_channel()], wanted, platforms=subdirs, virtual_packages=virtual)
-        )
+        try:
+            records = asyncio.run(
+                rattler.solve([_channel()], wanted, platforms=subdirs, virtual_packages=virtual)
+            )
+        except SolverError as error:
+            reason = " ".join(str(error).split())
+            sys.exit(f"cannot pin Python for {processor} ({reason}); use a complete mirror of {CHANNEL}")
         lines = sorted(
             f"{it.file_name} {it.sha256.hex()}\n"
             for it in records

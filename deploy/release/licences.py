@@ -17,6 +17,11 @@ The release also contains the following programs and libraries, as conda-forge a
 """
 NOTICE: Final = re.compile(r"(^|[._-])(licen[cs]e|copying|notice)", re.IGNORECASE)
 CODE: Final = (".py", ".pyi", ".pyc")
+GPL: Final = Path(__file__).with_name("GPL-3.txt")
+GCC_SOURCE: Final = (
+    "source at https://gcc.gnu.org/pub/gcc/releases/gcc-{version}/, "
+    "built by https://github.com/conda-forge/ctng-compilers-feedstock"
+)
 
 
 def copyright_of(downloads: Path, site: Path) -> str:
@@ -32,6 +37,9 @@ def _of_conda_forge(downloads: Path) -> Iterator[tuple[str, Path]]:
     for package in sorted(downloads.iterdir()):
         for file in sorted(it for it in package.glob("*/licenses/**") if it.is_file()):
             yield f"{package.name}: {file.name}", file
+        # These packages contain only GCC's exception to the licence, and not the licence itself.
+        if package.is_dir() and package.name.startswith(("libgcc-", "libstdcxx-")):
+            yield f"{package.name}: {GCC_SOURCE.format(version=package.name.split('-')[1])}", GPL
 
 
 def _of_pypi(site: Path) -> Iterator[tuple[str, Path]]:
