@@ -33,13 +33,13 @@ jobs:
           apt-get update -qq
           apt-get install -qq --yes --no-install-recommends build-essential bzip2 ca-certificates curl git libatomic1 procps python3
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The tests take earlier releases from the history.
           fetch-depth: 0
       - name: Install micromamba, which supplies the linter of the pages
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - uses: actions/setup-node@v6
