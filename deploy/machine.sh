@@ -43,7 +43,7 @@ locate() {
 # Runs systemctl, unless --root is given or systemd does not run.
 systemd() { [[ $root || ! -d /run/systemd/system ]] || systemctl "$@"; }
 
-# Makes release $1 the current one, atomically. Running programs are not affected: their interpreter's path names their release.
+# Makes release $1 the current one, atomically. Running programs keep their release (release/sitecustomize.py).
 switch_to() {
     [[ $(readlink "$base/venv" || true) == "releases/$1" ]] && return
     ln -sfn "releases/$1" "$base/venv.new"
@@ -51,11 +51,18 @@ switch_to() {
     echo "$program: $base/venv now points to release $1"
 }
 
+# Succeeds if a process runs the Python of release $1. Both tests are needed: a command line may name only the link, and in a
+# container even root may be unable to read the executable's path of another user's process.
+is_in_use() {
+    [[ $(find /proc/[0-9]*/exe -maxdepth 0 -lname "$base/releases/$1/*" -print -quit 2>/dev/null) ]] ||
+        grep -qsF "$base/releases/$1/" /proc/[0-9]*/cmdline
+}
+
 # Removes releases that no process uses, except for the latest two.
 remove_old_releases() {
     local old kept=0
     while read -r old; do
-        ((kept++ < 2)) || grep -qsF "$base/releases/$old/" /proc/[0-9]*/cmdline || rm -rf "${base:?}/releases/$old"
+        ((kept++ < 2)) || is_in_use "$old" || rm -rf "${base:?}/releases/$old"
     done < <(find "$base/releases" -mindepth 1 -maxdepth 1 -printf '%T@ %f\n' | sort -rn | cut -d' ' -f2)
 }
 

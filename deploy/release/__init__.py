@@ -6,6 +6,7 @@
     compilation   mypyc, and zig as the C compiler
     hot_modules   what is compiled
     licences      the notices of all that the archive contains
+    sitecustomize goes into the release, where it keeps a running program on that release
 
 Every tool comes from PyPI, so building needs no compiler and no root, and the computer's own system and
 processor do not matter.

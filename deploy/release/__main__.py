@@ -5,9 +5,7 @@ XDG_CACHE_HOME. MYPYC_OPT_LEVEL=0 compiles sooner, into slower code.
 """
 
 import argparse
-import configparser
 import fcntl
-import hashlib
 import os
 import platform
 import shutil
@@ -27,14 +25,10 @@ KEPT_ARCHIVES: Final = 6
 """The cache keeps those that were last asked for: two releases for each processor, and some trials."""
 
 
-def archive_of(checkout: Path, processor: str, level: str) -> Path:
+def archive_of(processor: str, level: str) -> Path:
     """Without a `level` of optimization, nothing is compiled. Raises CalledProcessError or OSError."""
-    packed = source.pack(checkout)
-    (settings := configparser.ConfigParser()).read_string((checkout / "setup.cfg").read_text("utf-8-sig"))
-    # A checkout of 0.3.0 does not pin a Python, so it gets that of this one.
-    builder = packed if checkout == ROOT else source.pack(ROOT)
-    digest = hashlib.sha256(f"{packed.digest} {builder.digest} {level}".encode()).hexdigest()
-    name = f"{settings['metadata']['version']}-{digest[:12]}"
+    packed = source.pack(ROOT)
+    name = source.release_name(packed, level)
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "raftd").absolute()
     archive = cache / f"raftd-{name}-{processor}.tar.gz"
     if archive.exists() and (damage := source.damage_of(archive)):
@@ -44,7 +38,6 @@ def archive_of(checkout: Path, processor: str, level: str) -> Path:
         with _workspace(cache) as workspace:
             if not archive.exists():  # another process may have built it meanwhile
                 source.unpack(packed.archive, workspace / "tree")
-                source.unpack(builder.archive, workspace / "builder")
                 _build(workspace, name, processor, level).rename(archive)
     archive.touch()
     for old in sorted(cache.glob("raftd-*.tar.gz"), key=os.path.getmtime)[:-KEPT_ARCHIVES]:
@@ -53,22 +46,22 @@ def archive_of(checkout: Path, processor: str, level: str) -> Path:
 
 
 def _build(workspace: Path, name: str, processor: str, level: str) -> Path:
-    tree, builder, python = workspace / "tree", workspace / "builder", workspace / "tools/bin/python"
+    tree, python = workspace / "tree", workspace / "tools/bin/python"
     # pip would take the packages on PYTHONPATH for installed ones.
     variables = {key: it for key, it in os.environ.items() if not key.startswith("PYTHON")}
     variables |= {"TMPDIR": str(workspace), "PIP_DISABLE_PIP_VERSION_CHECK": "1", "PIP_NO_INPUT": "1"}
 
     def run(*argv: str | Path) -> None:
-        subprocess.run(argv, cwd=builder, env=variables, stdout=sys.stderr, check=True)
+        subprocess.run(argv, cwd=tree, env=variables, stdout=sys.stderr, check=True)
 
     say("fetching the tools")
     base = sys.executable
     if sys.version_info[:2] != (3, 15):  # the C code and the bytecode must be those of the release's Python
-        base = subprocess.check_output([builder / "deploy/python.sh"], text=True).strip()
+        base = subprocess.check_output([tree / "deploy/python.sh"], text=True).strip()
     run(base, "-m", "venv", workspace / "tools")
-    lists = [builder / "deploy/requirements-build.txt"]
+    lists = [tree / "deploy/requirements-build.txt"]
     if level:  # mypyc reads the types of what is imported
-        lists += [builder / "deploy/requirements-compile.txt", builder / "deploy/requirements.txt"]
+        lists += [tree / "deploy/requirements-compile.txt", tree / "deploy/requirements.txt"]
     flags = ("--quiet", "--no-compile", "--require-hashes", "--only-binary=:all:")
     run(python, "-m", "pip", "install", *flags, *(f"--requirement={it}" for it in lists))
     run(python, "-m", "deploy.release.assembly", tree, name, processor, workspace / "archive", level)
@@ -99,11 +92,9 @@ def main() -> None:
     own = platform.machine().replace("arm64", "aarch64")
     parser.add_argument("--processor", choices=PROCESSORS, default=own, help="by default this computer's")
     parser.add_argument("--pure", action="store_true", help="do not compile")
-    parser.add_argument("--source", type=Path, default=ROOT, help="by default this checkout")
     flags = parser.parse_args()
-    level = "" if flags.pure else os.environ.get("MYPYC_OPT_LEVEL") or "2"
     try:
-        print(archive_of(flags.source.resolve(), flags.processor, level))
+        print(archive_of(flags.processor, source.optimization_level(is_pure=flags.pure)))
     except subprocess.CalledProcessError:
         sys.exit(1)  # the program has said why
     except OSError as error:

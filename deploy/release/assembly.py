@@ -22,7 +22,6 @@ from deploy.release import interpreter, say
 from deploy.release.licences import copyright_of
 lazy from deploy.release.compilation import compile_modules
 
-DEPLOY: Final = Path(__file__).parents[1]
 RELEASES: Final = Path("/opt/raftd/releases")
 LIBRARY: Final = f"lib/python{interpreter.VERSION}"
 PYTHONS: Final = ("python", "python3", f"python{interpreter.VERSION}")
@@ -35,13 +34,13 @@ UNUSED: Final = (
     *(f"{LIBRARY}/site-packages/{name}" for name in ("bin", "share", "raftd-*/direct_url.json")),
     "**/__pycache__",
 )
+INSTALLER: Final = ("install.sh", "configure.sh", "machine.sh")
 SHARED: Final = (
+    *INSTALLER,
     *("*.service", "*.timer", "*.conf", "examples/*.toml", "requirements.txt"),
     *("renew-certificates.sh", "rolling-restart.sh", "grafana", "nginx", "prometheus"),
 )
-"""What a machine gets of `deploy`, besides the installer."""
-INSTALLER: Final = ("install.sh", "configure.sh", "machine.sh")
-"""These share the functions of the last, so all come from this checkout, also for a release of another."""
+"""The files of `deploy` that a machine gets."""
 LAUNCHER: Final = "#!{home}/bin/python -s\nfrom {module} import {function}\n\n{function}()\n"
 """It names its own release: /opt/raftd/venv may link to another one before the program has imported all."""
 MODIFIED_AT: Final = 315532800
@@ -56,6 +55,7 @@ def assemble(tree: Path, name: str, processor: str, archive: Path, level: str) -
     _add_libraries(tree, site, processor)
     _add_programs(site, release / "bin", home)
     _add_shared_files(tree, release / "share/raftd")
+    shutil.copy(tree / "deploy/release/sitecustomize.py", release / LIBRARY)
     (release / "copyright").write_text(copyright_of(downloads, site))
     (release / "release").write_text(f"{name} {processor}\n")
     if level:
@@ -91,8 +91,6 @@ def _add_shared_files(tree: Path, share: Path) -> None:
     share.mkdir()
     for path in (path for pattern in SHARED for path in (tree / "deploy").glob(pattern)):
         path.copy_into(share, preserve_metadata=True)
-    for name in INSTALLER:
-        shutil.copy(DEPLOY / name, share)
     if (tree / "docs").exists():
         # The machine gets the manual, without the programs that write it.
         shutil.copytree(tree / "docs", share / "docs", ignore=shutil.ignore_patterns("generators", "*.py"))

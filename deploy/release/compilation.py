@@ -1,7 +1,6 @@
 """Compiles the hot modules of a source tree for a release."""
 
 import os
-import runpy
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -9,12 +8,12 @@ from contextlib import chdir, redirect_stdout
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
-from unittest.mock import patch
 
 from mypyc.build import mypycify
 
 from deploy.release import say
 from deploy.release.constructors import with_constructors
+from deploy.release.hot_modules import hot_modules
 from deploy.release.interpreter import GLIBC_MINOR, VERSION
 
 DECLARATIONS: Final = '#include "__native_raftd.h"\n#include "__native_internal_raftd.h"\n'
@@ -30,9 +29,8 @@ def compile_modules(tree: Path, release: Path, site: Path, processor: str, level
     """Add the extension modules to `site`. `level` is that of the C compiler's optimization."""
     generated = tree / "generated"
     with chdir(tree), redirect_stdout(sys.stderr):
-        modules = _hot_modules(tree)
-        # Only a release that has been tested with them, which 0.3.0 has not.
-        for path in map(Path, modules) if (tree / "deploy/release/constructors.py").exists() else ():
+        modules = list(hot_modules())
+        for path in map(Path, modules):
             path.write_text(with_constructors(path.read_text()))
         # One file for each module lets all cores work.
         extensions = mypycify(
@@ -68,10 +66,3 @@ def compile_modules(tree: Path, release: Path, site: Path, processor: str, level
             if not done % FILES_PER_REPORT:
                 say(f"compiled {done} of {len(sources)} files")
         list(pool.map(lambda one: link(one.name, one.sources), extensions))
-
-
-def _hot_modules(tree: Path) -> list[str]:
-    # A rollback builds 0.3.0, which lists them in its setup.py.
-    (listing,) = (it for it in (tree / "deploy/release/hot_modules.py", tree / "setup.py") if it.exists())
-    with patch("setuptools.setup"):
-        return list(runpy.run_path(str(listing))["hot_modules"]())

@@ -16,7 +16,6 @@ PACKAGES = {
     "clientv3": "golang-etcd-server-dev",
     "curl": "curl",
     "debootstrap": "debootstrap",
-    "dh": "debhelper python3-venv",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "gcc": "gcc libc6-dev",

@@ -7,20 +7,11 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
-RELEASES = "4172837c", "c6501ba4", "3ceb9a83"
+RELEASES = "4172837c", "c6501ba4", "3ceb9a83", "6f72f750"
 """The commits of the releases that this one works beside."""
 LAST = RELEASES[-1]
 PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")
-INSTALLABLE = (
-    *PROGRAMS,
-    "bench",
-    "deploy",
-    "LICENSE",
-    "README.md",
-    "pyproject.toml",
-    "setup.cfg",
-    "setup.py",
-)
+INSTALLABLE = (*PROGRAMS, "bench", "deploy", "LICENSE", "README.md", "pyproject.toml", "setup.cfg")
 NO_HISTORY = "needs a git clone with the whole history; in a shallow one, run: git fetch --unshallow"
 
 

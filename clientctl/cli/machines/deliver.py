@@ -17,7 +17,7 @@ lazy from clientctl.tools.certificates.issuing import CertificateDirectory
 lazy from clientctl.tools.machines.delivery import Delivery
 lazy from clientctl.tools.machines.describe.configuration import PROXY_METRICS_PORT
 lazy from clientctl.tools.machines.describe.description import Description
-lazy from clientctl.tools.machines.observe.software import Choice
+lazy from clientctl.tools.machines.observe.offers import Choice
 lazy from clientctl.tools.machines.plan.planning import Options
 lazy from clientctl.tools.machines.ssh.command import SshCommand
 lazy from clientctl.tools.machines.ssh.logins import logins
@@ -38,7 +38,12 @@ lazy from raftd.shared.tls.identity import Role
 @click.option(
     "--upgrade",
     is_flag=True,
-    help="Install it on all machines, even if it is older, and restart them in turn.",
+    help="Install that software on all machines, and restart the servers in turn.",
+)
+@click.option(
+    "--rollback",
+    is_flag=True,
+    help="Return to the release from before the last upgrade, and restart the servers in turn.",
 )
 @plans.pure_option
 @plans.wait_option
@@ -66,22 +71,27 @@ def _deliver(
     without_auth: bool,
     software: Path | None,
     upgrade: bool,
+    rollback: bool,
     pure: bool | None,
     wait: float,
     new_cluster: bool,
     replace: tuple[str, ...],
 ) -> int:
-    """This checks the machines, and shows its plan. It asks before it removes, revokes, stops or deletes
-    anything for good, and before a user of an existing cluster gets more than its own prefix; without a
-    terminal, such a plan needs --yes. It installs raftd where it is missing,
-    adds and removes members one at a time, restarts nodes in turn, and gives each client and admin its user.
-    It prints what it did on each machine, and exits with 3 if one failed, if a client machine does not reach
-    the cluster, or if the backup does not work. Run it again to resume. The variable RAFTD_SSH replaces the
-    command ssh.
+    """This checks the machines, and shows its plan. It asks before it permanently removes, revokes, stops
+    or deletes anything, before it goes to an older release, and before a user of an existing cluster gets
+    more than its own prefix; without a terminal, such a plan needs --yes. It installs raftd where it is
+    missing, adds and removes members one at a time, restarts nodes in turn, and gives each client and admin
+    its user. It prints what it did on each machine, and exits with 3 if one failed, if a client machine does
+    not reach the cluster, or if the backup does not work. Run it again to resume. The variable RAFTD_SSH
+    replaces the command ssh.
     """
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
+    if rollback and (upgrade or software or pure is not None):
+        raise click.UsageError(
+            "--rollback uses the machines' previous release; leave out --upgrade, --software and --pure"
+        )
     options = Options(
-        Choice(software, upgrades=upgrade, is_pure=pure),
+        Choice(software, upgrades=upgrade, is_pure=pure, rolls_back=rollback),
         founds_again=new_cluster,
         replaced=replace,
         enables_auth=enable_auth,

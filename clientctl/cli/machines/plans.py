@@ -90,7 +90,11 @@ def approve(plan: Plan, *, dry_run: bool, asks: bool) -> bool:
     if plan.refusal:
         return False
     is_final = any(step.is_final for step in plan.steps)
-    lines = [f"The plan{' (! is for good, or widens access)' if is_final else ''}:"] if plan.steps else []
+    lines = (
+        [f"The plan{' (! is permanent, widens access, or goes to an older release)' if is_final else ''}:"]
+        if plan.steps
+        else []
+    )
     lines += [f"{'! ' if step.is_final else ''}{step.name}: {step.text}" for step in plan.steps]
     lines += [f"{note}." for note in plan.notes]
     lines += [f"Warning: {warning}." for warning in plan.warnings]

@@ -16,7 +16,7 @@ from clientctl.cli.settings import Settings
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from clientctl.tools.remedies import Place
 lazy from clientctl.tools.certificates.issuing import CertificateDirectory
-lazy from clientctl.tools.machines.observe.software import Choice
+lazy from clientctl.tools.machines.observe.offers import Choice
 lazy from clientctl.tools.machines.plan.planning import Options
 lazy from clientctl.tools.machines.restore.application import Restore, Source
 lazy from clientctl.tools.machines.restore.planning import UNDO

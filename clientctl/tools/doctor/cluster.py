@@ -58,6 +58,11 @@ _NO_NODE: Final = Problem("cluster", "no node serves, so all are down or waiting
 
 
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
+    found = _diagnose(survey, expects_backup=expects_backup)
+    return found._replace(summary=found.summary + survey.machine_summary)
+
+
+def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
     problems = [*survey.machine_problems, *_endpoints(survey)]
     problems += map(Problem._make, broken_paths(survey))
     if not survey.members and any(map(ailment_in, survey.failures.values())):
@@ -148,10 +153,11 @@ def _plaintext(survey: Survey) -> str:
 
 
 def _endpoints(survey: Survey) -> Iterator[Problem]:
-    """Yield the endpoints that failed, except those of members, which have their own lines."""
-    of_members = {parse_endpoint(url) for member in survey.members for url in member.client_urls}
+    """Yield the endpoints that failed, except those that have other lines."""
+    urls = [url for member in survey.members for url in member.client_urls]
+    covered = {parse_endpoint(url) for url in (*urls, *survey.switched_off.values()) if url}
     for endpoint, failure in sorted(survey.failures.items()):
-        if parse_endpoint(endpoint) in of_members:
+        if parse_endpoint(endpoint) in covered:
             continue
         if ailment := ailment_in(failure):
             yield Problem(endpoint, f"{ailment}, so it serves no clients", _CURE)
@@ -224,6 +230,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     behind = view.entries_behind.get(member.id)
     if report is None and survey.is_foreign(name):
         return  # `_outsiders` has its line
+    if name in survey.switched_off:
+        return
     if not member.name:
         remedy: Remedy = (
             _how_to_start(survey, name),

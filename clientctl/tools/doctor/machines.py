@@ -3,7 +3,7 @@ healthy cluster after a reboot or within a month."""
 
 import os
 import shlex
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -14,16 +14,20 @@ import trio
 from clientctl.connection.administration import Administration
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
+from clientctl.tools.doctor.releases import problems_of_releases, summary_of_releases
+from clientctl.tools.machines.describe.configuration import client_url, proxy_url
 from clientctl.tools.machines.describe.description import Description, DescriptionFile
 from clientctl.tools.machines.describe.editions import BACKUP, Edition, explain_conflicts
 from clientctl.tools.machines.describe.last_seen import LastSeen, is_open
 from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.observe import claims
 from clientctl.tools.machines.observe.observation import Observation, read_volumes
+from clientctl.tools.machines.observe.offers import unfinished_upgrade
 from clientctl.tools.machines.observe.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.observe.preflight import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.raftd_python.folder import units_of
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
+from clientctl.tools.machines.ssh.command import SWITCH_ON
 from clientctl.tools.machines.ssh.logins import logins
 from clientctl.tools.machines.system_python import inspection, renewer
 from clientctl.tools.machines.system_python.claim import EDITION_FILE, LAST_SEEN_PATH
@@ -53,7 +57,11 @@ def examine(
         claimed, _ = claims.read(description.machines, made)
         volumes = read_volumes(description, made, inspected)
         found = trio.run(survey, operator_client(folders, made))
-    problems = list(_of_machines(description, certificates, inspected))
+    found.switched_off = _switched_off(description, inspected, found)
+    found.machine_summary = summary_of_releases(inspected.facts)
+    problems = list(_of_unreachable(description, inspected, found))
+    problems += _of_machines(description, certificates, inspected)
+    problems += problems_of_releases(description, inspected.facts, found)
     problems += _of_protection(folders.last_seen(claimed.values()), found)
     if unfinished := Observation(description, Edition(), volumes=volumes).unfinished_restore:
         command = Command("restore", *shlex.split(unfinished["command"]))
@@ -79,6 +87,8 @@ def examine_this_machine() -> Iterator[Problem]:
         files[COUNT_FILE] = read_text(_DELIVERED / COUNT_FILE) or "0"
         units = inspection.states_of(list(units_of(files).values()))
         yield from _of_units("this machine", units)
+        if problem := unfinished_upgrade("this machine", inspection.CURRENT_RELEASE.resolve().name, units):
+            yield problem
         yield from _of_renewal("this machine", inspection.renewal())
 
 
@@ -106,9 +116,19 @@ def _of_protection(recorded: LastSeen, found: Survey) -> Iterator[Problem]:
         yield Problem("cluster", problem, ("run ", enable, ", or ", accept, " to accept that"))
 
 
-def _of_machines(
-    description: Description, certificates: CertificateDirectory, found: Inspection
-) -> Iterator[Problem]:
+def _switched_off(description: Description, found: Inspection, survey: Survey) -> dict[str, str]:
+    """Return `Survey.switched_off`."""
+    running = {member.name for member in survey.members if survey.is_running(member.id)}
+    endpoints = {node.name: client_url(node) for node in description.of(Role.NODE)}
+    endpoints |= {proxy.name: proxy_url(proxy) for proxy in description.of(Role.PROXY)}
+    return {
+        name: endpoints.get(name, "")
+        for name, reason in found.unreachable.items()
+        if SWITCH_ON in reason and name not in running and endpoints.get(name) not in survey.proxies
+    }
+
+
+def _of_unreachable(description: Description, found: Inspection, survey: Survey) -> Iterator[Problem]:
     servers = {
         machine.name for machine in description.machines if machine.ssh and machine.role is not Role.CLIENT
     }
@@ -118,7 +138,20 @@ def _of_machines(
         )
         yield Problem("cluster", problem, "correct SSH before you act on any other line")
     for name, reason in sorted(found.unreachable.items()):
-        yield Problem(name, f"cannot be checked by SSH ({reason})", "correct that, or deliveries fail too")
+        said, is_silent, remedy = reason.partition(f"; {SWITCH_ON}")
+        if name in survey.switched_off:
+            yield Problem(name, f"does not answer ({said})", SWITCH_ON + remedy)
+        elif is_silent:
+            yield Problem(name, f"is running, but cannot be checked by SSH ({said})", remedy)
+        else:
+            yield Problem(
+                name, f"cannot be checked by SSH ({reason})", "correct that, or deliveries fail too"
+            )
+
+
+def _of_machines(
+    description: Description, certificates: CertificateDirectory, found: Inspection
+) -> Iterator[Problem]:
     yield from found.problems
     for name, facts in sorted(found.facts.items()):
         if not (facts["is_installed"] and facts["is_configured"]):
@@ -130,13 +163,13 @@ def _of_machines(
         if name == description.renew_on and facts["renewal"]["directory"] != str(renewer.DIRECTORY):
             yield Problem(name, "does not renew the certificates", _DELIVER)
         else:
-            yield from _of_renewal(name, facts["renewal"])
+            yield from _of_renewal(name, facts["renewal"], found.unreachable)
     if description.renew_on:
         yield from _not_renewed(description, found)
         return
     own = inspection.renewal()
     if own["directory"] and Path(own["directory"]).resolve() == certificates.directory.resolve():
-        yield from _of_renewal(THIS_COMPUTER, own)
+        yield from _of_renewal(THIS_COMPUTER, own, found.unreachable)
     elif not any(facts["renewal"]["directory"] for facts in found.facts.values()):
         yield from _of_lifetimes(description, certificates)
 
@@ -181,10 +214,12 @@ def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
             yield Problem(name, f"{unit} is not enabled, so a reboot ends it", _DELIVER)
 
 
-def _of_renewal(name: str, renewal: Renewal) -> Iterator[Problem]:
-    if renewal["failure"]:
+def _of_renewal(name: str, renewal: Renewal, unreachable: Collection[str] = ()) -> Iterator[Problem]:
+    """A failure is not reported if it concerns only `unreachable` machines, which have their own lines."""
+    failures = renewal["undelivered"] or {"": renewal["failure"]}
+    if failure := next((text for machine, text in failures.items() if machine not in unreachable), ""):
         remedy = f"correct that, and run `sudo systemctl start {RENEWAL_UNIT}` there"
-        yield Problem(name, f"its last renewal of the certificates has failed ({renewal['failure']})", remedy)
+        yield Problem(name, f"its last renewal of the certificates has failed ({failure})", remedy)
 
 
 def _of_lifetimes(description: Description, certificates: CertificateDirectory) -> Iterator[Problem]:

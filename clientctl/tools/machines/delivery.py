@@ -15,7 +15,7 @@ import trio
 
 from clientctl.connection.administration import Administration
 from clientctl.tools.machines.apply import renewal
-from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, Installation
+from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, Installation, remove_remains
 from clientctl.tools.machines.describe import editions
 from clientctl.tools.machines.describe.configuration import peer_url
 from clientctl.tools.machines.describe.last_seen import LastSeen
@@ -100,6 +100,7 @@ class Delivery:
         """Run each phase of the plan for the machines that it names, except those that have failed."""
         phases = self._phases()
         self._remember()
+        remove_remains(self._remaining(self._seen.in_service), self._logins, self.outcomes)
         for phase in sorted(phases):
             names = self.plan.names_in(phase)
             if not names or (phase.needs_cluster and CLUSTER in self.outcomes.dropped):
@@ -210,15 +211,13 @@ class Delivery:
     # Programs and files
 
     def _install_software(self, machines: Sequence[Machine]) -> None:
-        offer, choice, facts = self._seen.software, self._options.software, self._seen.inspection.facts
-        assert offer.software is not None
-        self._progress(f"installing {offer.title} on {', '.join(machine.name for machine in machines)}")
-        installation = Installation(
-            offer.software, choice, facts, self._logins, self._directory, self._progress
+        choice = self._options.software
+        Installation(self._seen, choice, self._logins, self.outcomes, self._progress).run(
+            self._remaining(machines)
         )
-        installation.run(self._remaining(machines), self.outcomes)
-        if choice.upgrades and self._remaining(machines) != machines:
-            raise Blocked("nothing was restarted; correct the problems, and deliver again")
+        servers = [machine for machine in machines if machine.role is not Role.CLIENT]
+        if choice.replaces and self._remaining(servers) != servers:
+            raise Blocked("nothing was restarted; correct the problems, and run the same command again")
 
     def _install_folders(self, machines: Sequence[Machine]) -> None:
         editions.save(self._directory, edition := self._folders.edition())

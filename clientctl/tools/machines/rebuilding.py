@@ -1,27 +1,23 @@
 """Rebuilds a lost directory of `setup` from the machine that renews the certificates. No machine changes."""
 
-import base64
 import json
 import re
 from collections.abc import Callable, Mapping
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from clientctl.files.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
-from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
 from clientctl.tools.machines.describe.description import HOST_KEYS_FILE, DescriptionFile, ssh_destination
 from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.renewal_files import OTHER_HOLDERS
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
-from clientctl.tools.machines.observe import software
+from clientctl.tools.machines.observe.software import PURE_FILE
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
-from clientctl.tools.machines.source import DAMAGE
 from clientctl.tools.machines.ssh.logins import Logins, logins
-from clientctl.tools.machines.system_python import claim, installer, renewer
+from clientctl.tools.machines.system_python import claim, releases, renewer
 from clientctl.tools.machines.system_python.host import Refused, entries_of
 from raftd.shared.tls.identity import Role
 
@@ -50,7 +46,8 @@ def rebuild(
     with logins(key, say) as made, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
         (draft := Path(scratch, "certs")).mkdir(mode=0o700)
         file = _fetch_authorities(source, made, draft, say)
-        _fetch_software(source, made, draft, say)
+        if _runs_plain_python(source, made):
+            (draft / PURE_FILE).touch()
         file.set("ssh-user", user or None)
         file.set("ssh-key", key or None)
         for name, destination in {file.description().renew_on: host, **destinations}.items():
@@ -107,23 +104,14 @@ def _fetch_authorities(
     return file
 
 
-def _fetch_software(source: Machine, made: Logins, draft: Path, say: Callable[[str], None]) -> None:
-    """Let later deliveries install what the machines have, in the same way."""
+def _runs_plain_python(source: Machine, made: Logins) -> bool:
+    """Raises InvalidSetup."""
     try:
-        fetch = partial(made.to(source).call, installer.installed_software, timeout_s=STEP_TIMEOUT_S)
-        content = bytearray()
-        while (installed := fetch(offset=len(content)))["part"] and len(content) <= software.BYTES_MAX:
-            content += base64.b64decode(installed["part"])
-        if installed["is_pure"]:
-            (draft / software.PURE_FILE).touch()
-        if not content:
-            raise Refused("it has kept no copy")
-        software.keep(draft, bytes(content))
-    except (Refused, *DAMAGE) as error:
-        say(
-            f"Warning: cannot fetch the installed release from {source.name} ({error}). Give `deliver` that "
-            "release with --software when you add a machine."
-        )
+        name = made.to(source).call(releases.installed_release)
+        release = made.to(source).call(releases.stored_releases).get(name)
+    except Refused as refused:
+        raise InvalidSetup(f"{source.name}: {refused}") from None
+    return release is not None and release["kept"] != releases.PACKAGE and not release["is_compiled"]
 
 
 def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:

@@ -4,16 +4,19 @@ before any library is installed."""
 import gzip
 import hashlib
 import io
+import os
+import re
 import tarfile
 import zlib
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 SOURCES: Final = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy", "docs"),
-    *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
+    *("setup.cfg", "pyproject.toml", "README.md", "LICENSE"),
 )
-"""Only checkouts up to 0.3.0 have a setup.py."""
 DAMAGE: Final = (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile)
 """What reading a damaged archive raises."""
 
@@ -46,19 +49,36 @@ def pack(checkout: Path) -> Source:
     return Source(packed.getvalue(), digest.hexdigest())
 
 
-def digest_of(packed: bytes) -> str:
-    """Return the digest of a `Source.archive`. Raises EOFError, TarError or zlib.error."""
-    digest = hashlib.sha256()
-    with tarfile.open(fileobj=io.BytesIO(packed), mode="r:gz") as archive:
-        for member in archive:
-            if not member.isfile() or not (file := archive.extractfile(member)):
-                raise tarfile.TarError(f"{member.name} is no file")
-            digest.update(_hashed(member, file.read()))
-    return digest.hexdigest()
+def optimization_level(*, is_pure: bool) -> str:
+    """Return the C compiler's level for a build, or an empty string if nothing is to be compiled."""
+    return "" if is_pure else os.environ.get("MYPYC_OPT_LEVEL") or "2"
+
+
+def release_name(source: Source, level: str) -> str:
+    """Return the name of the release that a source is built into, on any processor: VERSION-DIGEST."""
+    settings = texts_in(source.archive, [r"setup\.cfg"])[0]
+    version = re.search(r"(?m)^version *[=:] *(\S+)", settings)
+    # The digest appears twice because 0.4.0 names its builds that way, and `deliver` must predict those too.
+    digest = hashlib.sha256(f"{source.digest} {source.digest} {level}".encode()).hexdigest()
+    return f"{version[1] if version else 0}-{digest[:12]}"
+
+
+def texts_in(archive: bytes, patterns: Iterable[str]) -> list[str]:
+    """For each pattern, return the text of the first file whose name matches, or an empty string."""
+    texts: dict[str, str | None] = dict.fromkeys(patterns)
+    with suppress(*DAMAGE), tarfile.open(fileobj=io.BytesIO(archive), mode="r:*") as members:
+        for member in members:
+            missing = [pattern for pattern, text in texts.items() if text is None]
+            if not missing:
+                break
+            pattern = next((pattern for pattern in missing if re.fullmatch(pattern, member.name)), None)
+            if pattern and member.isfile() and (file := members.extractfile(member)):
+                texts[pattern] = file.read().decode(errors="replace")
+    return [text or "" for text in texts.values()]
 
 
 def unpack(packed: bytes, directory: Path) -> None:
-    """Raises OSError, and what `digest_of` does."""
+    """Raises OSError, or one of `DAMAGE`."""
     with tarfile.open(fileobj=io.BytesIO(packed), mode="r:gz") as archive:
         archive.extractall(directory, filter="data")
 

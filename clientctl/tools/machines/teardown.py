@@ -5,7 +5,7 @@ from enum import IntEnum, auto
 from functools import partial
 from typing import Any, NamedTuple
 
-from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
+from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, remove_remains
 from clientctl.tools.machines.describe.editions import explain_conflicts
 from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.machine import Machine
@@ -111,6 +111,9 @@ class Teardown:
         self.outcomes = self.plan.begin([machine.name for machine in self._machines])
 
     def apply(self) -> None:
+        # Also on a machine that has no steps, because its first installation was interrupted.
+        reached = [machine for machine in self._machines if machine.name not in self.outcomes.dropped]
+        remove_remains(reached, self._logins, self.outcomes)
         for phase in Phase:
             names = set(self.plan.names_in(phase)) - self.outcomes.dropped
             self._logins.each(

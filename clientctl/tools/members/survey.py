@@ -1,6 +1,6 @@
 """Collects the reports of a cluster's servers. That needs neither a quorum nor a user."""
 
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -41,6 +41,11 @@ class Survey(Reports):
     """True if the servers are known not to be systemd services."""
     machine_problems: Sequence[Problem] = ()
     """What the caller has found on the machines themselves."""
+    machine_summary: str = field(default="", kw_only=True)
+    """What the caller adds to the summary about the machines."""
+    switched_off: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    """The endpoint of each machine that answers neither SSH nor the cluster, by name; empty for a client
+    machine. `machine_problems` has one line for each, which is all there is to say about it."""
     running: Set[str] = frozenset()
     """The names of the nodes whose services the caller has seen run."""
     sources: dict[int, str] = field(default_factory=dict)

@@ -27,9 +27,8 @@ NEXT_VERSION = f"{VERSION}.1"
 """That of `Images.next`."""
 EARLIER = "7c876be1"
 """A checkout whose `setup` wrote no description."""
-LAST_VERSION = "0.3.0"
 PYTHON = Path("/usr/bin/python3")
-"""Earlier releases run on the machines' own Python, and the host has the same."""
+"""`EARLIER` runs on the machines' own Python, and the host has the same."""
 CONDA = os.environ.get("CONDA_CHANNEL_ALIAS") or "https://conda.anaconda.org"
 OF_A_RELEASE = [f"--platform=manylinux{it}_{platform.machine()}" for it in ("2014", "_2_17", "_2_28")]
 """pip would otherwise take the wheels for the host's newer glibc."""
@@ -82,36 +81,26 @@ class Images:
             return self.debian
         return self._cached(suite, [Path(debian.__file__)], partial(debian.bootstrap, suite=suite))
 
-    def pypi(self, suite=debian.SUITE):
-        """What stands in for PyPI if a machine of that suite builds or installs the last release."""
-
-        def build(layer):
-            with TemporaryDirectory(dir=self._cache) as scratch:
-                for file in unpack_release(LAST, Path(scratch), ("deploy",)).glob("deploy/requirements*.txt"):
-                    _download(file, debian.PYTHONS[suite], layer / "srv/wheels")
-            _configure_pip(layer)
-
-        return Download(self._cached(f"pypi_{suite}_{LAST}", [], build))
-
     def mirrors(self):
         """What stands in for PyPI and conda-forge on the laptop, which builds this release or the last."""
-        pins = ROOT / f"deploy/release/python-{platform.machine()}.txt"
+        pins = f"deploy/release/python-{platform.machine()}.txt"
         lists = sorted((ROOT / "deploy").glob("requirements*.txt"))
 
         def build(layer):
             with TemporaryDirectory(dir=self._cache) as scratch:
-                last = unpack_release(LAST, Path(scratch), ("deploy",)) / "deploy/requirements.txt"
-                for file in (*lists, last):
+                last = unpack_release(LAST, Path(scratch), ("deploy",))
+                for file in (*lists, *last.glob("deploy/requirements*.txt")):
                     _download(file, "3.15", layer / "srv/wheels", *OF_A_RELEASE)
+                pinned = (ROOT / pins).read_text() + (last / pins).read_text()
             _configure_pip(layer)
             subdir = "conda-forge/linux-" + platform.machine().replace("x86_", "")
             (folder := layer / "srv/conda" / subdir).mkdir(parents=True)
-            for name in re.findall(r"(?m)^\S+\.conda", pins.read_text()):
+            for name in set(re.findall(r"(?m)^\S+\.conda", pinned)):
                 call("curl", "--silent", "--fail", "--location", "-O", f"{CONDA}/{subdir}/{name}", cwd=folder)
             (layer / "etc/profile.d").mkdir()
             (layer / "etc/profile.d/conda.sh").write_text("export CONDA_CHANNEL_ALIAS=file:///srv/conda\n")
 
-        return Download(self._cached(f"mirrors_{LAST}", [pins, *lists], build))
+        return Download(self._cached(f"mirrors_{LAST}", [ROOT / pins, *lists], build))
 
     def present(self):
         """This tree. It is compiled if RAFTD_INSTALLED is, which then has left that archive in the cache."""
@@ -147,17 +136,26 @@ class Images:
 
         return Download(self._cached("upgrade", [archive], build))
 
-    def package_of(self, commit):
-        """The package of an earlier release, in a folder named by its commit."""
+    def last(self):
+        """The archive of the last release, uncompiled, in a folder named by its commit."""
 
         def build(layer):
             with TemporaryDirectory(dir=self._cache) as name:
-                tree = unpack_release(commit, Path(name), (*INSTALLABLE, "CHANGELOG.md", "docs"))
-                call(tree / "deploy/install.sh", "--build", name, "--python", PYTHON)
-                (wheel,) = Path(name).glob("raftd-*.whl")
-                call(tree / "deploy/debian/build.sh", wheel, Download(layer).files / commit)
+                tree = unpack_release(LAST, Path(name), (*INSTALLABLE, "docs"))
+                call(tree / "deploy/install.sh", "--pure", "--build", Download(layer).files / LAST)
 
-        return Download(self._cached(f"package_{commit}", [], build))
+        return Download(self._cached(f"archive_{LAST}", [], build))
+
+    def last_package(self):
+        """The package of `last`, in the same folder."""
+        (archive,) = self.last().files.glob(f"{LAST}/*.tar.gz")
+
+        def build(layer):
+            with TemporaryDirectory(dir=self._cache) as name:
+                tree = unpack_release(LAST, Path(name), ("deploy", "CHANGELOG.md"))
+                call(tree / "deploy/debian/build.sh", archive, Download(layer).files / LAST)
+
+        return Download(self._cached(f"package_{LAST}", [], build))
 
     def earlier(self):
         flags = f"--wheel /releases/{EARLIER}/raftd-*.whl"
@@ -165,7 +163,7 @@ class Images:
         def build(layer):
             with TemporaryDirectory(dir=self._cache) as name:
                 scratch = Path(name)
-                tree = unpack_release(EARLIER, scratch, INSTALLABLE)
+                tree = unpack_release(EARLIER, scratch, (*INSTALLABLE, "setup.py"))
                 release = scratch / f"upper/releases/{EARLIER}"
                 call(tree / "deploy/install.sh", "--build", release, "--python", PYTHON)
                 shutil.copytree(tree / "deploy", release / "deploy")

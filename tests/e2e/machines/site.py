@@ -21,7 +21,7 @@ from tests.e2e.machines.images import ROOT
 from tests.e2e.machines.manual import NODES, follow
 from tests.support.programs import INSTALLABLE, archive_of
 
-ADDRESSES = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20, "n4": 14, "n5": 15, "p2": 9}
+ADDRESSES = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20, "n4": 14, "n5": 15, "p2": 9, "app2": 21}
 """The last byte of each address in the guides."""
 FIVE = (*NODES, "p1", "app")
 SERVERS = (*NODES, "p1")
@@ -67,14 +67,11 @@ table ip internet {{
 
 class Site:
     """`releases` are layers of all machines. With `installer`, they have raftd when they boot, and the laptop
-    has no checkout, which saves time. With `has_pypi`, the last release's `deliver` can install on them."""
+    has no checkout, which saves time."""
 
-    def __init__(self, fleet, images, *releases, suite=debian.SUITE, installer="", has_pypi=False):
+    def __init__(self, fleet, images, *releases, suite=debian.SUITE, installer=""):
         self.fleet, self.machines = fleet, fleet.machines
-        self._layers, self._system = (
-            (*releases, *([images.pypi(suite)] if has_pypi else [])),
-            images.system(suite),
-        )
+        self._layers, self._system = releases, images.system(suite)
         self._installer = installer
         self.laptop = self._create("laptop", LAPTOP, *([] if installer else [images.mirrors()]))
         self.laptop.is_laptop = True
@@ -113,7 +110,7 @@ class Site:
         self.laptop.shell(f"mkdir {checkout}")
         archive = archive_of(commit, INSTALLABLE)
         self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", checkout, stdin=archive)
-        self.laptop.shell(f"{COMPILE_ONE} {checkout}/setup.py")
+        self.laptop.shell(f"{COMPILE_ONE} {checkout}/deploy/release/hot_modules.py")
         return checkout
 
     def launch(self, names, *, open_ports=OPEN_PORTS, small=True):

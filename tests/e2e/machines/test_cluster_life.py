@@ -219,10 +219,10 @@ def test_a_rollback_and_another_upgrade(site):
     present = site.releases()
     refused = site.laptop.attempt(f"{DELIVER} --software {site.last_release}")
     assert (refused.returncode, "add --upgrade" in refused.stdout) == (3, True), refused
-    site.laptop.shell(f"{DELIVER} --upgrade --pure --software {site.last_release}")
+    site.laptop.shell(f"{DELIVER} --rollback")
     assert len(site.releases() - present) == len(site.releases()) == 1
     site.check_that_all_is_well()
-    site.laptop.shell(f"{UPGRADE.command} --no-pure")
+    site.follow([UPGRADE])
     assert site.releases() == present
     site.load.check()
 
@@ -234,7 +234,7 @@ def test_a_machine_that_cannot_be_reached_is_a_failure(site):
     done = site.laptop.attempt(f"{SETUP} --remove bob && {DELIVER}")
     assert done.returncode == 3
     assert re.findall(r"^(\S+): FAILED: ssh: .*Connection refused", done.stdout, re.MULTILINE) == ["p2"]
-    assert re.search("^p1: .*FAILED: .*could not deliver /etc/raftd/renewal/p2", done.stdout, re.MULTILINE)
+    assert done.stdout.count("FAILED") == 1, "p1 is not blamed for the renewal that p2 has missed"
 
     def outdated():
         return re.findall(

@@ -8,6 +8,7 @@ import pytest
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.commands import call
 from tests.e2e.machines.fleet import each
+from tests.e2e.machines.images import NEXT_VERSION, VERSION
 
 pytestmark = ON_MACHINES
 
@@ -135,7 +136,22 @@ def test_a_package_is_delivered_to_machines_without_pypi(admin, fleet, images):
         == 4
     )
     assert new.shell("clientctl put app/key value") == "OK\n"
-    assert (
-        "it has the Debian package"
-        in admin.attempt("clientctl deliver --upgrade --software /releases/present/raftd-*.tar.gz").stdout
-    )
+    admin.path("/root/next.tar.gz").write_bytes(images.next().archive.read_bytes())
+    refused = admin.attempt("clientctl deliver --upgrade --software /root/next.tar.gz")
+    assert "it has the Debian package" in refused.stdout
+
+
+def test_a_package_is_copied_to_a_new_machine_and_rolled_back_by_dpkg(admin, fleet, images):
+    (package,) = images.next_package().files.glob("next/raftd_*.deb")
+    admin.path("/root/next.deb").write_bytes(package.read_bytes())
+    admin.shell("clientctl deliver --upgrade --software /root/next.deb && rm /root/*.deb")
+    fleet.machines["app"].halt()
+    (new := fleet.create("app", "10.0.1.20")).boot()
+    new.authorize(admin)
+    versions = "dpkg-query --show --showformat '${Version} ' raftd; clientctl --version"
+    admin.shell("clientctl deliver")
+    assert new.shell(versions) == f"{NEXT_VERSION}-1 clientctl {NEXT_VERSION}\n"
+    assert admin.shell("clientctl deliver --rollback --yes").count("switched to release") == 3
+    for machine in (new, fleet.machines["n1"]):
+        assert machine.shell(versions) == f"{VERSION}-1 clientctl {VERSION}\n"
+    admin.wait_for("clientctl doctor", "All is well. 3 of 3")

@@ -1,6 +1,6 @@
 """What people do to a running cluster after its first day, until they take it down.
 
-A release without editions delivers it, and a client writes until a new directory takes it over.
+The last release delivers it, and a client writes until a new directory takes it over.
 """
 
 import re
@@ -27,7 +27,7 @@ INSTANCES = ("proxyd@5401", "proxyd@5402")
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images, has_pypi=True)
+    made = Site(fleet, images)
     made.launch(FIVE)
     made.pause_daily_renewal()
     made.trust_host_keys()
@@ -51,7 +51,7 @@ def refusal(site, line):
 
 
 def release_of(machine):
-    return machine.shell("cat /opt/raftd/venv/delivered-from")
+    return machine.shell("readlink /opt/raftd/venv")
 
 
 def test_a_cluster_of_the_last_release_is_adopted_without_a_question(site):
@@ -227,7 +227,6 @@ def test_the_authorities_are_replaced_as_the_guide_says(site):
     site["app"].shell("cp -a /etc/raftd/tls /root/stolen")
     site.laptop.shell(f"clientctl setup --renew-on '' && {DELIVER}")
     site.laptop.shell(re.search(r"(?m)^    mkdir .*", guide)[0].replace("OLD", "certs"))
-    assert site.laptop.shell("ls NEW/.software") == site.laptop.shell("ls certs/.software")
     for command, directory in steps:
         line = f"{command} && {DELIVER} --dir {directory} && sleep 10"
         said = site.laptop.shell(f"exec 2>&1; {function}\n{line.replace('OLD', 'certs')}")
@@ -241,11 +240,10 @@ def test_the_authorities_are_replaced_as_the_guide_says(site):
     assert "certificate" in site["app"].attempt(put.format("/root/stolen")).stderr
 
 
-def test_a_rebuilt_directory_has_the_release_of_the_machines(site):
+def test_a_rebuilt_directory_compiles_as_the_machines_do(site):
     page = (DOCS / "guides/install.md").read_text()
     command = re.search(r"(?ms)^clientctl setup --rebuild-from.*?[^\\]$", page)[0]
     assert "Warning" not in site.laptop.shell(f"{command} --dir rebuilt 2>&1")
-    assert site.laptop.shell("ls rebuilt/.software").strip() == release_of(site["p1"])
     site.laptop.shell("! test -e rebuilt/.pure && rm -r rebuilt")
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.load import Load
-from tests.e2e.machines.site import FIVE, HOME, INSTALL, Site
+from tests.e2e.machines.site import FIVE, INSTALL, Site
 from tests.e2e.machines.stock_writer import CONNECTIONS
 from tests.support.programs import LAST
 from tests.support.waiting import block_until
@@ -21,7 +21,7 @@ UP_TO_DATE = "".join(f"{name}: up to date\n" for name in FIVE)
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images, has_pypi=True)
+    made = Site(fleet, images)
     made.launch(FIVE)
     made.pause_daily_renewal()
     made.trust_host_keys()
@@ -95,6 +95,6 @@ def test_a_hung_proxyd_is_replaced(site):
 
 
 def test_the_rollback_fails_no_call(site):
-    said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
+    said = site.laptop.shell(f"{DELIVER} --rollback")
     assert "restarted proxyd@5402" in said
     check_that_it_has_settled(site)

@@ -24,7 +24,7 @@ PORTS = "ss -Hltn | awk '{print $4}' | sort"
 
 @pytest.fixture(scope="module")
 def site(fleet, images):
-    made = Site(fleet, images, suite="trixie", has_pypi=True)
+    made = Site(fleet, images, suite="trixie")
     made.launch((*FIVE, "p2"))
     for name in PROXIES:
         made[name].shell("dpkg --purge $(dpkg-query --show --showformat '${Package} ' '*nginx*')")
@@ -134,7 +134,7 @@ def test_a_node_that_returns_with_old_data_is_added_again(site):
     site.check_that_all_is_well()
 
 
-def test_the_rollback_remembers_not_to_compile(site, tmp_path):
+def test_a_downgrade_remembers_not_to_compile(site, tmp_path):
     with no_call_fails(site, tmp_path):
         said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
     assert said.count("installed raftd (plain Python)") == len(FIVE) + 1

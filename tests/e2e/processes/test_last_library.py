@@ -1,4 +1,4 @@
-"""An application on an older Python keeps the last release's library, beside this release's servers."""
+"""An application on an older Python keeps the library of 0.3.0, beside this release's servers."""
 
 import subprocess
 
@@ -7,11 +7,12 @@ import trio
 
 from clientctl.main import run
 from tests.support.processes.cluster import running_cluster
-from tests.support.programs import INSTALLABLE, LAST, unpack_release
+from tests.support.programs import INSTALLABLE, unpack_release
 from tests.support.waiting import BOUND_S
 
 pytestmark = pytest.mark.processes
 
+LAST_FOR_OLDER_PYTHONS = "3ceb9a83"
 APPLICATION = f"""
 import sys
 from clientctl.errors import KeyValueError
@@ -44,7 +45,9 @@ def python(tmp_path_factory):
     directory = tmp_path_factory.mktemp("last")
     subprocess.run(["/usr/bin/python3", "-I", "-m", "venv", directory / "venv"], check=True)
     pip = [directory / "venv/bin/python", "-I", "-m", "pip", "install", "--quiet", "--no-compile"]
-    subprocess.run([*pip, unpack_release(LAST, directory, INSTALLABLE)], check=True)
+    subprocess.run(
+        [*pip, unpack_release(LAST_FOR_OLDER_PYTHONS, directory, (*INSTALLABLE, "setup.py"))], check=True
+    )
     return pip[0]
 
 

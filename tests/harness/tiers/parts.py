@@ -49,6 +49,7 @@ UPGRADES = (
     "e2e/machines/test_package_upgrade.py",
     "e2e/machines/test_upgrade_behind_nginx.py",
     "e2e/machines/test_upkeep.py",
+    "e2e/machines/test_without_an_index.py",
 )
 PARTS = {
     "quick": Part(Kind.QUICK),

@@ -5,18 +5,15 @@ import importlib.metadata
 import os
 import platform
 import re
-import runpy
+import shutil
 import subprocess
-import sys
 from pathlib import Path
-from unittest.mock import Mock, patch
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.repository.deploy.stack import DEPLOY
-from tests.support.programs import LAST, unpack_release
 from tests.support.small_release import DAMAGES, small_release
 from tests.support.waiting import BOUND_S
 
@@ -97,18 +94,6 @@ def test_the_two_units_of_the_proxy_differ_only_for_nginx() -> None:
     ]
 
 
-def test_the_scripts_of_a_rollback_fit_each_other(tmp_path: Path) -> None:
-    """Its archive has this checkout's machine.sh, and the last release's other files."""
-    with patch.dict(sys.modules, dict.fromkeys(("rattler", "rattler.exceptions"), Mock())):
-        assembly = runpy.run_path(str(DEPLOY / "release/assembly.py"))
-    assembly["_add_shared_files"](unpack_release(LAST, tmp_path, ("deploy",)), share := tmp_path / "share")
-    for script in share.glob("*.sh"):
-        if "machine.sh" in script.read_text():
-            assert script.read_text() == (DEPLOY / script.name).read_text()
-    done = subprocess.run([share / "configure.sh", tmp_path], capture_output=True, text=True, check=False)
-    assert "is not a machine's folder" in done.stderr
-
-
 def run(*arguments: str) -> str:
     # With this PYTHONPATH pip would find raftd installed already.
     environ = {**os.environ, "PYTHONPATH": str(DEPLOY.parent)}
@@ -132,6 +117,12 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
         f"raftd {SETTINGS['metadata']['version']}",
         f"Python {pins['python']}, OpenSSL {pins['openssl']}",
     ]
+    prefixes = "import sys, encodings; print(sys.prefix, sys.executable, *sys.path, *encodings.__path__)"
+    paths = subprocess.check_output([program.with_name("python"), "-I", "-c", prefixes], text=True).split()
+    assert [path for path in paths if f"/releases/{release}" not in path] == [], (
+        "an upgrade would change these"
+    )
+    assert "Version 3, 29 June 2007" in (root / "opt/raftd/venv/copyright").read_text(), "for libgcc"
     (root / "etc/raftd/n1.toml").write_text("# mine")
     made_at = program.stat().st_mtime_ns
     (root / "mnt").mkdir()
@@ -148,6 +139,21 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
     assert (root / "etc/raftd/n1.toml").read_text() == "# mine"
     run("--root", str(root), "--uninstall", "--purge")
     assert not (root / "etc/raftd").exists()
+
+
+def test_an_old_release_stays_while_a_program_runs_it_through_the_link(tmp_path):
+    def install(number):
+        (archive := tmp_path / "raftd.tar.gz").write_bytes(small_release(name=f"9.9.{number}-small"))
+        run("--root", str(root), "--release", str(archive))
+        return sorted(name[4] for name in os.listdir(root / "opt/raftd/releases"))
+
+    root = tmp_path / "root"
+    install(1)
+    program = shutil.copy(shutil.which("cat"), root / "opt/raftd/venv/bin")
+    with subprocess.Popen([program], stdin=subprocess.PIPE):
+        install(2)
+        assert install(3) == ["1", "2", "3"]
+    assert install(4) == ["3", "4"]
 
 
 UNFIT = {

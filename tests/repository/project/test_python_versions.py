@@ -8,9 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.tools.machines.restore.observation import _SHARED_MODULES
 from clientctl.tools.machines.ssh.connection import SESSION_MODULES
-from clientctl.tools.machines.ssh.remote import SENT
 from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[3]
@@ -32,16 +30,13 @@ def test_all_files_require_one_version():
 
 
 def test_ruff_knows_each_module_that_runs_in_another_python():
-    """They are sent to a machine's own Python, or to that of the last release."""
+    """They are sent to a machine's own Python."""
     targets = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
 
     def target_of(path):
         return next((it for pattern, it in targets.items() if Path(f"{path}.py").full_match(pattern)), None)
 
     assert {target_of(f"clientctl/tools/{it}") for it in SESSION_MODULES} == {"py39"}
-    in_release = [f"clientctl/tools/{it}" for it in (*SENT, "machines/raftd_python/contents")]
-    in_release += [f"raftd/shared/{it}" for it in _SHARED_MODULES]
-    assert set(map(target_of, in_release)) == {"py39", "py311"}
 
 
 def without_lmdb(program, *arguments):

@@ -32,7 +32,6 @@ READERS = {
     "clientctl/tools/remedies.py": "the names of commands",
     "clientctl/cli/output/etcdctl_messages.py": "click",
     "clientctl/tools/machines/apply/building.py": "the builder, to show its progress",
-    "clientctl/tools/machines/restore/observation.py": "Python, about a release that lacks a module",
     "clientctl/tools/machines/ssh/command.py": "ssh",
     "clientctl/tools/machines/ssh/logins.py": "ssh",
     "clientctl/tools/machines/system_python/inspection.py": "etcd",

@@ -10,31 +10,28 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from clientctl.tools.machines import source
-from clientctl.tools.machines.observe.software import Software, own_checkout
 from clientctl.tools.machines.system_python.host import Refused
 
 REASON_LINES: Final = 3
 _PROGRESS: Final = "building the release"
 
 
-def build(software: Software, processor: str, progress: Callable[[str], None], *, is_pure: bool) -> bytes:
-    """Return the archive, which is built only if the user's cache lacks it. Raises Refused."""
+def build(
+    packed: bytes, name: str, processor: str, progress: Callable[[str], None], *, is_pure: bool
+) -> bytes:
+    """Return the archive of the release `name`, from its packed source. It is built only if the user's cache
+    lacks it. Raises Refused."""
     lines: deque[str] = deque(maxlen=REASON_LINES)
     with TemporaryDirectory() as directory:
         try:
-            source.unpack(software.content, tree := Path(directory))
+            source.unpack(packed, tree := Path(directory))
         except source.DAMAGE as error:
-            raise Refused(
-                f"{software.path} is damaged ({error}); name that release with --software"
-            ) from None
-        # A rollback installs 0.3.0, which has no builder.
-        if not (builder := tree if (tree / "deploy/release").is_dir() else own_checkout()):
-            raise Refused(f"version {software.label.version} can only be built by a checkout's clientctl")
-        flags = [f"--source={tree}", f"--processor={processor}", *(["--pure"] if is_pure else [])]
+            raise Refused(f"the source of {name} is damaged ({error}); give it with --software") from None
+        flags = [f"--processor={processor}", *(["--pure"] if is_pure else [])]
         with subprocess.Popen(
             [sys.executable, "-B", "-m", "deploy.release", *flags],
-            cwd=builder,
-            env={**os.environ, "PYTHONPATH": str(builder)},
+            cwd=tree,
+            env={**os.environ, "PYTHONPATH": str(tree)},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -50,4 +47,7 @@ def build(software: Software, processor: str, progress: Callable[[str], None], *
     if process.returncode:
         reason = "; ".join(lines) or "it was killed, probably for lack of memory; --pure needs less"
         raise Refused(f"this computer cannot build the release: {reason}")
-    return Path(lines[-1]).read_bytes()
+    archive = Path(lines[-1])
+    if name not in archive.name:
+        raise Refused(f"the build produced {archive.name} instead of {name}; give --software that file")
+    return archive.read_bytes()

@@ -1,94 +1,145 @@
-"""Installs raftd on the machines that lack it, or on request on all that have other software."""
+"""Gets a release to the machines that need it. Running services keep their release."""
 
-import base64
 import hashlib
-import shutil
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from itertools import groupby
-from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from clientctl.files.output_file import write_output
 from clientctl.tools.machines.apply.building import build
 from clientctl.tools.machines.machine import Machine
-from clientctl.tools.machines.observe.software import SOFTWARE, Choice, Kind, Software
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.observe.offers import Choice
+from clientctl.tools.machines.observe.software import BYTES_MAX, Kind
+from clientctl.tools.machines.plan.installation import Rollout, Supply
 from clientctl.tools.machines.plan.outcomes import Outcomes
 from clientctl.tools.machines.ssh.logins import Logins
-from clientctl.tools.machines.system_python import installer
+from clientctl.tools.machines.system_python import installer, transfer
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.machines.system_python.inspection import Facts
 
 STEP_TIMEOUT_S: Final = 60 * 60
-KEPT_RELEASES: Final = 2
 PARTS_PER_REPORT: Final = 8
 
 
-class Installation:
-    """`directory` is that of the certificates."""
+def remove_remains(machines: Sequence[Machine], logins: Logins, outcomes: Outcomes) -> None:
+    """Delete the temporary files of interrupted installations."""
 
+    def remove(machine: Machine) -> None:
+        with outcomes.catching(machine.name):
+            if logins.to(machine).call(installer.remove_remains):
+                outcomes.note(machine.name, "deleted the files of an interrupted installation")
+
+    logins.each(remove, machines)
+
+
+class Installation:
     def __init__(
         self,
-        software: Software,
+        seen: Observation,
         choice: Choice,
-        facts: Mapping[str, Facts],
         logins: Logins,
-        directory: Path,
+        outcomes: Outcomes,
         progress: Callable[[str], None],
     ) -> None:
-        self._software = software
+        self._seen, self._offer, self._rollout = seen, seen.software, Rollout(seen, choice)
+        self._release = self._rollout.name
         self._is_pure = bool(choice.is_pure)
-        self._facts = facts
         self._logins = logins
-        self._kept = directory / SOFTWARE
+        self._outcomes = outcomes
         self._progress = progress
 
-    def run(self, machines: Sequence[Machine], outcomes: Outcomes) -> None:
-        """Install on these machines. Running services keep their release."""
+    def run(self, machines: Sequence[Machine]) -> None:
+        """Install the release on these machines, and drop those on which that fails."""
+        self._progress(f"installing {self._release} on {', '.join(machine.name for machine in machines)}")
+        has_copy = self._logins.each(self._has_working_copy, machines)
+        switching = [machine for machine, has in zip(machines, has_copy, strict=True) if has]
+        groups: defaultdict[Supply | None, list[Machine]] = defaultdict(list)
+        for machine in machines:
+            if machine not in switching and machine.name not in self._outcomes.dropped:
+                groups[self._rollout.supply_for(machine.name)].append(machine)
+        for supply, alike in groups.items():
+            self._send_to(alike, supply)
+        self._logins.each(self._switch, switching)
 
-        def processor_of(machine: Machine) -> str:
-            return self._facts[machine.name]["processor"]
+    def _has_working_copy(self, machine: Machine) -> bool:
+        works = False
+        if self._rollout.has_release(machine.name):
+            with self._outcomes.catching(machine.name):
+                works = self._call(machine, installer.can_run, name=self._release)
+        return works
 
-        self._keep()
-        for processor, group in groupby(sorted(machines, key=processor_of), processor_of):
-            alike = list(group)
+    def _switch(self, machine: Machine) -> None:
+        with self._outcomes.catching(machine.name):
+            self._call(machine, installer.switch, name=self._release, upgrade=self._offer.upgrade)
+            self._outcomes.note(machine.name, f"switched to release {self._release}")
+
+    def _send_to(self, machines: Sequence[Machine], supply: Supply | None) -> None:
+        try:
+            if supply is None:
+                raise Refused(f"its copy of {self._release} does not run; give that release with --software")
+            files, title = self._obtain(supply)
+        except Refused as refused:
+            for machine in machines:
+                self._outcomes.drop(machine.name, str(refused))
+        else:
+            self._logins.each(partial(self._install, files=files, title=title), machines)
+
+    def _obtain(self, supply: Supply) -> tuple[dict[str, bytes], str]:
+        """Return the files to send, and what to call them in the report. Raises Refused."""
+        is_pure = self._is_pure
+        if supply.servers:
+            server, content = self._fetch_from_any(supply)
+            title = f"release {self._release} from {server}"
+            is_pure = not self._seen.inspection.facts[server]["releases"][self._release]["is_compiled"]
+        else:
+            assert self._offer.software is not None
+            content, title = self._offer.software.content, self._offer.software.path.name
+        if supply.kind is not Kind.CHECKOUT:
+            return {supply.kind: content}, title
+        archive = build(content, self._release, supply.processor, self._progress, is_pure=is_pure)
+        title = "raftd (plain Python)" if is_pure else "raftd (compiled)"
+        return {Kind.CHECKOUT: content, Kind.ARCHIVE: archive}, title
+
+    def _fetch_from_any(self, supply: Supply) -> tuple[str, bytes]:
+        """Return the first server that hands out the file, and that file. Raises Refused."""
+        read = transfer.read_archive if supply.kind is Kind.ARCHIVE else transfer.read_kept
+        machines, reasons = {machine.name: machine for machine in self._seen.in_service}, []
+        for server in supply.servers:
             try:
-                files = self._files_for(processor)
+                return server, self._fetch(machines[server], read)
             except Refused as refused:
-                for machine in alike:
-                    outcomes.drop(machine.name, str(refused))
-            else:
-                self._logins.each(partial(self._install, files=files, outcomes=outcomes), alike)
+                reasons.append(f"{server}: {refused}")
+        raise Refused(f"cannot fetch release {self._release} ({'; '.join(reasons)}); give it with --software")
 
-    def _files_for(self, processor: str) -> dict[str, bytes]:
-        """Return the software, and then its archive if it is a checkout. Raises Refused."""
-        files = {str(self._software.label.kind): self._software.content}
-        if Kind.CHECKOUT in files:
-            files[Kind.ARCHIVE] = build(self._software, processor, self._progress, is_pure=self._is_pure)
-        return files
+    def _fetch(self, server: Machine, read: Callable[..., bytes]) -> bytes:
+        self._progress(f"fetching {self._release} from {server.name}")
+        content = bytearray()
+        while part := self._call(server, read, name=self._release, offset=len(content)):
+            content += part
+            if len(content) > BYTES_MAX:
+                raise Refused(f"it has more than {BYTES_MAX >> 20} MiB")
+            if not len(content) % (PARTS_PER_REPORT * transfer.PART_BYTES):
+                self._progress(f"{server.name}: fetched {len(content) >> 20} MiB")
+        return bytes(content)
 
-    def _install(self, machine: Machine, files: Mapping[str, bytes], outcomes: Outcomes) -> None:
+    def _install(self, machine: Machine, files: Mapping[str, bytes], title: str) -> None:
+        with self._outcomes.catching(machine.name):
+            for name, content in files.items():
+                for number, offset in enumerate(range(0, len(content), transfer.PART_BYTES)):
+                    if number and not number % PARTS_PER_REPORT:
+                        self._progress(f"{machine.name}: sent {offset >> 20} of {len(content) >> 20} MiB")
+                    part = content[offset : offset + transfer.PART_BYTES]
+                    self._call(machine, transfer.receive, name=name, offset=offset, content=part)
+            digests = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
+            self._call(
+                machine, installer.install, name=self._release, digests=digests, upgrade=self._offer.upgrade
+            )
+            self._outcomes.note(machine.name, f"installed {title}")
+
+    def _call(self, machine: Machine, function: Callable[..., object], /, **arguments: Any) -> Any:
         def progress(text: str) -> None:
             self._progress(f"{machine.name}: {text}")
 
-        with outcomes.catching(machine.name):
-            call = partial(self._logins.to(machine).call, timeout_s=STEP_TIMEOUT_S, progress=progress)
-            for name, content in files.items():
-                for number, offset in enumerate(range(0, len(content), installer.PART_BYTES)):
-                    if number and not number % PARTS_PER_REPORT:
-                        progress(f"sent {offset >> 20} of {len(content) >> 20} MiB")
-                    part = base64.b64encode(content[offset : offset + installer.PART_BYTES]).decode()
-                    call(installer.receive, name=name, offset=offset, part=part)
-            digests = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
-            call(installer.install, digests=digests, source=self._software.digest)
-            built = "raftd (plain Python)" if self._is_pure else "raftd (compiled)"
-            what = built if Kind.CHECKOUT in files else self._software.path.name
-            outcomes.note(machine.name, f"installed {what}")
-
-    def _keep(self) -> None:
-        """Keep the software in the directory, and drop the older releases that no machine has."""
-        (folder := self._kept / self._software.digest).mkdir(parents=True, exist_ok=True)
-        write_output(folder / self._software.label.kind, self._software.content, 0o644)
-        for old in sorted(self._kept.iterdir(), key=lambda path: path.stat().st_mtime)[:-KEPT_RELEASES]:
-            if not any(facts["source"] == old.name for facts in self._facts.values()):
-                shutil.rmtree(old, ignore_errors=True)
+        return self._logins.to(machine).call(
+            function, timeout_s=STEP_TIMEOUT_S, progress=progress, **arguments
+        )

@@ -37,8 +37,17 @@ def arrange(
     logins.each(prepare, machines)
     if chosen is not None and chosen in machines and key:
         with outcomes.catching(chosen.name):
-            if logins.to(chosen).call(renewer.take_over, timeout_s=FIRST_RENEWAL_TIMEOUT_S, files=files):
+            call = logins.to(chosen).call
+            undelivered = call(renewer.take_over, timeout_s=FIRST_RENEWAL_TIMEOUT_S, files=files)
+            if undelivered is not None:
                 outcomes.note(chosen.name, "renews the certificates daily, with the authorities' keys")
+                _report(undelivered, chosen, outcomes)
+
+
+def _report(undelivered: Mapping[str, str], chosen: Machine, outcomes: Outcomes) -> None:
+    """Blame the machines that a renewal has not reached, unless they have failed already."""
+    for name in sorted(undelivered.keys() - outcomes.dropped):
+        outcomes.fail(name, f"{chosen.name} cannot renew its certificates ({undelivered[name]})")
 
 
 def withdraw(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:

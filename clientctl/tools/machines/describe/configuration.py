@@ -52,6 +52,10 @@ def peer_url(node: Machine) -> str:
     return _url(node.hosts[0], PEER_PORT)
 
 
+def client_url(node: Machine) -> str:
+    return _url(node.hosts[0], CLIENT_PORT)
+
+
 def proxy_url(proxy: Machine) -> str:
     return _url(proxy.hosts[0], PROXY_PORT)
 
@@ -59,7 +63,7 @@ def proxy_url(proxy: Machine) -> str:
 def node_settings(description: Description, node: Machine) -> dict[str, str]:
     return {
         "listen-client-urls": _url(listening_host(node), CLIENT_PORT),
-        "advertise-client-urls": _url(node.hosts[0], CLIENT_PORT),
+        "advertise-client-urls": client_url(node),
         "listen-peer-urls": _url(listening_host(node), PEER_PORT),
         "initial-advertise-peer-urls": peer_url(node),
         "initial-cluster": ",".join(f"{peer.name}={peer_url(peer)}" for peer in description.of(Role.NODE)),

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import trio
 
@@ -14,9 +14,11 @@ from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.describe.renewal_files import files_to_renew
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe import claims
+from clientctl.tools.machines.observe.offers import Choice, Offer, Servers, offer_for, running_on
 from clientctl.tools.machines.observe.operator_client import operator_client
 from clientctl.tools.machines.observe.preflight import Inspection, inspect
-from clientctl.tools.machines.observe.software import Choice, Offer, offer_for
+from clientctl.tools.machines.observe.versions import is_unsupported
+from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
 from clientctl.tools.machines.raftd_python.receiver import Request
@@ -66,6 +68,8 @@ class Observation:
     cluster: Survey = field(default_factory=Survey)
     volumes: Mapping[str, restorer.Volume] = field(default_factory=dict)
     """Of the nodes."""
+    format_level: int = 0
+    """Of the nodes' data. It is read only if the offered release could be too old for it."""
     last_seen: LastSeen = field(default_factory=LastSeen)
     """Including what the servers report now."""
     accounts: Accounts | None = None
@@ -89,6 +93,18 @@ class Observation:
     @property
     def in_service(self) -> list[Machine]:
         return [*self.description.machines, *self.retiring]
+
+    @property
+    def servers(self) -> Servers:
+        """Leaves out machines that belong to another cluster, or under another name."""
+        identity_of = self.description.identity_of
+        own = [
+            machine
+            for machine in self.in_service
+            if machine.name in self.claims
+            and self.claims[machine.name]["identity"] in ("", identity_of(machine))
+        ]
+        return Servers(own, self.inspection.facts)
 
     @property
     def last_restore(self) -> restorer.Record | None:
@@ -115,15 +131,16 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
 
     def preview(machine: Machine) -> None:
         name, identity = machine.name, in_service.identity_of(machine)
-        is_bare = name in found.facts and not found.facts[name]["is_installed"]
-        if name in claimed and claimed[name]["identity"] in ("", identity) and not is_bare:
+        facts = found.facts.get(name)
+        cannot_tell = facts is not None and (not facts["is_installed"] or is_unsupported(facts["version"]))
+        if name in claimed and claimed[name]["identity"] in ("", identity) and not cannot_tell:
             files = read_folder(directory / name)
             previews[name] = remote.ask(logins.to(machine), Request.PREVIEW, identity, files)
 
     logins.each(preview, in_service.machines)
     cluster = survey_cluster(folders, logins) if claimed or not unreachable else Survey()
     running = (LastSeen(backup=reply.retention.get(BACKUP, {})) for reply in previews.values())
-    return Observation(
+    seen = Observation(
         folders.description,
         folders.edition(),
         authorities=certificates.authorities_pem(),
@@ -140,7 +157,6 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
             for machine in in_service.machines
         },
         renewal_digest=digest_of(files_to_renew(in_service, directory, found.facts)),
-        software=offer_for(choice, found.facts, directory),
         inspection=found,
         claims=claimed,
         previews=previews,
@@ -151,6 +167,28 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
             [LastSeen.of_survey(cluster), *running, folders.last_seen(claimed[name] for name in previews)]
         ),
     )
+    has_new_machines = not all(facts["is_installed"] for facts in found.facts.values())
+    seen = replace(seen, software=offer_for(choice, seen.servers, has_new_machines=has_new_machines))
+    return replace(seen, format_level=_format_level(seen, logins))
+
+
+def _format_level(seen: Observation, logins: Logins) -> int:
+    """Ask only the nodes whose installed or running release has a newer format than the offered one."""
+    if (offered := seen.software.release) is None:
+        return 0
+
+    def read(node: Machine) -> int:
+        facts = seen.inspection.facts[node.name]
+        in_use = filter(None, map(facts["releases"].get, (facts["release"], *running_on(facts))))
+        if any(release["format_level"] > offered["format_level"] for release in in_use):
+            # A broken installation must not block the rollback. A node refuses newer data by itself.
+            with suppress(Refused):
+                path = restorer.present_data(node.name)
+                return int(remote.call_installed(logins.to(node), contents.format_level, path))
+        return 0
+
+    nodes = [node for node in seen.description.of(Role.NODE) if node.name in seen.inspection.facts]
+    return max(logins.each(read, nodes), default=0)
 
 
 def survey_cluster(folders: MachineFolders, logins: Logins) -> Survey:

@@ -1,45 +1,223 @@
-"""Which machines need the software, and can take it."""
+"""Decides which machines get a release, where each gets it from, and what stands in the way."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.observe.offers import Choice
 from clientctl.tools.machines.observe.preflight import unfitness
-from clientctl.tools.machines.observe.software import Choice, Kind, Offer
+from clientctl.tools.machines.observe.software import Kind
+from clientctl.tools.machines.observe.versions import OLDEST_VERSION, is_unsupported, regressions, version_of
 from clientctl.tools.machines.system_python.inspection import Facts
+from clientctl.tools.machines.system_python.releases import Release
 from clientctl.tools.members.survey import Problem
+from raftd.shared.tls.identity import Role
 
 
-def lacks_software(facts: Facts, choice: Choice, offer: Offer) -> bool:
-    if not facts["is_installed"] or not choice.upgrades or offer.software is None:
-        return not facts["is_installed"]
-    compiles = offer.software.label.kind is Kind.CHECKOUT and not choice.is_pure
-    return facts["source"] != offer.software.digest or (compiles and not facts["is_compiled"])
+class Supply(NamedTuple):
+    """The file that a machine is sent. A checkout is built first."""
+
+    kind: Kind
+    processor: str
+    servers: tuple[str, ...] = ()
+    """The servers from which it can be fetched, in order of preference; none for the operator's software."""
 
 
-def ignored_choice(facts: Mapping[str, Facts], choice: Choice, offer: Offer) -> str:
-    """Say why the software that the operator has named would be installed nowhere, if that matters."""
-    if choice.upgrades or offer.software is None or not all(own["is_installed"] for own in facts.values()):
+class Change(NamedTuple):
+    """A part of a plan's step."""
+
+    text: str = ""
+    goes_back: bool = False
+
+
+class Rollout:
+    """How the offered release gets to the machines. `targets` are those that get it."""
+
+    def __init__(self, seen: Observation, choice: Choice) -> None:
+        self._seen, self._choice = seen, choice
+        self._offer, self._facts, self._servers = seen.software, seen.inspection.facts, seen.servers
+        self.name = self._offer.release["name"] if self._offer.release else ""
+        software = self._offer.software
+        self._is_package = software is not None and software.kind is Kind.PACKAGE
+        self.unsupported = {
+            name: f"it has raftd {facts['version']}, which is too old for this `deliver`; first upgrade it "
+            f"with the `deliver` of {OLDEST_VERSION}"
+            for name, facts in self._facts.items()
+            if is_unsupported(facts["version"])
+        }
+        """The reason for refusing each machine whose release is too old."""
+        self.targets = [machine for machine in seen.description.machines if self._needs_release(machine)]
+
+    def has_release(self, name: str) -> bool:
+        """True if a machine only has to switch to the release."""
+        facts = self._facts[name]
+        if (stored := facts["releases"].get(self.name)) is None:
+            return False
+        # dpkg must know which release is installed, so the machine needs that release's package.
+        return stored["kept"] == Kind.PACKAGE if facts["is_packaged"] else not self._is_package
+
+    def supply_for(self, name: str) -> Supply | None:
+        """Return what to send to a machine, if anything fits. Copying is preferred to building."""
+        facts, software = self._facts[name], self._offer.software
+        processor = facts["processor"]
+        if software is not None and software.kind is not Kind.CHECKOUT:
+            return Supply(software.kind, processor)
+        holders = {
+            server: own
+            for server, own in self._servers.facts.items()
+            if server != name and self.name in own["releases"]
+        }
+        kept = {server: own["releases"][self.name]["kept"] for server, own in holders.items()}
+        alike = tuple(server for server, own in holders.items() if own["processor"] == processor)
+        with_package = tuple(server for server in alike if kept[server] == Kind.PACKAGE)
+        if with_package and _takes_packages(facts):
+            return Supply(Kind.PACKAGE, processor, with_package)
+        if facts["is_packaged"]:
+            return None
+        if alike:
+            return Supply(Kind.ARCHIVE, processor, alike)
+        if software is not None:
+            return Supply(Kind.CHECKOUT, processor)
+        with_source = tuple(server for server in holders if kept[server] == Kind.CHECKOUT)
+        return Supply(Kind.CHECKOUT, processor, with_source) if with_source else None
+
+    def refusal(self) -> str:
+        """Say why the release must not be installed anywhere."""
+        release, level = self._offer.release, self._seen.format_level
+        if release is None:
+            return self._offer.obstacle if self._choice.rolls_back else ""
+        if self.targets and is_unsupported(version_of(release)):
+            return (
+                f"this `deliver` cannot install {self.name}; use the `deliver` of {OLDEST_VERSION} for that"
+            )
+        if 0 < release["format_level"] < level:
+            return (
+                f"the cluster's data has format level {level}, and release {self.name} reads only up to "
+                f"{release['format_level']}; stay on a newer release, or install that one on empty nodes and "
+                "restore a snapshot from before the upgrade"
+            )
         return ""
-    others = sorted(name for name, own in facts.items() if own["source"] != offer.software.digest)
-    return (
-        f"the release on {', '.join(others)} is not {offer.title}; add --upgrade to install that, also if it "
-        "is older, or leave --software out"
-        if others
-        else ""
-    )
+
+    def ignored_choice(self) -> str:
+        """Say why the software that the operator has named would be installed nowhere, if that matters."""
+        if self._offer.software is None or self._choice.replaces or self.targets:
+            return ""
+        if not (others := self._with_other_release()):
+            return ""
+        return (
+            f"the release on {', '.join(others)} is not {self._offer.software.path}; add --upgrade to "
+            "install it there, or leave --software out"
+        )
+
+    def obstacles(self, machine: Machine) -> Iterator[Problem]:
+        """Yield why one of the `targets` cannot get the release."""
+        name, facts, software = machine.name, self._facts[machine.name], self._offer.software
+        if self._offer.release is None:
+            yield Problem(name, "raftd is not installed there", self._offer.obstacle)
+            return
+        if self.has_release(name):
+            return
+        yield from unfitness(machine, facts)
+        supply, processor = self.supply_for(name), facts["processor"]
+        if facts["is_packaged"] and (supply is None or supply.kind is not Kind.PACKAGE):
+            remedy = f"run `clientctl deliver --upgrade --software FILE.deb` with the package of {self.name}"
+            yield Problem(name, "it has the Debian package", remedy)
+        elif supply is None:
+            problem = f"its processor is {processor}, and no server has release {self.name} for that"
+            yield Problem(name, problem, "give --software a checkout, or the file for that processor")
+        elif software is not None and software.processor not in ("", processor):
+            problem = f"its processor is {processor}, and {software.path} is for {software.processor}"
+            yield Problem(name, problem, "give --software a checkout, or the file for that processor")
+        elif supply.kind is Kind.PACKAGE and not _takes_packages(facts):
+            yield Problem(
+                name, "it cannot install a Debian package", "give --software a checkout or an archive"
+            )
+
+    def installation(self, name: str) -> Change:
+        """Describe how one of the `targets` gets the release."""
+        old, software = self._facts[name]["release"], self._offer.software
+        supply = None if self.has_release(name) else self.supply_for(name)
+        if supply is None:
+            text = f"switch to its copy of release {self.name}"
+        elif supply.servers and supply.kind is Kind.CHECKOUT:
+            text = f"build release {self.name} for {supply.processor} from the source on {supply.servers[0]}"
+        elif supply.servers:
+            text = f"copy release {self.name} from {supply.servers[0]}"
+        else:
+            assert software is not None
+            is_pure = self._choice.is_pure and supply.kind is Kind.CHECKOUT
+            how = " as plain Python (--no-pure compiles it)" if is_pure else ""
+            text = f"install release {self.name} from {software.path}{how}"
+        if old in ("", self.name):
+            return Change(text)
+        back = self._going_back(name, old, self.name)
+        return Change(f"{text}, in place of {old}{back}", bool(back))
+
+    def outdated(self, name: str) -> list[str]:
+        """Return the services of a machine that run another release than it will have."""
+        units = self._facts[name]["units"] if name in self._facts else {}
+        return [unit for unit, found in units.items() if found["release"] not in ("", self._coming(name))]
+
+    def by_starting(self, name: str, units: Sequence[str]) -> Change:
+        """Describe how starting or restarting these services changes the release that they run."""
+        if name not in self._facts or any(machine.name == name for machine in self.targets):
+            return Change()  # the step that installs the release says so
+        known, new = self._facts[name]["units"], self._coming(name)
+        # A stopped service does not tell what it ran, so it is compared with the other servers.
+        running = (known[unit]["release"] or self._servers.prevailing() for unit in units if unit in known)
+        if not (old := next((release for release in running if release not in ("", new)), "")):
+            return Change()
+        back = self._going_back(name, old, new)
+        return Change(f" with release {new}, in place of {old}{back}", bool(back))
+
+    def mismatch(self) -> str:
+        """Say which machines will have another release than a new one gets."""
+        if self._choice.replaces or not self.targets or not (others := self._with_other_release()):
+            return ""
+        return (
+            f"{', '.join(machine.name for machine in self.targets)} will get {self.name}, which is not the "
+            f"release on {', '.join(others)}; give all machines the same one with --upgrade"
+        )
+
+    def _needs_release(self, machine: Machine) -> bool:
+        name = machine.name
+        if name not in self._facts or name in self.unsupported:
+            return False
+        facts, preview = self._facts[name], self._seen.previews.get(name)
+        if not facts["release"]:
+            return True
+        if self._choice.replaces:
+            is_broken = preview is not None and not preview.node
+            return (
+                facts["release"] != self.name or is_broken or (self._is_package and not facts["is_packaged"])
+            )
+        is_behind = machine.role is Role.CLIENT and self._servers.was_missed_by(facts)
+        return is_behind and self.name == self._servers.prevailing()
+
+    def _coming(self, name: str) -> str:
+        is_target = any(machine.name == name for machine in self.targets)
+        return self.name if is_target else self._facts[name]["release"]
+
+    def _with_other_release(self) -> list[str]:
+        return sorted(name for name in self._facts if self._coming(name) != self.name)
+
+    def _going_back(self, machine: str, old_name: str, new_name: str) -> str:
+        """Return the words to add to a step that goes to an older release, or an empty string."""
+        old, new = (self._find(machine, name) for name in (old_name, new_name))
+        if old and new and (parts := regressions(old, new)):
+            return f" (this downgrades {', and '.join(parts)})"
+        # Equal versions do not show which build came first, but the cluster's history does.
+        last = self._offer.upgrade if self._choice.rolls_back else self._servers.last_upgrade
+        is_return = last is not None and (old_name, new_name) == (last["after"], last["before"])
+        is_newer = bool(old and new and regressions(new, old))
+        return " (this returns to the previous release)" if is_return and not is_newer else ""
+
+    def _find(self, machine: str, name: str) -> Release | None:
+        if name == self.name:
+            return self._offer.release
+        return self._facts[machine]["releases"].get(name) or self._servers.find(name)
 
 
-def obstacles(machine: Machine, facts: Facts, offer: Offer) -> Iterator[Problem]:
-    """Yield why a machine cannot get the software."""
-    if offer.software is None:
-        yield Problem(machine.name, "raftd is not installed there", offer.obstacle)
-        return
-    kind, _, processor = offer.software.label
-    yield from unfitness(machine, facts)
-    if processor not in ("", facts["processor"]):
-        problem = f"its processor is {facts['processor']}, and {offer.title} is for {processor}"
-        yield Problem(machine.name, problem, "give --software a checkout, or the file for that processor")
-    if facts["is_packaged"] and kind is not Kind.PACKAGE:
-        yield Problem(machine.name, "it has the Debian package", "give --software FILE.deb")
-    if kind is Kind.PACKAGE and facts["system"].startswith("amzn"):
-        yield Problem(machine.name, "it takes no Debian package", "install a checkout or an archive")
+def _takes_packages(facts: Facts) -> bool:
+    return not facts["system"].startswith("amzn")

@@ -10,15 +10,15 @@ from clientctl.tools.machines.describe.editions import Edition, explain_conflict
 from clientctl.tools.machines.describe.last_seen import is_open
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.observe.offers import Choice, unfinished_upgrade
 from clientctl.tools.machines.observe.preflight import (
     expected_units,
     lacks_memory_for_updates,
     server_unit,
     shared_destinations,
 )
-from clientctl.tools.machines.observe.software import Choice, Kind
 from clientctl.tools.machines.plan.deletions import deletions
-from clientctl.tools.machines.plan.installation import ignored_choice, lacks_software, obstacles
+from clientctl.tools.machines.plan.installation import Rollout
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.steps import Plan, Step
 from clientctl.tools.machines.raftd_python.nginx import PROBE_PORT, lack_of_memory
@@ -26,6 +26,7 @@ from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBE
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
+from clientctl.tools.members.survey import Problem
 from clientctl.tools.remedies import Place
 from clientctl.tools.users.changes import ROOT, Accounts, changes_for, deleted_by_hand
 from raftd.shared.tls.identity import Role
@@ -125,12 +126,8 @@ class _Planner:
         self._description, self._facts = seen.description, seen.inspection.facts
         self._problems: list[tuple[str, str]] = []
         self._excluded: set[str] = set()
-        self._gets_software = [
-            machine
-            for machine in seen.description.machines
-            if machine.name in self._facts
-            and lacks_software(self._facts[machine.name], options.software, seen.software)
-        ]
+        self._rollout = Rollout(seen, options.software)
+        self._gets_software = self._rollout.targets
         self._recovers = any(preview.lists for preview in seen.previews.values())
         self._leaving = [machine for machine in seen.revoked if machine.ssh and machine.role is not Role.NODE]
         self._edition = seen.edition.following(
@@ -166,7 +163,13 @@ class _Planner:
         steps.sort(
             key=lambda step: (step.phase.value, step.phase is Phase.RESTART_NODES and step.name == leader)
         )
-        return Plan(steps, self._problems, frozenset(self._excluded), warnings=list(self._warnings(steps)))
+        warnings = list(self._warnings(steps))
+        for problem in self._unfinished_upgrades(steps):
+            if restores:  # it must not count as failed for that
+                warnings.append(f"{problem.subject}: {problem}")
+            else:
+                self._problems.append((problem.subject, str(problem)))
+        return Plan(steps, self._problems, frozenset(self._excluded), warnings=warnings)
 
     # What is in the way
 
@@ -184,8 +187,10 @@ class _Planner:
                 self._problems.append((problem.subject, str(problem)))
             else:
                 self._exclude(problem.subject, str(problem))
+        for name, reason in self._rollout.unsupported.items():
+            self._exclude(name, reason)
         for machine in self._gets_software:
-            for problem in obstacles(machine, self._facts[machine.name], seen.software):
+            for problem in self._rollout.obstacles(machine):
                 self._exclude(machine.name, str(problem))
         for name, facts in self._with_nginx().items():
             # A machine that has raftd says so itself, and still takes its certificates.
@@ -214,13 +219,19 @@ class _Planner:
                 "data; leave the flag out to keep that data, or first delete it with "
                 "`clientctl teardown --delete-data`"
             )
-        ignored = ignored_choice(self._facts, self._options.software, self._seen.software)
+        if refusal := self._rollout.refusal():
+            return f"nothing was changed, because {refusal}"
+        ignored = self._rollout.ignored_choice()
         if ignored and not self._options.restores:  # a restore has no --upgrade, and must not wait for one
             return f"nothing was changed, because {ignored}"
-        retiring = {machine.name for machine in self._seen.retiring}
+        clients = {machine.name for machine in self._description.of(Role.CLIENT)}
+        dispensable = {machine.name for machine in self._seen.retiring}
         is_in_use = self._seen.is_founded or any(facts["running"] for facts in self._facts.values())
-        needs_all = self._options.software.upgrades or not is_in_use
-        if needs_all and any(name not in retiring for name, _ in self._problems):
+        if is_in_use:  # a client machine that is off catches up at the next delivery
+            dispensable |= clients & self._seen.inspection.unreachable.keys()
+        has_old_server = bool(self._rollout.unsupported.keys() - clients)
+        needs_all = self._options.software.replaces or has_old_server or not is_in_use
+        if needs_all and any(name not in dispensable for name, _ in self._problems):
             return "nothing was changed; correct the problems, and deliver again"
         return ""
 
@@ -307,16 +318,16 @@ class _Planner:
                 f"on {', '.join(small)}, an update of the system may run out of memory, and kill raftd's "
                 "services; give each 1 GiB of memory, or add 512 MiB of swap"
             )
-        software = self._seen.software.software
-        if software and self._gets_software and not self._options.software.upgrades:
-            sources = {name: facts["source"] for name, facts in self._facts.items() if facts["is_installed"]}
-            if others := sorted(name for name, source in sources.items() if source != software.digest):
-                names = ", ".join(machine.name for machine in self._gets_software)
-                yield (
-                    f"{names} will not get the release that was "
-                    f"installed on {', '.join(others)}; name that with --software, or give all machines this "
-                    "one with --upgrade"
-                )
+        if mismatch := self._rollout.mismatch():
+            yield mismatch
+
+    def _unfinished_upgrades(self, steps: Sequence[Step]) -> Iterator[Problem]:
+        """Yield the machines whose next restart after this delivery would change their release."""
+        for name, facts in self._facts.items():
+            restarted = {unit for step in steps if step.name == name for unit in step.units}
+            is_left = name not in self._excluded and not restarted.issuperset(self._rollout.outdated(name))
+            if is_left and (problem := unfinished_upgrade(name, facts["release"], facts["units"])):
+                yield problem
 
     # Steps
 
@@ -410,14 +421,8 @@ class _Planner:
     def _files(self, machine: Machine) -> Iterator[Step]:
         name, preview, claim = machine.name, self._preview(machine), self._seen.claims[machine.name]
         if machine in self._gets_software:
-            offer = self._seen.software
-            assert offer.software is not None
-            kind, new, _ = offer.software.label
-            is_pure = self._options.software.is_pure and kind is Kind.CHECKOUT
-            how = " as plain Python (--no-pure compiles it)" if is_pure else ""
-            old = self._facts[name]["version"]
-            versions = (f", version {new}" if new else "") + (f", in place of {old}" if old else "")
-            yield Step(Phase.INSTALL_SOFTWARE, name, f"install {offer.title}{how}{versions}")
+            change = self._rollout.installation(name)
+            yield Step(Phase.INSTALL_SOFTWARE, name, change.text, is_final=change.goes_back)
         if preview is None or preview.error or self._recovers or not claim["identity"]:
             yield Step(Phase.INSTALL_FOLDERS, name, "install its certificates and settings")
         elif preview.files:
@@ -438,8 +443,8 @@ class _Planner:
         running = [unit for unit in units if facts and unit in facts["running"]]
         preview = self._preview(machine) or Reply(stopped=units, stale=running)
         stopped, stale = set(preview.stopped), set(preview.stale)
-        if self._options.software.upgrades:
-            stale |= set(running if machine in self._gets_software else preview.outdated) - {NGINX_UNIT}
+        if self._options.software.replaces:
+            stale |= set(self._rollout.outdated(name))
         if self._seen.retiring:
             stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
         if is_new and machine.role is Role.NODE:
@@ -453,7 +458,12 @@ class _Planner:
                 Phase.MASK_WEB_SERVER, name, "mask the unused service nginx, which an update would start"
             )
         if starting := [unit for unit in units if unit in stopped]:
-            yield Step(Phase.START, name, f"enable and start {', '.join(starting)}")
+            is_stopped = self._options.restores and machine.role is Role.NODE
+            change = self._rollout.by_starting(
+                name, [it for it in starting if is_stopped or it not in running]
+            )
+            text = f"enable and start {', '.join(starting)}{change.text}"
+            yield Step(Phase.START, name, text, is_final=change.goes_back)
         if NGINX_UNIT in stale:
             yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}", units=[NGINX_UNIT])
             stale |= set(units) - {BACKUP_UNIT}
@@ -464,7 +474,9 @@ class _Planner:
         if restarting := [unit for unit in units if unit in stale - {NGINX_UNIT}]:
             is_of_node = machine.role is Role.NODE and restarting != [BACKUP_UNIT]
             phase = Phase.RESTART_NODES if is_of_node else Phase.RESTART_OTHERS
-            yield Step(phase, name, f"restart {', then '.join(restarting)}", units=restarting)
+            change = self._rollout.by_starting(name, restarting)
+            text = f"restart {', then '.join(restarting)}{change.text}"
+            yield Step(phase, name, text, is_final=change.goes_back, units=restarting)
         if facts and machine.role is Role.CLIENT:
             if not facts["may_read_keys"]:
                 yield Step(Phase.ADMIT_USERS, name, f"add {facts['user']} to the group raftd")

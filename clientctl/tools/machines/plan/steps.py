@@ -14,7 +14,7 @@ class Step(NamedTuple):
     """That of a machine, or `CLUSTER`."""
     text: str
     is_final: bool = False
-    """Whether it removes, revokes, stops or deletes something for good."""
+    """Whether it needs confirmation: it cannot be undone, widens access, or goes to an older release."""
     units: Sequence[str] = ()
     """The services that it restarts or reloads."""
 

@@ -131,7 +131,7 @@ def _fits(certificate: str, key: str) -> bool:
     try:
         public = load_pem_private_key(key.encode(), None).public_key()
         return x509.load_pem_x509_certificate(certificate.encode()).public_key() == public
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final, TypedDict
 
 import msgpack
+lazy import lmdb
 
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
@@ -25,6 +26,8 @@ UNKNOWN: Final = None
 """The cluster id of data that lacks its log, because a move was interrupted."""
 _SMALL_BUCKETS: Final = ("meta", "auth", "authRoles", "authUsers")
 _CRC_BYTES: Final = 4
+_FORMAT_LEVEL_AT: Final = 4
+"""Its place among the fields of a membership (`raftd.store.meta.membership`)."""
 _READ_BYTES: Final = 1 << 20
 
 
@@ -80,22 +83,13 @@ def replace_buckets(path: str, buckets: HexBuckets) -> None:
 
 def of_directories(paths: list[str]) -> dict[str, DataContents]:
     """Return the contents by path, of those that can be read. It changes no file, and takes no lock."""
-    import lmdb
-
-    def read(file: Path, table: bytes, key: bytes) -> Any:
-        if not file.exists():
-            return None
-        with lmdb.open(str(file), subdir=False, readonly=True, lock=False, max_dbs=1) as tables:
-            with tables.begin() as view:
-                return view.get(key, db=tables.open_db(table, txn=view, create=False))
-
     found = {}
     for path in paths:
         with suppress(lmdb.Error, OSError, ValueError, TypeError, IndexError):
-            cluster = read(Path(path, "log.mdb"), b"meta", b"cluster")
-            row = read(Path(path, "data.mdb"), b"state", b"policy")
+            cluster = _read_row(Path(path, "log.mdb"), b"meta", b"cluster")
+            row = _read_row(Path(path, "data.mdb"), b"state", b"policy")
             has_auth, revision, users = msgpack.unpackb(row[:-_CRC_BYTES])[1:4] if row else (False, 0, [])
-            state = read(Path(path, "data.mdb"), b"state", b"state")
+            state = _read_row(Path(path, "data.mdb"), b"state", b"state")
             cluster_id = msgpack.unpackb(msgpack.unpackb(cluster)[1])[1] if cluster else 0
             found[path] = DataContents(
                 cluster_id=cluster_id if Path(path, "log.mdb").exists() else UNKNOWN,
@@ -107,6 +101,17 @@ def of_directories(paths: list[str]) -> dict[str, DataContents]:
                 users=[user[0] for user in users],
             )
     return found
+
+
+def format_level(path: str) -> int:
+    """Return the format level in a data directory, as of its last flush; 0 if it cannot be read."""
+    with suppress(lmdb.Error, OSError, ValueError, TypeError, IndexError):
+        if changed := _read_row(Path(path, "data.mdb"), b"state", b"members"):
+            membership = msgpack.unpackb(changed[:-_CRC_BYTES])[2]
+        else:
+            membership = msgpack.unpackb(_read_row(Path(path, "log.mdb"), b"meta", b"cluster"))[1]
+        return int(msgpack.unpackb(membership)[_FORMAT_LEVEL_AT])
+    return 0
 
 
 def in_hex(rows: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
@@ -127,6 +132,14 @@ def checked_digest(path: Path) -> str:
         if file.read(digest.digest_size) != digest.digest():
             raise NotBolt("its digest does not match")
     return digest.hexdigest()
+
+
+def _read_row(file: Path, table: bytes, key: bytes) -> Any:
+    if not file.exists():
+        return None
+    with lmdb.open(str(file), subdir=False, readonly=True, lock=False, max_dbs=1) as tables:
+        with tables.begin() as view:
+            return view.get(key, db=tables.open_db(table, txn=view, create=False))
 
 
 def _opened(path: Path) -> BoltFile:

@@ -171,7 +171,6 @@ class Receiver:
             "files": [*certificates.changed, *dict.fromkeys(edit.path.name for edit in edits)],
             "lists": [certificates.installed[name] for name in certificates.shrinking],
             "stale": [unit for unit in units if unit in stale],
-            "outdated": self._outdated(),
             "stopped": [
                 unit for unit in units if not (systemd.is_running(unit) and systemd.is_enabled(unit))
             ],
@@ -430,15 +429,6 @@ class Receiver:
             not adds_members(installed, text) and self._node_state() == MEMBER
         )
         return "" if is_harmless else unit
-
-    def _outdated(self) -> list[str]:
-        """Return the services that run another release than the installed one."""
-        release, outdated = os.path.realpath(f"{self._root}/opt/raftd/venv"), []
-        for unit in filter(self._systemd.is_running, self._units.values()):
-            command = read_text(Path(f"/proc/{self._systemd.show(unit, 'MainPID')}/cmdline")) or ""
-            if unit != NGINX_UNIT and f"{release}/" not in command:
-                outdated.append(unit)
-        return outdated
 
     def _ends_backup(self) -> bool:
         return BACKUP_FILE not in self._files and (self._delivered / BACKUP_FILE).exists()

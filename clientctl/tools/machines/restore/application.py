@@ -215,9 +215,7 @@ class Restore(Delivery):
         def stage(node: Machine) -> None:
             if adopted.buckets:
                 path = restorer.received_snapshot(node.name, self._record["id"])
-                observation.call_installed(
-                    self._logins.to(node), contents.replace_buckets, path, adopted.buckets
-                )
+                remote.call_installed(self._logins.to(node), contents.replace_buckets, path, adopted.buckets)
             ended = self._call(restorer.stage, node, record=self._record_of(node), argv=argv)
             observation.check_exit(ended, "restoring the snapshot")
 
@@ -311,10 +309,10 @@ class Restore(Delivery):
         if failed := [node.name for node in nodes if node.name in self.outcomes.dropped]:
             raise Blocked(f"{', '.join(failed)} failed; {remedy}")
 
-    def _call(self, function: Callable[..., object], node: Machine, **arguments: object) -> Any:
+    def _call(self, function: Callable[..., object], node: Machine, **arguments: Any) -> Any:
         return self._logins.to(node).call(
             function,
-            timeout_s=observation.DATABASE_TIMEOUT_S,
+            timeout_s=remote.DATABASE_TIMEOUT_S,
             progress=self._progress_of(node),
             name=node.name,
             **arguments,

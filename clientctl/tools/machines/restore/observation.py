@@ -1,13 +1,12 @@
 """Finds and checks what is to be restored: a file here, a moment of the backup, or data on the nodes."""
 
-import json
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -17,18 +16,15 @@ from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, environment_of
 from clientctl.tools.machines.ssh import remote
-from clientctl.tools.machines.ssh.connection import Connection, loader_of
-from clientctl.tools.machines.system_python import claim, restorer, session
+from clientctl.tools.machines.ssh.connection import Connection
+from clientctl.tools.machines.ssh.remote import DATABASE_TIMEOUT_S, call_installed
+from clientctl.tools.machines.system_python import claim, restorer
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from raftd.shared.bolt.reader import NotBolt
 from raftd.shared.exits import describe_exit
 from raftd.shared.tls.identity import Role
 
 CLIENTCTL: Final = "/opt/raftd/venv/bin/clientctl"
-DATABASE_TIMEOUT_S: Final = 12 * 60 * 60
-"""For a step that handles the whole database."""
-_SHARED_MODULES: Final = ("bolt/layout", "bolt/reader", "bolt/writer", "bolt/restore_space")
-"""Those that `contents` imports."""
 
 
 class Snapshot(NamedTuple):
@@ -81,20 +77,6 @@ def of_node(node: Connection, name: str, volume: restorer.Volume) -> dict[str, c
         return dict(call_installed(node, contents.of_directories, paths))
     except Refused:
         return {}
-
-
-def call_installed(machine: Connection, function: Callable[..., object], *arguments: object) -> Any:
-    """Call a function of `contents` in the Python of a machine's installed release. Raises Refused."""
-    program = loader_of(_SHARED_MODULES, "raftd.shared") + loader_of(["machines/raftd_python/contents"])
-    program += f"import json\nprint(json.dumps(module.{function.__name__}(*{arguments!a})))\n"
-    done = machine.call(
-        session.run_program, timeout_s=DATABASE_TIMEOUT_S, argv=[remote.PYTHON, "-I", "-"], text=program
-    )
-    try:
-        return json.loads(done["output"])
-    except ValueError:
-        said = ["it was killed", *done["errors"].strip().splitlines()][-1]
-        raise Refused(f"working on {arguments[0]} has failed: {said}") from None
 
 
 def readers_of_backup(seen: Observation) -> list[Machine]:
@@ -150,8 +132,6 @@ def of_earlier_data(
     ended = node.call(
         restorer.extract, timeout_s=DATABASE_TIMEOUT_S, progress=progress, argv=argv, variables={}, path=path
     )
-    if f"No module named {module}" in ended["errors"]:
-        raise Refused("its release is too old for this; run `clientctl deliver --upgrade`")
     check_exit(ended, f"reading {directories[0]}")
     position = [int(number) for number in ended["output"].splitlines()[-1].split()]
     return position, _extracted(node, path, title)
@@ -169,8 +149,9 @@ def _extracted(machine: Connection, path: str, title: str) -> Snapshot:
 def check_exit(ended: restorer.Exit, activity: str) -> None:
     """Raise Refused unless the program has succeeded."""
     if ended["status"] < 0:
-        remedy = "if it has an earlier release, which needs more memory, run `clientctl deliver --upgrade`"
-        raise Refused(f"{activity} {describe_exit(ended['status'])}; {remedy}")
+        raise Refused(
+            f"{activity} {describe_exit(ended['status'])}; check that the machine has enough memory"
+        )
     if ended["status"]:
         said = [f"it {describe_exit(ended['status'])}", *ended["errors"].strip().splitlines()][-1]
         raise Refused(f"{activity} has failed: {said.removeprefix('Error: ')}")

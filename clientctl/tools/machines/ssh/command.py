@@ -33,6 +33,8 @@ AS_ROOT: Final = 'as=; [ "$(id -u)" = 0 ] || as="sudo -n"; exec $as'
 """Precedes a command for `sh`. Only the machine knows the user, whom ~/.ssh/config may name."""
 UNKNOWN_HOST_KEY: Final = "Host key verification failed"
 CHANGED_HOST_KEY: Final = "REMOTE HOST IDENTIFICATION HAS CHANGED"
+SWITCH_ON: Final = "switch it on; if it is on, "
+"""Begins the remedy for a machine that does not answer at all."""
 _REMEDIES: Final = (
     (CHANGED_HOST_KEY, "if the machine has been replaced, delete its old host key with `ssh-keygen -R`"),
     (UNKNOWN_HOST_KEY, "run this in a terminal to confirm the host key, or first run `ssh {destination}`"),
@@ -45,18 +47,18 @@ _REMEDIES: Final = (
         "it accepts only renewals with this SSH key; use one that is not restricted",
     ),
     ("must have a tty", "remove `Defaults requiretty` there with visudo, or log in as root"),
+    ("python3'?: .*not found", "install python3 there"),
     ("sudo: .*not found|^sudo(-rs)?: ", "give the user sudo without a password, or log in as root"),
-    ("python3: .*not found", "install python3 there"),
     (
         "closed by UNKNOWN port",
-        "the jump host is not reached, or does not reach the machine; if your key has a passphrase, first "
-        "run `ssh-add`, because a jump host may turn an address away after failed logins",
+        f"{SWITCH_ON}check the jump host, and if your key has a passphrase, first run "
+        "`ssh-add`, because a jump host may block an address after failed logins",
     ),
     (r"Permission denied \(", "check `clientctl setup --ssh-user USER --ssh-key FILE`"),
     (
         "timed out|No route to host",
-        "if this computer reaches it at another address, such as a new public one, run "
-        "`clientctl setup --ssh NAME=ADDRESS`; otherwise allow SSH in the security group or firewall",
+        f"{SWITCH_ON}allow SSH in the security group or firewall, or give its new address with "
+        "`clientctl setup --ssh NAME=ADDRESS`",
     ),
     ("Connection refused", "check that sshd runs there, and that no firewall rejects or limits connections"),
 )

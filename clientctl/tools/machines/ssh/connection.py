@@ -1,7 +1,6 @@
 """One SSH connection to a machine. `session` runs at its other end, and describes the messages."""
 
 import base64
-import json
 import os
 import queue
 import socket
@@ -34,7 +33,7 @@ PRINTED_LINES: Final = 50
 SESSION_MODULES: Final = tuple(
     f"machines/system_python/{name}"
     for name in (
-        *("host", "systemd", "session", "inspection", "installer", "renewer"),
+        *("host", "systemd", "session", "releases", "transfer", "inspection", "installer", "renewer"),
         *("claim", "removal", "faults", "uploader", "restorer"),
     )
 )
@@ -102,7 +101,7 @@ class Connection:
         program = f"{loader_of(SESSION_MODULES)}sys.modules[{session.__name__!r}].serve()\n"
         # In a thread, because ssh reads nothing until it has logged in. As a comment, because a login script
         # may have started a shell that reads it in Python's place.
-        _start(lambda: self._write(f"#{program.encode().hex()}"))
+        _start(lambda: self._write(f"#{program.encode().hex()}\n".encode()))
         replies = self._replies[0]
 
         def next_reply() -> _Message:
@@ -128,10 +127,13 @@ class Connection:
         *,
         timeout_s: float = REQUEST_TIMEOUT_S,
         progress: Callable[[str], None] = lambda _: None,
+        content: bytes | None = None,
         **arguments: object,
     ) -> Any:
         """Call a function of `SESSION_MODULES` on the machine, as root, and return its result."""
-        request = {"call": f"{function.__module__}:{function.__name__}", "arguments": arguments}
+        request: _Message = {"call": f"{function.__module__}:{function.__name__}", "arguments": arguments}
+        if content is not None:
+            request["bytes"] = content
         return self._ask(next(self._numbers), request, timeout_s, progress)
 
     def tunnel(self, host: str, port: int) -> socket.socket:
@@ -142,7 +144,7 @@ class Connection:
 
         def relay() -> None:
             with ours:
-                session.pump(ours, lambda text: self._write(json.dumps({"id": number, "data": text})))
+                session.pump(ours, lambda text: self._send({"id": number, "data": text}))
                 del self._tunnels[number]
 
         try:
@@ -166,7 +168,7 @@ class Connection:
         try:
             if self.failure:
                 raise Refused(self.failure)
-            self._write(json.dumps({"id": number, **request}))
+            self._send({"id": number, **request})
             while (elapsed_s := time.monotonic() - began_at) < timeout_s:
                 try:
                     reply = replies.get(timeout=min(STILL_RUNNING_S, timeout_s - elapsed_s))
@@ -176,6 +178,8 @@ class Connection:
                     continue
                 if "error" in reply:
                     raise Refused(reply["error"])
+                if "bytes" in reply:
+                    return reply["bytes"]
                 if "result" in reply:
                     return reply["result"]
                 activity = reply["progress"] if reply["is_activity"] else ""
@@ -184,14 +188,17 @@ class Connection:
             del self._replies[number]
         raise Refused(f"{self.destination} did not answer within {timeout_s:g} s")
 
-    def _write(self, line: str) -> None:
+    def _send(self, message: _Message) -> None:
+        self._write(session.encode_message(message))
+
+    def _write(self, data: bytes) -> None:
         with self._writing, suppress(OSError, ValueError):  # `_read_replies` reports why ssh has ended
-            _pipe(self._ssh.stdin).write(f"{line}\n".encode())
+            _pipe(self._ssh.stdin).write(data)
             _pipe(self._ssh.stdin).flush()
 
     def _send_heartbeats(self) -> None:
         while self._reply_reader.is_alive():
-            self._write("{}")
+            self._send({})
             self._reply_reader.join(HEARTBEAT_S)
 
     def _end_input(self) -> None:
@@ -217,8 +224,8 @@ class Connection:
                     self.printed.append(noise.decode(errors="replace"))
                 if mark:
                     has_logged_in = True
-                    with suppress(ValueError):  # the last line of a connection that was cut
-                        self._take(json.loads(text))
+                    with suppress(ValueError, EOFError):  # the connection was cut
+                        self._take(session.read_message(text, output))
         self._error_reader.join(EXIT_TIMEOUT_S)
         with suppress(subprocess.TimeoutExpired):
             self._ssh.wait(EXIT_TIMEOUT_S)

@@ -1,8 +1,8 @@
-"""Runs `receiver` on a machine, in the Python of its installed release."""
+"""Runs `receiver` and `contents` on a machine, in the Python of its installed release."""
 
 import json
-from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from clientctl.tools.machines.raftd_python.receiver import Request
 from clientctl.tools.machines.raftd_python.retention import Settings
@@ -12,6 +12,10 @@ from clientctl.tools.machines.system_python.host import Refused
 
 START_TIMEOUT_S: Final = 15 * 60
 """Longer than systemd waits for a node to start."""
+DATABASE_TIMEOUT_S: Final = 12 * 60 * 60
+"""For a step that handles the whole database."""
+SHARED_MODULES: Final = ("bolt/layout", "bolt/reader", "bolt/writer", "bolt/restore_space")
+"""Those that `contents` imports."""
 SENT: Final = (
     "certificates/revocation_lists",
     *(f"machines/system_python/{name}" for name in ("host", "systemd")),
@@ -36,8 +40,6 @@ class Reply(NamedTuple):
     """Its revocation lists with entries that the folder lacks."""
     files: Sequence[str] = ()
     """The names of the files that would change."""
-    outdated: Sequence[str] = ()
-    """The services that run another release than the installed one."""
     stopped: Sequence[str] = ()
     """The folder's services that are not running, or not enabled."""
     surplus: Sequence[str] = ()
@@ -65,3 +67,17 @@ def ask(connection: Connection, action: Request, identity: str, files: Mapping[s
         return Reply(
             error=f"its installation of raftd does not work: {last}; run `clientctl deliver --upgrade`"
         )
+
+
+def call_installed(machine: Connection, function: Callable[..., object], *arguments: object) -> Any:
+    """Call a function of `contents` in the Python of a machine's installed release. Raises Refused."""
+    program = loader_of(SHARED_MODULES, "raftd.shared") + loader_of(["machines/raftd_python/contents"])
+    program += f"import json\nprint(json.dumps(module.{function.__name__}(*{arguments!a})))\n"
+    done = machine.call(
+        session.run_program, timeout_s=DATABASE_TIMEOUT_S, argv=[PYTHON, "-I", "-"], text=program
+    )
+    try:
+        return json.loads(done["output"])
+    except ValueError:
+        said = ["it was killed", *done["errors"].strip().splitlines()][-1]
+        raise Refused(f"working on {arguments[0]} has failed: {said}") from None

@@ -24,14 +24,18 @@ from clientctl.tools.machines.system_python.host import (
     read_text,
     run,
 )
+from clientctl.tools.machines.system_python.releases import (
+    Stored,
+    Upgrade,
+    installed_release,
+    last_upgrade,
+    release_of_process,
+    stored_releases,
+)
 from clientctl.tools.machines.system_python.session import login_user, root, ssh_port
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
-SOURCE_FILE: Final = "delivered-from"
-"""In a release's directory: the digest of the software from which `deliver` has installed it."""
-SOFTWARE_FILE: Final = "delivered-software"
-"""Beside it: that software, for `setup --rebuild-from`."""
 RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
 """The unit writes it, because systemd forgets its result at a reboot."""
@@ -45,6 +49,7 @@ SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
 PARALLEL_PROBES: Final = 64
 _MIB: Final = 1024 * 1024
+_UNDELIVERED: Final = re.compile(r"could not deliver .*?/([^/ ]+) to ")
 _listeners: Final[list[socket.socket]] = []
 
 
@@ -56,6 +61,8 @@ class Unit(TypedDict):
     is_enabled: bool
     last_words: str
     """The last line of its log, if it has failed."""
+    release: str
+    """The release that it runs; empty if it is stopped, or is NGINX."""
 
 
 class Renewal(TypedDict):
@@ -63,6 +70,8 @@ class Renewal(TypedDict):
     """The directory whose certificates the machine's timer renews; empty if the timer is not enabled."""
     failure: str
     """Why the last renewal has failed; empty if it has not."""
+    undelivered: dict[str, str]
+    """If it has failed only for some machines: the line of its log for each, by name."""
 
 
 class Attempt(TypedDict):
@@ -91,12 +100,13 @@ class Facts(TypedDict):
     host_keys: list[str]
     is_installed: bool
     is_packaged: bool
-    is_compiled: bool
     is_configured: bool
     version: str
     """Of the installed raftd; empty if unknown."""
-    source: str
-    """The content of `SOURCE_FILE`."""
+    release: str
+    """The name of the installed release; empty if there is none."""
+    releases: dict[str, Stored]
+    last_upgrade: Upgrade | None
     has_nginx: bool
     """With its stream module."""
     update_starts_nginx: bool
@@ -129,10 +139,11 @@ def facts(units: list[str]) -> Facts:
         host_keys=[read_text(path) or "" for path in sorted(Path("/etc/ssh").glob("ssh_host_*_key.pub"))],
         is_installed=(CURRENT_RELEASE / "bin/python").exists(),
         is_packaged=os.path.exists("/opt/raftd/packaged"),
-        is_compiled=is_compiled(CURRENT_RELEASE),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
         version=min((path.stem.removeprefix("raftd-") for path in installed), default=""),
-        source=read_text(CURRENT_RELEASE / SOURCE_FILE) or "",
+        release=installed_release(),
+        releases=stored_releases(),
+        last_upgrade=last_upgrade(),
         units=states_of(units),
         running=systemd.services("active"),
         has_nginx=has_nginx(),
@@ -141,10 +152,6 @@ def facts(units: list[str]) -> Facts:
         enforces_selinux=read_text(Path("/sys/fs/selinux/enforce")) == "1",
         renewal=renewal(),
     )
-
-
-def is_compiled(release: Path) -> bool:
-    return any(release.glob("lib*/*/site-packages/raftd/shared/http2/frames.*.so"))
 
 
 def has_nginx() -> bool:
@@ -211,6 +218,7 @@ def state_of(unit: str) -> Unit:
         invocation=systemd.show(unit, "InvocationID"),
         is_enabled=systemd.is_enabled(unit),
         last_words=systemd.last_words(unit) if has_failed else "",
+        release=release_of_process(systemd.show(unit, "MainPID")) if state == "active" else "",
     )
 
 
@@ -226,12 +234,14 @@ def outdate(invocations: dict[str, str]) -> list[str]:
 def renewal() -> Renewal:
     systemd = Systemd("")
     if systemd.show(f"{RENEWAL_UNIT}.timer", "UnitFileState") != "enabled":
-        return Renewal(directory="", failure="")
+        return Renewal(directory="", failure="", undelivered={})
     variables = systemd.show(RENEWAL_UNIT, "Environment")
     directories = [quoted or plain for quoted, plain in re.findall(r'"CERTS=([^"]*)"|CERTS=(\S*)', variables)]
     result = (read_text(RENEWAL_RESULT) or systemd.show(RENEWAL_UNIT, "Result")).strip()
     failure = "" if result == "success" else systemd.last_words(RENEWAL_UNIT) or result
-    return Renewal(directory=["", *directories][-1], failure=failure)
+    found = (_UNDELIVERED.search(line) for line in systemd.last_run(RENEWAL_UNIT)) if failure else ()
+    undelivered = {match[1]: match.string for match in found if match}
+    return Renewal(directory=["", *directories][-1], failure=failure, undelivered=undelivered)
 
 
 def listen(host: str, ports: list[int]) -> list[Attempt]:

@@ -1,41 +1,41 @@
 """Runs on a machine, as root: installs a release's archive or its Debian package, and NGINX.
 
-Files come and go in Base64, in parts. Functions may raise Refused or OSError.
+Functions may raise Refused or OSError.
 """
 
 from __future__ import annotations
 
-import base64
 import fcntl
-import hashlib
 import os
 import re
 import shutil
 import signal
 import subprocess
-import tempfile
 import time
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import IO, Final, TypedDict
+from typing import Final
 
-from clientctl.tools.machines.system_python.host import Refused, run, write_text
-from clientctl.tools.machines.system_python.inspection import (
-    CURRENT_RELEASE,
-    NGINX,
-    SOFTWARE_FILE,
-    SOURCE_FILE,
-    has_nginx,
-    is_compiled,
+from clientctl.tools.machines.system_python.host import Refused, run
+from clientctl.tools.machines.system_python.inspection import NGINX, has_nginx
+from clientctl.tools.machines.system_python.releases import (
+    KEPT_FILE,
+    PACKAGE,
+    SOURCE,
+    Upgrade,
+    base_directory,
+    directory_of,
+    installed_release,
+    record_upgrade,
 )
 from clientctl.tools.machines.system_python.session import hung_up, progress, root
+from clientctl.tools.machines.system_python.transfer import CACHE, save_file, take_file
 
-WORKSPACE: Final = Path("/var/cache/raftd-delivery")
-"""Not in /tmp, which may be in memory, or forbid running programs."""
-PART_BYTES: Final = 2 * 1024 * 1024
-"""A whole release in one message would not fit into the memory of a small machine."""
+WORKSPACE: Final = f"{CACHE}/raftd-delivery"
+INSTALLER_LOCK: Final = "/run/raftd-install.lock"
+"""install.sh holds it while it unpacks a release."""
 BUSY_WAIT_S: Final = 15 * 60
 """How long a package manager may be busy, as with the updates of a machine's first boot."""
 BUSY_PAUSE_S: Final = 3.0
@@ -53,15 +53,7 @@ _APT_INSTALL: Final = (
     *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
     *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
 )
-_received: Final[dict[str, IO[bytes]]] = {}
-"""These files have no names on the disk, so nothing is left of them if the connection ends."""
-
-
-class InstalledSoftware(TypedDict):
-    part: str
-    """Empty after the end, and unless a `deliver` that keeps the software has installed it."""
-    is_pure: bool
-    """True for a checkout that runs as plain Python."""
+_CAN_RUN: Final = "import ssl, lmdb, raftd.main"
 
 
 class _Busy(Refused):
@@ -72,39 +64,74 @@ class _Busy(Refused):
         self.holder = holder
 
 
-def receive(name: str, offset: int, part: str) -> None:
-    """Take a part of a file for `install`."""
-    if not offset:
-        _received[name] = tempfile.TemporaryFile(dir=WORKSPACE.parent)  # noqa: SIM115 - `install` closes it
-    _received[name].write(base64.b64decode(part))
-
-
-def install(digests: dict[str, str], source: str) -> None:
-    """Install the last of the received files, whether it is newer or older than what is installed, and keep
-    the first as its software. `digests` has their SHA-256. Running services keep their release."""
-    with _workspace():
-        files = [_take(name, digest) for name, digest in digests.items()]
+def install(name: str, digests: dict[str, str], upgrade: Upgrade | None) -> None:
+    """Install the release `name` from the received files, whose SHA-256 are `digests`. These are a package,
+    or an archive that may follow its source. The machine keeps a package or source."""
+    with ExitStack() as stack:
+        files = {file: stack.enter_context(take_file(file, digest)) for file, digest in digests.items()}
+        workspace = stack.enter_context(_installing(name, upgrade))
         progress("installing raftd")
-        if files[-1].suffix == ".deb":
-            _apt_install("--allow-downgrades", "--reinstall", str(files[-1]))
+        if package := files.get(PACKAGE):
+            save_file(package, workspace / PACKAGE)
+            _install_package(workspace / PACKAGE)
         else:
+            # The archive never gets a name, so even a loss of power leaves nothing of it.
+            archive = f"/proc/{os.getpid()}/fd/{list(files.values())[-1].fileno()}"
             scripts = ("*/share/raftd/install.sh", "*/share/raftd/machine.sh")
-            flags = ("--extract", "--strip-components=3", "--occurrence", "--wildcards")
-            _run("tar", *flags, f"--file={files[-1]}", *scripts)
-            _run("bash", "install.sh", "--release", str(files[-1]))
-        shutil.move(str(files[0]), CURRENT_RELEASE / SOFTWARE_FILE)
-        write_text(CURRENT_RELEASE / SOURCE_FILE, source)
+            flags = ("--extract", "--gzip", "--strip-components=3", "--occurrence", "--wildcards")
+            _run("tar", *flags, f"--file={archive}", *scripts)
+            _run_installer(workspace, archive)
+        if kept := package or files.get(SOURCE):
+            save_file(kept, workspace / KEPT_FILE)
+            shutil.move(str(workspace / KEPT_FILE), directory_of(name) / KEPT_FILE)
 
 
-def installed_software(offset: int) -> InstalledSoftware:
-    release, part = Path(root() + str(CURRENT_RELEASE)), b""
-    with suppress(FileNotFoundError), (release / SOFTWARE_FILE).open("rb") as kept:
-        kept.seek(offset)
-        part = kept.read(PART_BYTES)
-    return InstalledSoftware(
-        part=base64.b64encode(part).decode(),
-        is_pure=release.exists() and not (release.with_name("packaged").exists() or is_compiled(release)),
-    )
+def can_run(name: str) -> bool:
+    """True if this machine's copy of a release works."""
+    with suppress(OSError, Refused):
+        run(str(directory_of(name) / "bin/python"), "-I", "-c", _CAN_RUN)
+        return True
+    return False
+
+
+def switch(name: str, upgrade: Upgrade | None) -> None:
+    """Make a release that this machine already has the installed one, with its own systemd units."""
+    directory = directory_of(name)
+    with _installing(name, upgrade) as workspace:
+        if (base_directory() / "packaged").exists():
+            shutil.copyfile(directory / KEPT_FILE, workspace / PACKAGE)
+            _install_package(workspace / PACKAGE)
+        else:
+            # For a release that the machine has, install.sh reads nothing from the archive but its name.
+            label = str(workspace / "label.tar.gz")
+            _run(
+                "tar",
+                "--create",
+                "--gzip",
+                f"--file={label}",
+                f"--directory={directory.parent}",
+                f"{name}/release",
+            )
+            _run_installer(directory / "share/raftd", label)
+
+
+def remove_remains() -> bool:
+    """Delete what an interrupted installation has left, unless one is running. True if there was anything."""
+    unpacking = base_directory() / "unpacking"
+    remains = [path for path in (Path(root() + WORKSPACE), unpacking) if path.exists()]
+    if not remains:
+        return False
+    with ExitStack() as locks:
+        for path in (f"{WORKSPACE}.lock", INSTALLER_LOCK):
+            try:
+                fcntl.flock(locks.enter_context(open(root() + path, "w")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return False
+        for directory in remains:
+            shutil.rmtree(directory, ignore_errors=True)
+        with suppress(OSError):  # it has releases
+            base_directory().rmdir()
+    return True
 
 
 def remove_package() -> None:
@@ -133,17 +160,12 @@ def join_group(user: str) -> None:
     run("gpasswd", "--add", user, "raftd")
 
 
-def _take(name: str, digest: str) -> Path:
-    """Move a received file into the workspace."""
-    found = hashlib.sha256()
-    with _received.pop(name) as received, (WORKSPACE / name).open("wb") as file:
-        received.seek(0)
-        while part := received.read(PART_BYTES):
-            found.update(part)
-            file.write(part)
-    if found.hexdigest() != digest:
-        raise Refused(f"{name} was damaged on the way, so nothing was installed; deliver again")
-    return WORKSPACE / name
+def _run_installer(scripts: Path, archive: str) -> None:
+    _run("bash", str(scripts / "install.sh"), "--release", archive, *(["--root", root()] if root() else []))
+
+
+def _install_package(package: Path) -> None:
+    _apt_install("--allow-downgrades", "--reinstall", str(package))
 
 
 def _install_packages(*names: str) -> None:
@@ -181,25 +203,29 @@ def _when_free(*argv: str) -> None:
 
 
 @contextmanager
-def _workspace() -> Iterator[None]:
-    """Have `WORKSPACE` to oneself, empty. An interrupted delivery may still be using it."""
-    with open(f"{WORKSPACE}.lock", "w") as lock:
+def _installing(name: str, upgrade: Upgrade | None) -> Iterator[Path]:
+    """Yield an empty workspace, once an interrupted delivery has finished with it. Afterwards, record the
+    upgrade if the release has been switched to, even if a later part of the installation has failed."""
+    workspace = Path(root() + WORKSPACE)
+    with open(f"{workspace}.lock", "w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             progress("waiting for an earlier delivery to finish its installation")
             fcntl.flock(lock, fcntl.LOCK_EX)
-        shutil.rmtree(WORKSPACE, ignore_errors=True)
-        WORKSPACE.mkdir(mode=0o755)
+        shutil.rmtree(workspace, ignore_errors=True)
+        workspace.mkdir(mode=0o755)
         try:
-            yield
+            yield workspace
         finally:
-            shutil.rmtree(WORKSPACE, ignore_errors=True)
+            shutil.rmtree(workspace, ignore_errors=True)
+            if upgrade and installed_release() == name:
+                record_upgrade(upgrade)
 
 
 def _run(*argv: str) -> None:
     """Run a program, and pass on what `install.sh` waits for. Raises Refused with its errors."""
-    directory = str(WORKSPACE if WORKSPACE.is_dir() else "/var/tmp")
+    directory = root() + WORKSPACE if os.path.isdir(root() + WORKSPACE) else "/var/tmp"
     lines: deque[str] = deque(maxlen=KEPT_LINES)
     with subprocess.Popen(
         argv,

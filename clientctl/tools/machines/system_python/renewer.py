@@ -32,8 +32,7 @@ _TRIED: Final = DIRECTORY / ".tried"
 _COMMENT: Final = "raftd-renewal"
 _DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.service.d/delivered.conf")
 _TIMER_DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.timer.d/delivered.conf")
-_TIMER_SETTINGS: Final = "[Timer]\nRandomizedDelaySec=0\nOnBootSec=10min\n"
-"""The timer of checkouts before 0.1.0 delays an overdue renewal by up to an hour."""
+"""0.4.0 wrote it, with settings that the timer has anyway."""
 _SSH: Final = (
     f"ssh -F none -i {_KEY} -o IdentitiesOnly=yes -o UserKnownHostsFile={_KNOWN_HOSTS} "
     "-o BatchMode=yes -o ConnectTimeout=15"
@@ -67,7 +66,8 @@ class Part(TypedDict):
 
 def part() -> Part:
     is_scheduled = Systemd("").is_running(f"{RENEWAL_UNIT}.timer")
-    is_working = is_scheduled and renewal() == {"directory": str(DIRECTORY), "failure": ""}
+    last = renewal()
+    is_working = is_scheduled and last["directory"] == str(DIRECTORY) and not last["failure"]
     renewed = DIRECTORY.glob("*/ssh-destination") if is_scheduled else ()
     return Part(
         accepted_keys=sorted({key for keys in accepted_keys().values() for key in keys}),
@@ -142,13 +142,13 @@ def _authorize(user: str, key: str) -> None:
         as_user(replace, "".join(f"{line}\n" for line in wanted))
 
 
-def take_over(files: dict[str, str]) -> bool:
-    """Store the directory's files, enable the timer, and renew once to see that it works. Returns False if
-    that has been done with the same files before."""
+def take_over(files: dict[str, str]) -> dict[str, str] | None:
+    """Store the directory's files, enable the timer, and renew once to see that it works. Returns
+    `Renewal.undelivered`, or None if all that has already been done with the same files."""
     systemd = Systemd("")
     digest = digest_of(files)
     if part()["working_with"] == digest and all((DIRECTORY / name).exists() for name in files):
-        return False
+        return None
     _TRIED.unlink(missing_ok=True)
     systemd.control("stop", RENEWAL_UNIT)
     kept = {_KEY.parent.name, *(Path(name).parts[0] for name in files)}
@@ -161,15 +161,16 @@ def take_over(files: dict[str, str]) -> bool:
         _KNOWN_HOSTS, "".join(read_text(path) or "" for path in sorted(DIRECTORY.glob(f"*/{HOST_KEYS}")))
     )
     write_text(_DROP_IN, _SETTINGS)
-    write_text(_TIMER_DROP_IN, _TIMER_SETTINGS)
     systemd.control("daemon-reload")
     systemd.control("enable", "--now", f"{RENEWAL_UNIT}.timer")
     try:
         systemd.control("start", RENEWAL_UNIT)
     except Refused:
+        if undelivered := renewal()["undelivered"]:
+            return undelivered
         raise Refused(f"its first renewal has failed: {systemd.last_words(RENEWAL_UNIT)}") from None
     write_text(_TRIED, digest)
-    return True
+    return {}
 
 
 def resign() -> bool:

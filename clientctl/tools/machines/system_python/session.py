@@ -8,12 +8,16 @@ Each message is a line of JSON, with the `id` of the request that it belongs to:
     {"data": BASE64}                              likewise, in both directions; empty data ends the tunnel
     {}                                            none: it is a heartbeat
 
+A call with the argument `content`, and a result, may be raw bytes instead. The message then has
+{"bytes": COUNT}, and that many follow its line.
+
 Replies begin with `MARK`, which tells them from whatever else a login prints.
 """
 
 from __future__ import annotations
 
 import base64
+import io
 import json
 import os
 import select
@@ -25,7 +29,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from clientctl.tools.machines.system_python.host import Refused
 
@@ -51,8 +55,7 @@ def serve() -> None:
     os.environ["LC_ALL"] = "C.UTF-8"
     os.set_blocking(sys.stdout.fileno(), False)  # a reply that nobody reads must not keep this process alive
     _send(0, result=None)
-    for line in _lines():
-        request = json.loads(line)
+    for request in _requests():
         if "data" in request:
             _pass_on(request["id"], base64.b64decode(request["data"]))
         elif request:
@@ -102,25 +105,46 @@ def run_program(argv: list[str], text: str) -> dict[str, Any]:
     return {"output": done.stdout, "errors": done.stderr}
 
 
-def _lines() -> Iterator[bytes]:
-    """Yield the complete lines of standard input. Any byte ends a silence, since a line may take minutes."""
-    parts: list[bytes] = []
-    heard_at = time.monotonic()
-    while True:
-        if not select.select([sys.stdin], [], [], POLL_S)[0]:
+def encode_message(message: dict[str, Any]) -> bytes:
+    content: bytes = message.get("bytes", b"")
+    header = {**message, "bytes": len(content)} if "bytes" in message else message
+    return json.dumps(header).encode() + b"\n" + content
+
+
+def read_message(line: bytes, stream: IO[bytes]) -> dict[str, Any]:
+    """Return the message that begins with this line of the stream. Raises EOFError if it is cut off."""
+    if not line.endswith(b"\n"):
+        raise EOFError
+    message: dict[str, Any] = json.loads(line)
+    if "bytes" in message:
+        content = stream.read(message["bytes"])
+        if len(content) < message["bytes"]:
+            raise EOFError
+        message["bytes"] = content
+    return message
+
+
+class _Input(io.RawIOBase):
+    """Standard input, which ends if no byte arrives for too long. A whole message may take minutes."""
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        heard_at = time.monotonic()
+        while not select.select([sys.stdin], [], [], POLL_S)[0]:
             if _silence_limits_s and time.monotonic() - heard_at > min(_silence_limits_s):
                 with suppress(OSError):
                     print("the lock expired while this computer was silent; run this again", file=sys.stderr)
-                return
-            continue
-        if not (data := os.read(sys.stdin.fileno(), CHUNK_BYTES)):
-            return
-        *ends, rest = data.split(b"\n")
-        for end in ends:
-            yield b"".join([*parts, end])
-            parts = []
-        parts.append(rest)
-        heard_at = time.monotonic()
+                return 0
+        return os.readv(sys.stdin.fileno(), [buffer])
+
+
+def _requests() -> Iterator[dict[str, Any]]:
+    stream = io.BufferedReader(_Input(), CHUNK_BYTES)
+    with suppress(EOFError):
+        while True:
+            yield read_message(stream.readline(), stream)
 
 
 def _call(request: dict[str, Any]) -> None:
@@ -128,7 +152,9 @@ def _call(request: dict[str, Any]) -> None:
     module, _, name = request["call"].partition(":")
     function: Callable[..., object] = getattr(sys.modules[module], name)
     try:
-        _send(request["id"], result=function(**request["arguments"]))
+        content = {"content": request["bytes"]} if "bytes" in request else {}
+        result = function(**request["arguments"], **content)
+        _send(request["id"], **{"bytes" if isinstance(result, bytes) else "result": result})
     except (Refused, OSError) as error:
         _send(request["id"], error=str(error))
     except Exception:  # a bug must end this call, or its caller would wait until its timeout
@@ -180,7 +206,7 @@ def deliver(tunnel: socket.socket, data: bytes) -> None:
 
 
 def _send(number: int, **message: object) -> None:
-    line = MARK + json.dumps({"id": number, **message}).encode() + b"\n"
+    line = memoryview(MARK + encode_message({"id": number, **message}))
     with _output, suppress(OSError):  # the connection has ended
         while line:
             try:

@@ -7,8 +7,9 @@ from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.observe.offers import Offer
 from clientctl.tools.machines.observe.preflight import Inspection, expected_units
-from clientctl.tools.machines.observe.software import Offer, Software
+from clientctl.tools.machines.observe.software import Kind, Software
 from clientctl.tools.machines.plan.planning import Options, plan_delivery
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
@@ -21,7 +22,15 @@ ROLES = {**dict.fromkeys(NODES, Role.NODE), "p1": Role.PROXY, "app": Role.CLIENT
 MACHINES = {name: Machine(name, role, (name,), name) for name, role in ROLES.items()}
 DESCRIPTION = Description("test", list(MACHINES.values()), [], "/backup", "p1")
 EDITION = Edition("ours", {"alice": "a person"}).following([])
-FACTS = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "source": "old"}
+OLD = {"name": "1.1.0-old", "python": "3.15.1", "openssl": "3.5.9", "format_level": 10}
+NEW = OLD | {"name": "1.2.0-new"}
+FACTS = {
+    "system": "debian 12",
+    "processor": "aarch64",
+    "systemd": 252,
+    "release": OLD["name"],
+    "last_upgrade": None,
+}
 FACTS |= {
     "memory_mib": 430,
     "swap_mib": 0,
@@ -29,10 +38,31 @@ FACTS |= {
     "is_packaged": False,
     "has_nginx": False,
 }
-FACTS |= {"is_installed": True, "is_configured": True, "is_compiled": False, "may_read_keys": True}
-FACTS |= {"units": {}}
+FACTS |= {"is_installed": True, "is_configured": True, "may_read_keys": True}
 FACTS |= {"version": "", "host_keys": [], "enforces_selinux": False, "update_starts_nginx": False}
-NEWER = Offer(Software(Path(), b"", "new"), "the checkout")
+NEWER = Offer(NEW, Software(Path("checkout"), Kind.CHECKOUT, b"", NEW))
+
+
+def stored(*releases, kept=""):
+    return {release["name"]: release | {"is_compiled": True, "kept": kept} for release in releases}
+
+
+def facts_of(machine):
+    running = expected_units(machine, DESCRIPTION)
+    units = {unit: {"release": OLD["name"], "invocation": "1"} for unit in running}
+    return FACTS | {"running": running, "units": units, "releases": stored(OLD)}
+
+
+def wipe(seen, name):
+    """Make a machine a new one."""
+    seen.inspection.facts[name] |= {
+        "is_installed": False,
+        "release": "",
+        "releases": {},
+        "last_upgrade": None,
+    }
+    for unit in seen.inspection.facts[name]["units"].values():
+        unit["release"] = ""
 
 
 def survey(names, *, by_node=True):
@@ -47,7 +77,7 @@ def survey(names, *, by_node=True):
 
 def observed(state=MEMBER, **changes):
     """A running cluster that is up to date, with these changes."""
-    facts = {name: FACTS | {"running": expected_units(it, DESCRIPTION)} for name, it in MACHINES.items()}
+    facts = {name: facts_of(it) for name, it in MACHINES.items()}
     claim = {"edition": EDITION.as_json(), "authorities": "", "has_data": False}
     seen = Observation(
         DESCRIPTION,

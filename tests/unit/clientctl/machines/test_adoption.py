@@ -15,6 +15,7 @@ from clientctl.tools.machines.plan.planning import Options, Phase
 from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.receiver import EMPTY
 from clientctl.tools.machines.restore import adoption, observation
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.users.changes import Accounts
 from raftd.backup.__main__ import main as fill_directory
@@ -74,13 +75,13 @@ def test_foreign_data_gets_the_delivered_users_and_lineage(file, policy, cluster
 
 def test_a_machine_rewrites_only_an_intact_snapshot_and_reads_the_result(file, connection, tmp_path):
     buckets, data = adopt(file, protected()).buckets, tmp_path / "data"
-    observation.call_installed(connection, contents.replace_buckets, str(file), buckets)
+    remote.call_installed(connection, contents.replace_buckets, str(file), buckets)
     fill_directory(file, data)
-    (found,) = observation.call_installed(connection, contents.of_directories, [str(data), "absent"]).values()
+    (found,) = remote.call_installed(connection, contents.of_directories, [str(data), "absent"]).values()
     assert (found["cluster_id"], found["has_auth"], found["users"]) == (0, True, ["app", "root"])
     file.write_bytes(file.read_bytes().replace(b"app0", b"zzzz"))
     with pytest.raises(Refused, match="digest does not match"):
-        observation.call_installed(connection, contents.replace_buckets, str(file), buckets)
+        remote.call_installed(connection, contents.replace_buckets, str(file), buckets)
 
 
 def test_the_clusters_own_data_is_unchanged_and_its_moment_is_local_too(file):

@@ -172,24 +172,18 @@ def test_a_lost_directory_is_rebuilt_and_changes_no_machine(made, tmp_path, deli
         is_older = name == renewal_files.REGISTER_FILE and not knows_people
         kept = json.dumps(json.loads(text) | {renewal_files.OTHER_HOLDERS: {}}) if is_older else text
         write_text(tmp_path / "root@10.0.0.4/etc/raftd/renewal" / name, kept)
-    (checkout := tmp_path / "checkout/deploy").mkdir(parents=True)
-    (checkout / "install.sh").write_text("#!/bin/sh")
-    release = software.read_software(checkout.parent)
-    (installed := tmp_path / "root@10.0.0.4/opt/raftd/venv").mkdir(parents=True)
-    (installed / "delivered-software").write_bytes(release.content if knows_people else b"damaged")
+    (release := tmp_path / "root@10.0.0.4/opt/raftd/releases/9.9.9-plain/bin").mkdir(parents=True)
+    for file in (release / "python", release.parent / "complete"):
+        file.touch()
+    (release.parents[2] / "venv").symlink_to(release.parent)
     assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 3
     shutil.rmtree(made)
     assert run([*setup, "--rebuild-from=root@10.0.0.1"]) == 3
     assert "they are on p1" in capsys.readouterr().err
     assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 0
     said = capsys.readouterr().err
-    assert ("certificates of alice" in said) == ("with --software" in said) != knows_people
-    facts = {
-        "p1": {"is_installed": True, "source": release.digest},
-        "n4": {"is_installed": False, "source": ""},
-    }
-    offered = software.offer_for(software.Choice(), facts, made).software
-    assert (offered.content == release.content, (made / software.PURE_FILE).exists()) == (knows_people, True)
+    assert ("certificates of alice" in said) != knows_people
+    assert (made / software.PURE_FILE).exists()
     assert DescriptionFile(made).description() == description
     status, said = deliver("--new-cluster")  # these nodes have no data
     assert (status, set(said.values())) == (0, {"up to date"})

@@ -11,11 +11,13 @@ import pytest
 from clientctl.cli.remedies import place_beside
 from clientctl.errors import NotDone
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.doctor.machines import _of_units, examine
-from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.doctor.machines import _of_renewal, _of_units, examine
+from clientctl.tools.machines.ssh.command import explain
+from clientctl.tools.machines.system_python import inspection, releases
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared import errors
+from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.handshake_errors import details_of
 
 
@@ -27,6 +29,44 @@ def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
     first, *others = examine(made, survey, print).machine_problems
     assert "only seems down" in str(first)
     assert "cannot be checked by SSH" in str(others[0])
+
+
+@pytest.mark.parametrize("is_replicating", [False, True])
+def test_a_machine_that_is_off_gets_one_line(made, monkeypatch, is_replicating):
+    async def survey(_):
+        found, report = Survey(), ServerReport(release="1")
+        for number, name in enumerate(("n2", "n1"), 1):
+            report.table.members.add(id=number, name=name, client_urls=[f"https://10.0.0.{3 - number}:2379"])
+        report.table.member_id = report.table.leader = 1
+        report.node.entries_behind.update({2: 0} if is_replicating else {})
+        found.add("endpoint", [report])
+        found.failures["https://10.0.0.4:5379"] = NotDone(errors.UNAVAILABLE, "no route")
+        return found
+
+    monkeypatch.setenv("RAFTD_SSH", "sh -c 'echo ssh: Connection timed out >&2; exit 255'")
+    problems = diagnose(examine(made, survey, print)).problems
+    off = [it.subject for it in problems if str(it.remedy).startswith("switch it on")]
+    assert ("n1" in off, "p1" in off, "app" in off) == (not is_replicating, True, True)
+    assert not [it for it in problems if "systemctl start raftd@" in str(it) or "5379" in it.subject]
+
+
+def test_a_renewal_is_not_blamed_for_a_machine_that_is_off():
+    renewal = {"failure": "to n1", "undelivered": {"app": "to app", "n1": "to n1"}}
+    assert not list(_of_renewal("p1", renewal, ["app", "n1"]))
+    assert "(to app)" in str(*_of_renewal("p1", renewal, ["n1"]))
+    assert "(bad key)" in str(*_of_renewal("p1", {"failure": "bad key", "undelivered": {}}, ["n1"]))
+
+
+@pytest.mark.parametrize(
+    "printed",
+    [
+        "sudo: python3: command not found",
+        "sh: 1: exec: python3: not found",
+        "sudo-rs: 'python3': command not found",
+    ],
+)
+def test_a_missing_python_is_not_blamed_on_sudo(printed):
+    assert explain("n1", 1, [printed]).endswith("install python3 there")
 
 
 @pytest.mark.parametrize(
@@ -69,12 +109,11 @@ def test_the_only_remedy_for_expired_certificates_is_their_renewal():
     assert problem.remedy.startswith("renew")
 
 
-@pytest.mark.parametrize("folder", ["lib", "lib64"])
-def test_a_compiled_release_is_recognized_in_either_folder(tmp_path, folder):
-    (package := tmp_path / folder / "python3.15/site-packages/raftd/shared/http2").mkdir(parents=True)
-    assert not inspection.is_compiled(tmp_path)
+def test_a_compiled_release_is_recognized(tmp_path):
+    (package := tmp_path / "lib/python3.15/site-packages/raftd/shared/http2").mkdir(parents=True)
+    assert not releases.is_compiled(tmp_path)
     (package / "frames.cpython-315-x86_64-linux-gnu.so").touch()
-    assert inspection.is_compiled(tmp_path)
+    assert releases.is_compiled(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,4 @@
-"""Receiving software, and installing packages with a stand-in for dnf 4.14."""
-
-import base64
-import hashlib
+"""Installing packages with a stand-in for dnf 4.14."""
 
 import pytest
 
@@ -18,7 +15,8 @@ for package; do :; done
 
 @pytest.fixture(autouse=True)
 def workspace(tmp_path, monkeypatch):
-    monkeypatch.setattr(installer, "WORKSPACE", tmp_path / "workspace")
+    monkeypatch.setattr(installer, "root", lambda: "")
+    monkeypatch.setattr(installer, "WORKSPACE", str(tmp_path))
     monkeypatch.setattr(installer, "progress", print)
 
 
@@ -48,13 +46,3 @@ def test_a_busy_dnf_is_waited_for(install_after, tmp_path):
 def test_any_other_failure_is_reported(install_after, failure, words):
     with pytest.raises(Refused, match=words):
         install_after(failure)
-
-
-@pytest.mark.parametrize("parts", [[b"ab"], [b"ab", b"cX"], [b"ab", b"cd", b"cd"]])
-def test_a_file_that_has_not_arrived_whole_is_not_installed(tmp_path, monkeypatch, parts):
-    monkeypatch.setattr(installer, "_run", pytest.fail)
-    for number, part in enumerate(parts):
-        installer.receive("release.tar.gz", 2 * number, base64.b64encode(part).decode())
-    with pytest.raises(Refused, match="damaged on the way"):
-        installer.install({"release.tar.gz": hashlib.sha256(b"abcd").hexdigest()}, "source")
-    assert [it.name for it in tmp_path.iterdir()] == ["workspace.lock"]

@@ -9,7 +9,7 @@ from clientctl.tools.certificates.issuing import Holder
 from clientctl.tools.machines import teardown
 from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.last_seen import LastSeen
-from clientctl.tools.machines.observe.software import SOFTWARE, Choice, Offer, offer_for, read_software
+from clientctl.tools.machines.observe.offers import Choice
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
@@ -23,9 +23,11 @@ from tests.unit.clientctl.machines.observations import (
     MACHINES,
     NEWER,
     NODES,
+    OLD,
     observed,
     plan,
     survey,
+    wipe,
 )
 
 
@@ -49,7 +51,7 @@ def test_a_cluster_that_is_up_to_date_is_only_checked():
 
 
 def test_software_that_no_machine_would_get_is_refused():
-    named, same = Choice(Path("older")), NEWER._replace(software=replace(NEWER.software, digest="old"))
+    named, same = Choice(Path("older")), NEWER._replace(release=OLD)
     assert "add --upgrade" in plan(observed(software=NEWER), software=named).refusal
     assert not plan(observed(software=same), software=named).refusal
     upgrade = plan(observed(software=NEWER), software=named._replace(upgrades=True))
@@ -58,7 +60,7 @@ def test_software_that_no_machine_would_get_is_refused():
 
 def test_a_reinstallation_plans_the_restart_of_what_runs():
     seen = observed(software=NEWER)
-    seen.inspection.facts["n1"]["is_installed"] = False
+    wipe(seen, "n1")
     del seen.previews["n1"]
     restarts = [(step.name, *step.units) for step in plan(seen).steps if step.text.startswith("restart")]
     assert restarts == [("n1", "raftd@n1")]
@@ -100,11 +102,11 @@ def test_empty_nodes_join_a_listed_one_with_data(witness):
     assert "n1" in plan(seen).names_in(Phase.CHANGE_MEMBERS)
 
 
-def test_an_upgrade_restarts_the_leader_last_and_needs_all_machines():
+def test_an_upgrade_restarts_the_leader_last_and_needs_all_servers():
     seen, upgrade = observed(software=NEWER), Choice(upgrades=True)
     assert plan(seen, software=upgrade).names_in(Phase.RESTART_NODES) == ["n2", "n3", "n1"]
     assert not for_good(seen, software=upgrade)
-    seen.inspection.unreachable["app"] = "timed out"
+    seen.inspection.unreachable["p1"] = "timed out"
     assert not plan(seen, software=upgrade).steps
 
 
@@ -139,17 +141,6 @@ def test_one_machine_of_another_directory_stops_all_until_it_is_taken_over():
     assert plan(seen, takes_over=True).names_in(Phase.INSTALL_FOLDERS) == list(MACHINES)
 
 
-def test_a_new_machine_gets_the_release_of_the_others_or_a_warning(tmp_path):
-    seen = observed(software=NEWER)
-    seen.inspection.facts["n3"] |= {"is_installed": False, "source": ""}
-    (warning,) = plan(seen).warnings
-    assert warning.startswith("n3 will not get the release that was installed on app, n1, n2, p1")
-    (tmp_path / SOFTWARE / "old").mkdir(parents=True)
-    (tmp_path / SOFTWARE / "old/source.tar.gz").write_bytes(b"kept")
-    offer = offer_for(Choice(), seen.inspection.facts, tmp_path)
-    assert (offer.software.content, plan(replace(seen, software=offer)).warnings) == (b"kept", [])
-
-
 @pytest.mark.parametrize("data", [False, True])
 @pytest.mark.parametrize("backup", [False, True])
 def test_a_teardown_deletes_only_what_it_is_told_to(data, backup):
@@ -165,7 +156,8 @@ def test_a_teardown_deletes_only_what_it_is_told_to(data, backup):
 
 def test_what_stands_in_the_way_of_nginx_is_said_beforehand():
     seen = observed(description=replace(DESCRIPTION, nginx=16), software=NEWER)
-    seen.inspection.facts["p1"] |= {"is_installed": False, "enforces_selinux": True}
+    wipe(seen, "p1")
+    seen.inspection.facts["p1"]["enforces_selinux"] = True
     made = plan(seen)
     assert "clientctl setup --nginx 3" in dict(made.problems)["p1"]
     assert "p1 enforces SELinux" in made.warnings[0]
@@ -266,13 +258,3 @@ def test_only_an_existing_cluster_is_asked_before_it_gets_wide_access():
     assert shared.startswith("! create the user app")
     namesake = Accounts(users={"root"}, roles_of={"root": []})
     assert of_users(observed(accounts=namesake), enables_auth=True)[-1].startswith("! turn authentication on")
-
-
-def test_the_plan_of_an_upgrade_names_both_versions(tmp_path):
-    (tmp_path / "deploy").mkdir()
-    (tmp_path / "deploy/install.sh").touch()
-    (tmp_path / "setup.cfg").write_text("[metadata]\nname = raftd\nversion = 1.2.0\n")
-    seen = observed(software=Offer(read_software(tmp_path), "it"))
-    seen.inspection.facts["n1"]["version"] = "1.1.0"
-    first = plan(seen, software=Choice(upgrades=True)).steps[0]
-    assert first.text == "install it, version 1.2.0, in place of 1.1.0"

@@ -14,6 +14,7 @@ import pytest
 from clientctl.tools.machines import delivery
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.restore import application, observation
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
@@ -70,7 +71,7 @@ class LocalLogins:
             arguments["argv"] = [sys.executable, "-Sc", FILL, str(fails)]
         elif fails:
             raise Refused("it has failed")
-        return function(**arguments) if is_restorers else None
+        return function(**arguments) if is_restorers else []
 
     def ask(self, connection, request, identity, files):
         self.steps.append(str(request))
@@ -104,7 +105,8 @@ def apply(nodes, monkeypatch, failing=None, seen=None, command=""):
             "time": SimpleNamespace(time=lambda: 1, monotonic=time.monotonic),
             "until_healthy": logins.until_healthy,
         },
-        observation: {"of_file": lambda _: snapshot, "of_node": lambda *_: {}, "call_installed": Mock()},
+        observation: {"of_file": lambda _: snapshot, "of_node": lambda *_: {}},
+        remote: {"call_installed": Mock()},
     }.items():
         for name, stand_in in stand_ins.items():
             monkeypatch.setattr(module, name, stand_in)
@@ -133,7 +135,7 @@ def test_each_node_gets_the_whole_snapshot_with_authentication(nodes, monkeypatc
         clean_up()
     assert (nodes.data(), nodes.data("n1.before-1")) == ({"restored"}, {"old"})
     assert [call.args[-1] for call in nodes.systemd.control.call_args_list] == [f"raftd@{it}" for it in NODES]
-    assert ["auth" in call.args[-1] for call in observation.call_installed.call_args_list] == [True] * 3
+    assert ["auth" in call.args[-1] for call in remote.call_installed.call_args_list] == [True] * 3
     assert os.listdir(nodes.root / "var/lib/raftd/n1.restore-1") == ["record.json"]
     assert not nodes.seen().unfinished_restore
 

@@ -1,6 +1,8 @@
 """What `deliver` installs, and on which machines it refuses to."""
 
 import io
+import runpy
+import sys
 import tarfile
 
 import pytest
@@ -8,9 +10,11 @@ import pytest
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.preflight import unfitness
-from clientctl.tools.machines.observe.software import Kind, Offer, read_software
-from clientctl.tools.machines.plan.installation import obstacles
+from clientctl.tools.machines.observe.software import Kind, read_software
+from clientctl.tools.machines.raftd_python import contents
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.shared.tls.identity import Role
+from tests.support.programs import INSTALLABLE, LAST, TESTS, unpack_release
 from tests.support.small_release import DAMAGES, small_release
 
 FIT = {"system": "debian 12", "processor": "aarch64", "systemd": 252}
@@ -28,7 +32,7 @@ def checkout(directory, newline):
 
 def test_a_checkout_with_crlf_is_the_same_software(tmp_path):
     unix, windows = (read_software(checkout(tmp_path / f"{len(it)}", it)) for it in ("\n", "\r\n"))
-    assert unix.digest == windows.digest
+    assert unix.release == windows.release
     with tarfile.open(fileobj=io.BytesIO(windows.content)) as archive:
         assert {it.name: (it.mode, archive.extractfile(it).read()) for it in archive} == {
             "deploy/install.sh": (0o755, b"#!/bin/sh\ntrue\n"),
@@ -36,7 +40,7 @@ def test_a_checkout_with_crlf_is_the_same_software(tmp_path):
             "raftd/main.py": (0o644, b"pass\n"),
         }
     (unix.path / "raftd/main.py").write_text("1\n")
-    assert read_software(unix.path).digest != unix.digest
+    assert read_software(unix.path).release != unix.release
 
 
 def test_other_files_are_refused(tmp_path):
@@ -49,12 +53,40 @@ def test_other_files_are_refused(tmp_path):
 
 def test_an_archive_names_its_version_and_processor(tmp_path):
     (file := tmp_path / "renamed").write_bytes(small_release("aarch64"))
-    assert read_software(file).label == (Kind.ARCHIVE, "9.9.9", "aarch64")
-    machine, offer = Machine("n1", Role.NODE, ("a",), "a"), Offer(read_software(file), "it")
-    facts = FIT | {"is_packaged": False}
-    assert list(obstacles(machine, facts, offer)) == []
-    (problem,) = obstacles(machine, facts | {"processor": "x86_64"}, offer)
-    assert problem.problem == "its processor is x86_64, and it is for aarch64"
+    software = read_software(file)
+    assert (software.kind, software.release["name"], software.processor) == (
+        Kind.ARCHIVE,
+        "9.9.9-small",
+        "aarch64",
+    )
+
+
+def test_a_checkout_tells_its_format_level_and_what_it_carries():
+    release = read_software(TESTS.parent).release
+    assert release["format_level"] == PAYLOAD_FORMAT
+    assert release["python"].startswith("{}.{}.".format(*sys.version_info))
+    assert release["openssl"].startswith("3.5.")
+
+
+@pytest.mark.slow
+def test_the_name_of_a_build_of_the_last_release_is_predicted(tmp_path, monkeypatch):
+    """Its builder finds the archive in the cache only under the name that it would give it."""
+    tree = unpack_release(LAST, tmp_path, INSTALLABLE)
+    name = read_software(tree, is_pure=True).release["name"]
+    (archive := tmp_path / f"raftd/raftd-{name}-x86_64.tar.gz").parent.mkdir()
+    archive.write_bytes(small_release())
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: pytest.fail("it builds"))
+    assert (
+        runpy.run_path(str(tree / "deploy/release/__main__.py"))["archive_of"](tree, "x86_64", "") == archive
+    )
+
+
+def test_the_format_level_is_read_from_a_data_directory(tmp_path):
+    with tarfile.open(TESTS / "releases/3ceb9a83.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    assert {contents.format_level(str(log.parent)) for log in tmp_path.rglob("log.mdb")} == {10}
+    assert contents.format_level(str(tmp_path / "absent")) == 0
 
 
 @pytest.mark.parametrize("damage", DAMAGES)

@@ -1,0 +1,48 @@
+"""The part of `clientctl doctor` that compares the releases which machines have installed and are running."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.observe.offers import Servers, running_on, unfinished_upgrade
+from clientctl.tools.machines.system_python.inspection import Facts
+from clientctl.tools.members.survey import Problem, Survey
+from clientctl.tools.remedies import DELIVER, Command
+from raftd.shared.tls.identity import Role
+
+
+def summary_of_releases(facts: Mapping[str, Facts]) -> str:
+    """Return a sentence for the installed releases and one for the running ones, each after a space."""
+    installed = _listed({name: [own["release"]] for name, own in facts.items()})
+    running = _listed({name: running_on(own) for name, own in facts.items()})
+    return "".join(
+        f" {label}: {text}." for label, text in (("Installed", installed), ("Running", running)) if text
+    )
+
+
+def problems_of_releases(
+    description: Description, facts: Mapping[str, Facts], survey: Survey
+) -> Iterator[Problem]:
+    found = (unfinished_upgrade(name, own["release"], own["units"]) for name, own in sorted(facts.items()))
+    yield from (unfinished := list(filter(None, found)))
+    servers = Servers(description.machines, facts)
+    installed = {name: [own["release"]] for name, own in servers.facts.items() if own["release"]}
+    # The servers' reports tell releases apart only by their code, and not by their Python or libraries.
+    is_reported = len({report.release for _, report in survey.servers()}) > 1
+    if len({release for (release,) in installed.values()}) > 1 and not (unfinished or is_reported):
+        remedy = ("run ", Command("deliver", "--upgrade"), " or ", Command("deliver", "--rollback"))
+        yield Problem("cluster", f"has different releases ({_listed(installed)})", remedy)
+    for client in description.of(Role.CLIENT):
+        if client.name in facts and servers.was_missed_by(facts[client.name]):
+            problem = (
+                f"has missed an upgrade or rollback, and still has release {facts[client.name]['release']}"
+            )
+            yield Problem(client.name, problem, ("run ", DELIVER))
+
+
+def _listed(releases: Mapping[str, list[str]]) -> str:
+    machines: defaultdict[str, list[str]] = defaultdict(list)
+    for name, own in sorted(releases.items()):
+        for release in filter(None, own):
+            machines[release].append(name)
+    return "; ".join(f"{release} on {', '.join(names)}" for release, names in sorted(machines.items()))
