@@ -34,7 +34,7 @@ AS_ROOT: Final = 'as=; [ "$(id -u)" = 0 ] || as="sudo -n"; exec $as'
 UNKNOWN_HOST_KEY: Final = "Host key verification failed"
 CHANGED_HOST_KEY: Final = "REMOTE HOST IDENTIFICATION HAS CHANGED"
 SWITCH_ON: Final = "switch it on; if it is on, "
-"""Begins the remedy for a machine that does not answer at all."""
+"""Begins the remedy for a machine whose sshd is not reached."""
 _REMEDIES: Final = (
     (CHANGED_HOST_KEY, "if the machine has been replaced, delete its old host key with `ssh-keygen -R`"),
     (UNKNOWN_HOST_KEY, "run this in a terminal to confirm the host key, or first run `ssh {destination}`"),
@@ -60,7 +60,7 @@ _REMEDIES: Final = (
         f"{SWITCH_ON}allow SSH in the security group or firewall, or give its new address with "
         "`clientctl setup --ssh NAME=ADDRESS`",
     ),
-    ("Connection refused", "check that sshd runs there, and that no firewall rejects or limits connections"),
+    ("Connection refused", f"{SWITCH_ON}check that sshd runs, and that no firewall rejects connections"),
 )
 """Patterns in what ssh, sudo or the login have printed. The first that matches gives the remedy."""
 _SILENT_LOGIN: Final = (
