@@ -91,7 +91,7 @@ class Rollout:
             return (
                 f"this `deliver` cannot install {self.name}; use the `deliver` of {OLDEST_VERSION} for that"
             )
-        if 0 < release["format_level"] < level:
+        if (self.targets or self._choice.replaces) and 0 < release["format_level"] < level:
             return (
                 f"the cluster's data has format level {level}, and release {self.name} reads only up to "
                 f"{release['format_level']}; stay on a newer release, or install that one on empty nodes and "
