@@ -1,10 +1,10 @@
 // The keys page: shows the view that its address names.
 
 async function mayWrite(key) {
-  // Permissions are checked for both branches. The second one is never done: nothing is compared.
-  const put = { key: btoa(key || "\0"), ignore_value: true, ignore_lease: true };
+  // Permissions are checked for both branches, but the second one never runs, because nothing is compared. A put would be
+  // refused when the cluster is out of space, which is just when deleting matters.
   try {
-    await read("kv/txn", { failure: [{ request_put: put }] });
+    await read("kv/txn", { failure: [{ request_delete_range: { key: btoa(key || "\0") } }] });
     return true;
   } catch (error) {
     if (error.name === "AbortError" || isOutage(error)) throw error;

@@ -1,7 +1,8 @@
 // Changes of one key. Each ends as done, not done or unknown, and is refused if the key has been written meanwhile.
 //
 // A browser sends a request again by itself if its connection breaks, and the reply is about the last copy only. So unless
-// that reports success, the outcome is taken from the key's history.
+// that reports success, the page consults the key's history. The history can prove that the change was not made. It cannot prove
+// the opposite, because another client may have made the same change.
 
 const DONE = "done", REFUSED = "refused", UNKNOWN = "unknown";
 const REFUSED_CODES = [3, 5, 7, 9, 11, 12, 16];  // gRPC's codes for a request that is invalid or forbidden
@@ -73,14 +74,14 @@ async function successorOf({ key, mod_revision: revision }) {
   return isWhole ? found : null;
 }
 
-// Whether a put that `isOurs` has replaced the version `base`, or else has created the key after `absentAt`; null if that is compacted.
-async function wasSaved(key, base, absentAt, isOurs) {
+// Whether a put that `isLikeOurs` has replaced the version `base`, or else has created the key after `absentAt`; null if that is compacted.
+async function mayBeSaved(key, base, absentAt, isLikeOurs) {
   if (base) {
     const next = await successorOf(base);
-    return next && !next.isDeleted && isOurs(next);
+    return next && !next.isDeleted && isLikeOurs(next);
   }
   let isFound = false;
-  const isWhole = await replay(key, "", absentAt + 1, (pair, isDeleted) => (isFound ||= !isDeleted && pair.version === "1" && isOurs(pair)));
+  const isWhole = await replay(key, "", absentAt + 1, (pair, isDeleted) => (isFound ||= !isDeleted && pair.version === "1" && isLikeOurs(pair)));
   return isFound || (isWhole ? false : null);
 }
 
@@ -121,16 +122,18 @@ async function save(draft, key, value, ttl, tell) {
   leases.add(lease);
   const result = await changeIfUnchanged(key, revision, { request_put: { key: btoa(key), value: btoa(value), lease } });
   if (result.reply?.succeeded) return "Saved.";
-  const isOurs = (pair) => pair.value === value && leases.has(pair.lease);
+  const isLikeOurs = (pair) => pair.value === value && leases.has(pair.lease);
   const doubt = doubtOf("saved", result), present = await readAgain(key, tell, doubt);
-  const isUnchanged = (present?.mod_revision ?? "0") === revision, isThere = present && !isUnchanged && isOurs(present);
-  const isSaved = isThere || (base && isUnchanged ? false : await wasSaved(key, base, absentAt.get(key), isOurs));
-  const mayYetBe = result.outcome === UNKNOWN && isUnchanged && !isSaved;
+  const isUnchanged = (present?.mod_revision ?? "0") === revision, isThere = present && !isUnchanged && isLikeOurs(present);
+  const isPossible = isThere || (base && isUnchanged ? false : await mayBeSaved(key, base, absentAt.get(key), isLikeOurs));
+  const mayYetBe = result.outcome === UNKNOWN && isUnchanged && !isPossible;
   if (grant && !mayYetBe && present?.lease !== lease) await change("lease/revoke", { ID: lease });  // if that fails, it expires
-  if (isThere) return "Saved: the key has this value now.";
-  if (isSaved) return `Saved, but this key has been ${present ? "written" : "deleted"} since.`;
+  if (isThere) return "The key has this value now.";
+  // No other client knows a lease that this dialog was granted.
+  if (isPossible && !base && !leases.has(undefined)) return `Saved, but this key has been ${present ? "written" : "deleted"} since.`;
   if (mayYetBe) return tell(`${doubt} ${unchangedNow()} It is safe to save again.`);
-  const start = isSaved === null ? "It is not known whether this was saved: the history is compacted. Besides," : "Nothing was saved:";
+  const unknown = `It is not known whether this was saved: ${isPossible ? "the key has had this value, perhaps from another client" : "the history is compacted"}. Besides,`;
+  const start = isPossible === false ? "Nothing was saved:" : unknown;
   if (isUnchanged) return tell(`${start} ${result.error ? reasonOf(result.error) : "this key was there for a moment"}.`);
   if (draft.isNew) return tell(`${start} this key is there already.`);
   draft.base = present;
@@ -141,8 +144,8 @@ async function save(draft, key, value, ttl, tell) {
 function edit(key, original) {
   const name = make("input", { value: nameOf(key), required: true, spellcheck: false, autocomplete: "off" });
   const escapes = make("p", { ariaLive: "polite" });
-  const ttl = make("input", { id: "ttl", inputMode: "numeric", pattern: "[0-9]*", placeholder: "never" });
-  const area = make("textarea", { value: original ? textOf(original.value) : "", spellcheck: false, ariaLabel: "Value" });
+  const ttl = make("input", { id: "ttl", inputMode: "numeric", pattern: "0*[1-9][0-9]*", title: "A number of seconds, at least 1", placeholder: "never" });
+  const area = make("textarea", { value: original ? textOf(original.value) : "", dir: "auto", spellcheck: false, ariaLabel: "Value" });
   const lineEnd = lineEndOf(original?.value ?? ""), before = area.value, changes = make("div", { ariaLive: "polite" });
   const draft = { base: original, isNew: !original, leases: new Set(), absentAt: new Map() };
   const valueNow = () => bytesOf(area.value.replaceAll("\n", lineEnd));
@@ -168,12 +171,12 @@ function remove(pair) {
     const result = await changeIfUnchanged(key, revision, { request_delete_range: { key: btoa(key) } });
     if (result.reply?.succeeded) return "Deleted. Its history is kept.";
     const doubt = doubtOf("deleted", result), present = await readAgain(key, tell, doubt);
-    if (!present) return "Deleted: the key is gone now.";
+    if (!present) return "The key is gone now.";
     if (present.mod_revision === revision) {
       return tell(result.outcome === REFUSED ? `Nothing was deleted: ${reasonOf(result.error)}.` : `${doubt} ${unchangedNow()} It is safe to delete it again.`);
     }
     const next = present.create_revision === pair.create_revision ? present : await successorOf(pair);
-    if (next?.isDeleted) return "Deleted, but this key has been created again since.";
+    if (next?.isDeleted) return "This key was deleted, by this page or by another client, and has been created again. This is what it is now.";
     const start = next ? "Nothing was deleted:" : "It is not known whether this was deleted: the history is compacted. Besides,";
     return `${start} this key has been written meanwhile. This is what it is now.`;
   }

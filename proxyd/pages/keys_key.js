@@ -22,16 +22,27 @@ function leaseClock() {  // counts down between two looks at the lease, which ma
   return { view, look };
 }
 
-function actionsFor(key, pair, revision) {
-  if (revision) {
-    const now = make("a", { href: linkTo("key", key), textContent: "Show it as it is now" });
-    return mayChange ? [now, button("Restore this", () => restore(key, "", revision))] : [now];
+// Returns a function that shows the buttons for a version of the key. They are replaced only if other ones are needed, because
+// that loses the focus, and a click that is in progress.
+function actionsIn(view, key, revision) {
+  let [pair, shownKind] = [null, null];
+  function actions(obstacle) {
+    if (revision) {
+      const now = make("a", { href: linkTo("key", key), textContent: "Show it as it is now" });
+      return mayChange ? [now, button("Restore this", () => restore(key, "", revision))] : [now];
+    }
+    if (!mayChange) return [];
+    if (!pair) return [button("Create", () => edit(key, null))];
+    const deletion = button("Delete", () => remove(pair));
+    if (obstacle) return [deletion, make("span", { className: "muted" }, `${obstacle}, so it cannot be edited here. Use clientctl put.`)];
+    return [button("Edit", () => edit(key, pair)), deletion];
   }
-  if (!mayChange) return [];
-  if (!pair) return [button("Create", () => edit(key, null))];
-  const obstacle = whyNotEditable(pair.value), deletion = button("Delete", () => remove(pair));
-  if (obstacle) return [deletion, make("span", { className: "muted" }, `${obstacle}, so it cannot be edited here. Use clientctl put.`)];
-  return [button("Edit", () => edit(key, pair)), deletion];
+  return (latest) => {
+    pair = latest;
+    const obstacle = pair ? whyNotEditable(pair.value) : "", kind = pair ? obstacle : "absent";
+    if (kind !== shownKind) view.replaceChildren(...actions(obstacle));
+    shownKind = kind;
+  };
 }
 
 function versionOf(key, change, isDeleted, before, shownAt) {
@@ -46,6 +57,7 @@ async function showKey(key, revision) {
   const facts = make("dl"), value = make("section"), past = make("div"), actions = make("div", { className: "actions" });
   const state = make("p", { className: "muted", textContent: "Reading the history …" });
   const gone = make("p", { className: "muted" }), news = make("p", { role: "status" }), lease = leaseClock();
+  const showActions = actionsIn(actions, key, revision);
   let [shownRevision, last, wake] = [null, null, () => {}];
   async function refresh() {  // returns the cluster's revision
     let found = await range(key, "", { keys_only: shownRevision !== null, revision: revision || "0" });
@@ -55,7 +67,7 @@ async function showKey(key, revision) {
       shownRevision = pair?.mod_revision ?? "0";
       facts.replaceChildren(...(pair ? factsOf(pair, lease.view) : []));
       value.replaceChildren(pair ? valueView(pair.value) : make("p", { className: "muted", textContent: "The key is not there." }));
-      actions.replaceChildren(...actionsFor(key, pair, revision));
+      showActions(pair);
     }
     if (found.pairs[0]?.lease) await lease.look(found.pairs[0].lease);
     return found.revision;

@@ -38,7 +38,7 @@ function planView(plan, revision) {
   });
 }
 
-async function restoredOf(asked, plan) {  // how many keys were next changed as planned; null if the history does not tell
+async function changedAsPlanned(asked, plan) {  // how many keys were next changed as planned, by anybody; null if the history does not tell
   const names = new Set(EFFECTS.flatMap((effect) => plan[effect].names)), next = new Map();
   if (names.size < plan.count) return null;
   const isWhole = await replay(atob(asked.key), atob(asked.range_end), Number(plan.seen) + 1, ({ key, value }, isDeleted) => {
@@ -61,17 +61,27 @@ async function carryOut(asked, plan, tell) {  // returns the last message, unles
     restored += Number(result.reply?.reverted || 0);
   }
   if (restored === plan.count) return "Restored.";
-  const soFar = (count) => `Restored ${count} of ${keys(plan.count)}.`, atLeast = `at least ${number.format(restored)}`;
   const reason = result.error && reasonOf(result.error);
   const doubt = {
-    [DONE]: "The others had been written meanwhile.", [REFUSED]: `The rest was refused: ${reason}.`, [UNKNOWN]: `It is not known whether more were: ${reason}.`,
+    [DONE]: "The others had been written meanwhile.", [REFUSED]: `The rest was refused: ${reason}.`, [UNKNOWN]: `It is not known whether the last step was made: ${reason}.`,
   }[result.outcome];
-  const { count } = await planOf(asked, () => tell(`${soFar(atLeast)} ${doubt} Comparing again …`));
-  if (!count) return "Restored: no key differs now.";
-  const known = await restoredOf(asked, plan);
-  if (known === plan.count) return `Restored, but ${keys(count)} ${count === 1 ? "has" : "have"} been written since.`;
-  if (known === 0 && result.outcome === REFUSED) return tell(`Nothing was restored: ${reason}.`);
-  return `${soFar(known === null ? atLeast : number.format(known))} ${doubt} Still to restore: ${keys(count)}.`;
+  const confirmed = restored ? `Restored at least ${number.format(restored)} of ${keys(plan.count)}.` : "No key is known to be restored.";
+  const isInterrupted = result.outcome === UNKNOWN, progress = `${confirmed} ${isInterrupted ? doubt : ""} Comparing again …`;
+  let count;
+  try {
+    ({ count } = await planOf(asked, () => tell(progress)));
+  } catch (error) {
+    if (error.code !== OUT_OF_RANGE) throw error;
+    return `${confirmed} The restore cannot continue, because that revision has been compacted.`;
+  }
+  if (!count) return "No key differs from that revision now.";
+  const matching = await changedAsPlanned(asked, plan), rest = `Still to restore: ${keys(count)}.`;
+  if (matching === 0 && result.outcome === REFUSED) return tell(`Nothing was restored: ${reason}.`);
+  // The cause of an interruption is over by now, since the comparison has succeeded.
+  const why = isInterrupted ? "The restore was interrupted." : doubt;
+  if (matching === restored) return `Restored ${number.format(restored)} of ${keys(plan.count)}. ${why} ${rest}`;
+  if (matching === plan.count) return `The keys have had their earlier values, perhaps from another client, but ${keys(count)} ${count === 1 ? "has" : "have"} been written since.`;
+  return `${confirmed} ${why} ${rest}`;
 }
 
 async function restore(key, end, revision, onlyDeleted = false, withLeased = false) {

@@ -33,10 +33,10 @@ function patch(element, ...children) {  // as replaceChildren, but what is the s
   }
 }
 
-function withoutQuorum({ voters, answering, needed, remedy }) {
+function withoutQuorum({ voters, answering, needed, remedy, verdict }) {
   const advice = remedy ? sentence(remedy) : "Run clientctl doctor to see why the others do not count.";
   if (!answering) return ["No node answers", `${status.reason ? sentence(status.reason) : "All are down, or out of this proxy's reach."} ${advice}`];
-  if (answering < needed) return [`No quorum: ${answering} of ${voters} voters ${answering === 1 ? "answers" : "answer"}, and ${needed} are needed`, advice];
+  if (answering < needed) return [`${verdict.startsWith("may") ? "The quorum may be lost" : "No quorum"}: ${answering} of ${voters} voters ${answering === 1 ? "answers" : "answer"}, and ${needed} are needed`, advice];
   return remedy ? ["No leader is known", `Requests wait for an election. If this lasts, ${remedy}.`] : [`No quorum: fewer than ${needed} of ${voters} voters keep up`, advice];
 }
 

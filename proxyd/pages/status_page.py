@@ -94,7 +94,7 @@ class StatusPage:
 
 
 def _quorum(reports: Reports) -> dict[str, Any]:
-    quorum = judge_quorum(reports)
+    quorum = judge_quorum(reports).among(reports.nodes.keys())
     return {
         "verdict": quorum.verdict,
         "tolerated_failures": quorum.tolerated,

@@ -82,6 +82,14 @@ class Quorum(NamedTuple):
     voters: list[int]
     voting: list[int]
     has_leader: bool
+    unconfirmed: int = 0
+    """How many more voters the leader counts on, although they have not answered."""
+
+    def among(self, answering: Set[int]) -> Quorum:
+        """Return the quorum without the voters that are not `answering`, for a caller whose report from the
+        leader may be older than their failure."""
+        voting = [voter for voter in self.voting if voter in answering]
+        return self._replace(voting=voting, unconfirmed=len(self.voting) - len(voting))
 
     @property
     def needed(self) -> int:
@@ -96,6 +104,8 @@ class Quorum(NamedTuple):
     def verdict(self) -> str:
         """What follows "the cluster" in a sentence."""
         count = self.tolerated
+        if count < 0 and self.has_leader and len(self.voting) + self.unconfirmed >= self.needed:
+            return "may have lost its quorum"
         return f"can tolerate {count} more failure{'s' * (count != 1)}" if count >= 0 else "has no quorum"
 
 

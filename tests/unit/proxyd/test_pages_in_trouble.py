@@ -10,7 +10,9 @@ import trio
 
 from bench.clusters.certificates import CLIENT, client_tls, make_certificates, node_flags, proxy_flags
 from clientctl import Client
+from clientctl.connection.link import METHOD_OF
 from raftd.core.messages import AppendEntriesReply
+from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from raftd.shared.ports import PortGuard
 from tests.support.browser import a_browser
 from tests.support.client_port import serving_by_tls
@@ -18,12 +20,22 @@ from tests.support.nodes.serving import serving
 from tests.support.nodes.via import a_server, address_of
 from tests.support.processes.nginx import BEHIND_NGINX, running_nginx
 from tests.support.waiting import BOUND_S
-from tests.unit.proxyd.browsing import go_to, looking_until, put_all, rows, says
+from tests.unit.proxyd.browsing import (
+    as_a_phone,
+    go_to,
+    looking_until,
+    put_all,
+    rows,
+    says,
+    sign_in,
+    with_users,
+)
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium")]
 
 MAY_CHANGE = "--page-may-change=true"
 IS_CURRENT = "!document.querySelector('#outage').textContent && !document.querySelector('.old')"
+LAST_MESSAGE = "{ const it = document.querySelector('#say').innerText; !it.includes('…') && it; }"
 
 
 class Network:
@@ -97,9 +109,9 @@ async def values(client):
 
 PATHS = {"Save": b"/v3/kv/txn", "Delete": b"/v3/kv/txn", "Restore": b"/v3/keys/take-back"}
 FOUND_DONE = {
-    "Save": "Saved: the key has this value now.",
-    "Delete": "Deleted: the key is gone now.",
-    "Restore": "Restored: no key differs now.",
+    "Save": "The key has this value now.",
+    "Delete": "The key is gone now.",
+    "Restore": "No key differs from that revision now.",
 }
 
 
@@ -123,7 +135,7 @@ async def test_a_change_that_the_browser_sends_again_is_not_taken_for_anothers(t
         network.path, network.loses = PATHS[verb], "reply"
         await browser.click_in_dialog(verb)
         await browser.until_true(
-            "/^(Saved|Deleted|Restored)[.:]/.test(document.querySelector('#say').innerText)"
+            "/^(The key (has|is)|No key differs|Restored[.])/.test(document.querySelector('#say').innerText)"
         )
         assert not network.path
 
@@ -146,9 +158,9 @@ COPIES = {
     "no space": {"code": 8, "message": "etcdserver: mvcc: database space exceeded"},
 }
 WRITTEN_SINCE = {
-    "Save": "Saved, but this key has been written since.",
-    "Delete": "Deleted, but this key has been created again since.",
-    "Restore": "Restored, but 1 key has been written since.",
+    "Save": "It is not known whether this was saved: the key has had this value",
+    "Delete": "This key was deleted, by this page or by another client, and has been created again.",
+    "Restore": "The keys have had their earlier values, perhaps from another client, but 1 key",
 }
 
 
@@ -171,10 +183,64 @@ async def test_the_outcome_of_a_resent_change_is_that_of_its_first_copy(tmp_path
             if has_rival:
                 await client.put("k", "theirs")
             await browser.evaluate("sendCopy()")
+            said = await browser.until_true(LAST_MESSAGE)
+            expected = WRITTEN_SINCE[verb] if has_rival else (FOUND_DONE[verb], "Restored.")
+            assert said.startswith(expected), (copy, has_rival, said)
+            await browser.evaluate("document.querySelector('dialog')?.close()")
             await browser.until_true("!document.querySelector('dialog')")
-            said = await browser.evaluate("document.querySelector('#say').innerText")
-            expected = {WRITTEN_SINCE[verb]} if has_rival else {FOUND_DONE[verb], "Restored."}
-            assert said in expected, (copy, has_rival)
+
+
+@pytest.mark.parametrize("verb", PATHS)
+@pytest.mark.parametrize("is_undone", [False, True])
+async def test_another_clients_equal_change_is_not_taken_for_ours(tmp_path, verb, is_undone):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        await begin_to(verb, browser)
+        await browser.until_true("!!document.querySelector('dialog')")
+        await (client.put("k", "mine") if verb == "Save" else client.delete("k"))
+        if is_undone:
+            await client.put("k", "theirs")
+        await browser.click_in_dialog(verb)
+        assert not (await browser.until_true(LAST_MESSAGE)).startswith(verb)
+        if verb == "Save" and is_undone:
+            assert await browser.evaluate("document.querySelector('textarea').value") == "mine"
+
+
+async def test_a_write_leaves_the_buttons_in_place_and_they_use_the_new_version(tmp_path):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        await browser.evaluate("document.querySelector('#shown .actions').lastChild.focus()")
+        await client.put("k", "newer")
+        await browser.until_true("document.querySelector('#shown pre').textContent === 'newer'")
+        assert await browser.evaluate("document.activeElement.textContent") == "Delete"
+        await browser.click("Delete")
+        await browser.click_in_dialog("Delete")
+        await browser.until_true(says("Deleted."))
+
+
+async def test_a_changed_key_leaves_a_phone_room_for_the_names(tmp_path):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        await client.put("a.rather.long.name.of.a.setting", "1")
+        await as_a_phone(browser)
+        await go_to(browser, "in", "")
+        await browser.until_true("!!document.querySelector('a.key')")
+        await client.put("k", "new")
+        await browser.until_true("!!document.querySelector('tr.changed .size')?.textContent")
+        widen = "document.querySelector('tr.changed').lastChild.append('23,456,789')"
+        assert await browser.evaluate(f"{widen}; document.querySelector('td').offsetWidth") > 150
+
+
+async def test_delete_is_offered_when_the_cluster_is_out_of_space(tmp_path):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        member = (await client.member_list()).members[0].ID
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=NOSPACE)
+        await client.call_once(METHOD_OF[AlarmRequest], alarm)
+        await with_users(client)
+        await browser.evaluate("show()")
+        await browser.until_true("!!document.querySelector('dialog')")
+        await sign_in(browser, "root", "pw")
+        await browser.until_true("!document.querySelector('dialog') && mayChange")
+        await browser.click("Delete")
+        await browser.click_in_dialog("Delete")
+        await browser.until_true(says("Deleted."))
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -187,7 +253,9 @@ async def test_a_resent_new_key_keeps_its_lease(tmp_path, is_deleted):
         if is_deleted:
             await client.delete("new")
         await browser.evaluate("sendCopy()")
-        await browser.until_true(says("Saved, but this key has been deleted" if is_deleted else "Saved:"))
+        await browser.until_true(
+            says("Saved, but this key has been deleted" if is_deleted else "has this value now")
+        )
         assert bool(await client.get("new")) == bool((await client.leases()).leases) != is_deleted
 
 

@@ -145,6 +145,17 @@ async def test_the_quorum_is_judged_as_by_doctor(autojump_clock, setting):
     assert await quorum() == ("has no quorum", 1, "start n2, n3")
 
 
+async def test_members_that_do_not_answer_do_not_count_although_the_leader_has_not_noticed(
+    autojump_clock, setting
+):
+    report = ReportReply(servers=[{"table": {"leader": 1}, "node": {"entries_behind": {2: 0, 3: 0}}}])
+    setting.cluster.nodes[1].unary_replies["Report"] = lambda request: report.SerializeToString()
+    for member, verdict in ((3, "can tolerate 0 more failures"), (2, "may have lost its quorum")):
+        setting.cluster.nodes[member].kill()
+        await trio.sleep(0.5)
+        assert (await status(setting))["quorum"]["verdict"] == verdict
+
+
 async def test_a_new_leader_is_not_judged_by_its_report_as_a_follower(autojump_clock, setting):
     as_follower = ReportReply(servers=[{"table": {"leader": 1}, "node": {"last_index": 9}}])
     setting.cluster.nodes[2].unary_replies["Report"] = lambda request: as_follower.SerializeToString()
