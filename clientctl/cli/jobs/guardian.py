@@ -73,10 +73,15 @@ def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
     os.setsid()
     _report(link, pid)
     _report(link, os.getpid())
-    sources = [link.fileno(), woken]
-    if sys.platform == "linux":  # readable while a blocked signal is pending
-        sources.append(ctypes.CDLL(None).signalfd(-1, b"\xff" * _SIGSET_BYTES, 0))
-    while link.fileno() not in (ready := select.select([it for it in sources if it >= 0], [], [])[0]):
+    sources = select.poll()
+    sources.register(link, select.POLLIN)
+    sources.register(woken, select.POLLIN)
+    if (
+        sys.platform == "linux"
+        and (signals := ctypes.CDLL(None).signalfd(-1, b"\xff" * _SIGSET_BYTES, 0)) >= 0
+    ):
+        sources.register(signals, select.POLLIN)  # readable while a blocked signal is pending
+    while link.fileno() not in (ready := dict(sources.poll())):
         if woken in ready:
             os.read(woken, 1)
         _pass_on_signals(pid, session, clientctl)
@@ -88,7 +93,7 @@ def _guard(link: socket.socket, mask: Iterable[int], clientctl: int) -> None:
     with suppress(ConnectionError):
         if link.recv(1):
             return
-    _kill_all(running, session)
+    _kill_all(running)
 
 
 def _pass_on_signals(command: int, session: int, clientctl: int) -> None:
@@ -108,11 +113,10 @@ def _report(link: socket.socket, number: int) -> None:
         link.sendall(b"%d\n" % number)
 
 
-def _kill_all(command: set[int], session: int) -> None:
-    """Kill one generation after another: the children of a dead child become the guardian's own."""
-    children = _children()
-    spared = {pid for pid in children - command if os.getsid(pid) != session}  # daemons
-    generation = (children | command) - spared
+def _kill_all(command: set[int]) -> None:
+    """Kill one generation after another: the children of a dead child become the guardian's own. Daemons die
+    too, since nothing tells them from a job that `su -c` or `sudo` has given a session of its own."""
+    generation, spared = _children() | command, set[int]()
     while generation:
         for pid in generation:
             try:

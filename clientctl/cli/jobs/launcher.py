@@ -97,6 +97,8 @@ class Launcher:
 
     async def launch(self, command: Sequence[str], environment: Mapping[str, str]) -> Command:
         """Raises OSError."""
+        if not command[0]:
+            raise FileNotFoundError(errno.ENOENT, "the command's name is empty")
         if self._control is None:
             return await trio.lowlevel.open_process(command, stdin=self._stdin, env=environment)
         ours, theirs = socket.socketpair()

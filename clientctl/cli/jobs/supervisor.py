@@ -73,9 +73,9 @@ class Supervisor:
             return await race(self._until_stopped, operate)
         finally:
             with trio.CancelScope(shield=True):
-                await self._terminate()
+                has_ended = await self._terminate()
                 for process in [*self._commands]:
-                    self._forget(process, kills=True)
+                    self._forget(process, kills=not has_ended)
                 await self._launcher.stop()
             for number, handler in handlers.items():
                 signal.signal(number, handler)
@@ -90,7 +90,7 @@ class Supervisor:
                 self._commands.add(process)
                 self._known.add((process.pid, processes.start_of(process.pid)))
         except OSError as error:
-            return COMMAND_NOT_RUN, f"{command[0]}: {error.strerror}"
+            return COMMAND_NOT_RUN, f"{command[0] or repr(command[0])}: {error.strerror}"
         status = await process.wait()
         # What a command leaves behind when it exits by itself is meant to keep running.
         if self.stop_signal or status < 0:
@@ -158,7 +158,8 @@ class Supervisor:
         while await self._running() or await self._running():  # noqa: ASYNC110 (only a parent is notified)
             await trio.sleep(POLL_S)
 
-    async def _terminate(self) -> None:
+    async def _terminate(self) -> bool:
+        """End all jobs, and return True if that has succeeded."""
         await self._send(signal.SIGTERM)
         with trio.move_on_at(min(trio.current_time() + KILL_AFTER_S, self.kill_at)):
             await self._until_all_ended()
@@ -168,6 +169,7 @@ class Supervisor:
                 await trio.sleep(POLL_S)
         if running := await self._running():
             say(f"These processes of the command could not be stopped: {' '.join(map(str, running))}")
+        return not running
 
     async def _send(self, number: int, *, except_group: int | None = None) -> None:
         for pid in await self._running():

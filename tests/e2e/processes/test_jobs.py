@@ -180,13 +180,12 @@ def test_a_whole_job_dies_with_clientctl(client, start, command):
 SCRIPTS = {
     "orphan": 'exec 3<&0; ("$@" <&3 &); exec cat >/dev/null',
     "own group": 'timeout 1h "$@"; echo finished',
-    "own session": 'setsid --wait "$@"; echo finished',  # a daemon, if its parent dies with the group
+    "own session": 'setsid --wait "$@"; echo finished',  # as `su -c` does
 }
 
 
-@pytest.mark.parametrize(
-    ("send", "script"), [*((os.kill, it) for it in SCRIPTS), (os.killpg, "orphan"), (os.killpg, "own group")]
-)
+@pytest.mark.parametrize("send", [os.kill, os.killpg])
+@pytest.mark.parametrize("script", SCRIPTS)
 def test_no_part_of_a_job_outlives_clientctl(start, send, script):
     holder = start(*LOCK, "--", "sh", "-c", SCRIPTS[script], "sh", sys.executable, "-c", WORKER)
     until_started(holder)
@@ -195,17 +194,29 @@ def test_no_part_of_a_job_outlives_clientctl(start, send, script):
     assert holder.stdout.read() == b""
 
 
-def test_a_daemon_outlives_clientctl(start):
+def test_a_daemon_outlives_a_command_that_is_stopped(start):
     script = 'exec 3<&0; (setsid sh -c "$0" <&3 2>&- &); echo detached; exec sleep inf'
     holder = start(*LOCK, "--", "sh", "-c", script, "read line; echo started; exec cat")
     assert holder.stdout.readline() == b"detached\n"
     os.write(holder.stdin.fileno(), b"\n")
     until_started(holder)
-    holder.kill()
-    assert holder.stderr.read() == b""  # the command and its guardian have ended
+    holder.terminate()
+    holder.stderr.read()  # until the command and its guardian have ended
     holder.stdin.write(b"alive")
     holder.stdin.close()
     assert holder.stdout.read() == b"alive"
+
+
+def test_a_command_inherits_more_descriptors_than_select_takes(start):
+    prelude = """import os, resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+for _ in range(1100): os.set_inheritable(os.dup(0), True)"""
+    holder = start(*LOCK, "--", "true", prelude=prelude)
+    assert (holder.communicate()[1], holder.returncode) == (b"", 0)
+
+
+def test_an_empty_command_is_not_found(start):
+    assert start(*LOCK, "--", "").communicate()[1] == b"Error: '': the command's name is empty\n"
 
 
 def test_a_command_that_cannot_be_started(start):
