@@ -13,6 +13,7 @@ from raftd.backup.snapshot_reader import (
     checked_digest,
     content_digest,
     is_of_etcd,
+    lineage_of,
     needed_bytes,
     restored_rows,
     stored_digest,
@@ -48,25 +49,26 @@ _ETCD_DEFAULT_PEER_URL: Final = "http://localhost:2380"
 """etcd's tools name a single member at this URL if they are given none."""
 
 
-def restore(store: Store, path: Path, bump_revision: int | None = None) -> None:
-    """Fill the tables from the snapshot, unless this member's data stem from it. Raises StoreRefused, also if
-    it has other data."""
+def restore(store: Store, path: Path, bump_revision: int | None = None, lineage_id: int = 0) -> None:
+    """Fill the tables from the snapshot, unless that was done at an earlier start. `lineage_id` is that of
+    the member's data, if it has any. Raises StoreRefused, also if it has other data."""
     if store.identity.cluster_id is None:
         if fill_from(store, path, bump_revision=bump_revision):
             log.info("restored", snapshot=str(path))
-    elif _was_restored(store, path, bump_revision):
+    elif _was_restored(store, path, bump_revision, lineage_id):
         log.warning("--restore has no effect: it was used at the first start", snapshot=str(path))
-    elif not store.has_log:  # its data may yet stem from the snapshot, which is checked when they arrive
+    elif not store.has_log:  # the check is repeated once its data has arrived
         log.warning("--restore has no effect: this member gets its data from its cluster", snapshot=str(path))
     else:
         raise StoreRefused(
-            f"data directory {store.directory} has data that do not stem from {path}: to restore that, move "
-            "the directory aside on every member; to keep the data, leave out --restore"
+            f"data directory {store.directory} already contains data that was not restored from {path}: to "
+            "restore that file, move the directory aside on every member; to keep the data, remove --restore"
         )
 
 
-def _was_restored(store: Store, path: Path, bump_revision: int | None) -> bool:
-    """The file may have been deleted since, and then only its path tells."""
+def _was_restored(store: Store, path: Path, bump_revision: int | None, lineage_id: int) -> bool:
+    """True if --restore is left over from the restore that produced this member's data. Since then, the file
+    may have been deleted, or replaced by a newer snapshot of this cluster."""
     with refused_on_error(store.directory):
         file = store.files / RESTORED_FROM_FILE
         known_digest, _, known_path = (file.read_bytes() if is_present(file) else b"").partition(b" ")
@@ -75,6 +77,8 @@ def _was_restored(store: Store, path: Path, bump_revision: int | None) -> bool:
     except OSError:  # 0.3.0 has recorded no path
         return known_path == bytes(path.absolute()) if known_path else bool(restored_from(store))
     if known_digest == digest.hex().encode():
+        return True
+    if known_path == bytes(path.absolute()) and lineage_of(path) == lineage_id:
         return True
     with store.read() as reader:
         present = reader.get(STATE, RESTORED_KEY)

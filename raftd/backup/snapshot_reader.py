@@ -52,6 +52,7 @@ from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bolt.restore_space import restore_bytes
 from raftd.shared.bolt.scratch_map import ScratchMap, scratch_map
 from raftd.shared.bulk import in_batches
+from raftd.shared.encoding.compression import COMPRESSED, HEAD_BYTES, is_compressed
 from raftd.shared.first_revision import REACHED_KEY
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
@@ -94,6 +95,8 @@ def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
     try:
         size_bytes = path.stat().st_size
         with path.open("rb") as file:
+            if is_compressed(file.peek(HEAD_BYTES)):
+                raise NotRestorable(f"{path} {COMPRESSED}")
             digest = hashlib.sha256()
             left_bytes = size_bytes - size_bytes % PAGE_BYTES
             while left_bytes and (data := file.read(min(_READ_BYTES, left_bytes))):
@@ -112,6 +115,16 @@ def stored_digest(path: Path) -> bytes:
     with path.open("rb") as file:
         file.seek(max(0, path.stat().st_size - hashlib.sha256().digest_size))
         return file.read()
+
+
+def lineage_of(path: Path) -> int | None:
+    """Return the id of the cluster that saved a snapshot, or None if the file does not tell."""
+    try:
+        with BoltFile(path) as file:
+            forks = ancestors_in(dict(file.rows(b"meta")).get(SNAPSHOT_KEY, b""), 0)
+    except OSError, NotBolt:
+        return None
+    return forks[0].parent if forks else None
 
 
 def content_digest(path: Path) -> bytes:

@@ -33,7 +33,7 @@ from raftd.lifecycle.founding import may_found
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.moved_data import refuse_overlooked_data
 from raftd.lifecycle.preflight import load_security
-from raftd.lifecycle.repair import Damage, members_of, without_others
+from raftd.lifecycle.repair import Damage, members_of, stored_cluster, without_others
 from raftd.lifecycle.restored_cluster import (
     check_founders,
     for_founding,
@@ -245,7 +245,8 @@ def _open_store(configuration: NodeConfiguration) -> Store:
         _upgrade(store)
         import_etcd_restore(store)
         if configuration.restore is not None:
-            restore(store, configuration.restore, configuration.bump_revision)
+            lineage_id = stored_cluster(store).cluster_id if store.has_log else 0
+            restore(store, configuration.restore, configuration.bump_revision, lineage_id)
         if not configuration.force_new_cluster:
             allow_next_use(store)
     except BaseException:

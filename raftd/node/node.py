@@ -338,7 +338,7 @@ class Node:
     def why_aside(self) -> str:
         """The reason for standing aside, as words that follow "this member"."""
         if self.is_expected_elsewhere:
-            return "has founded its own cluster at the address of another cluster's member"
+            return "has bootstrapped its own cluster at the address of another cluster's member"
         return self.health.ailment or "was sick"
 
     @property

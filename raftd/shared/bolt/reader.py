@@ -21,6 +21,7 @@ from raftd.shared.bolt.layout import (
     VERSION,
     checksum,
 )
+from raftd.shared.encoding.compression import COMPRESSED, HEAD_BYTES, is_compressed
 
 _PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
 """bbolt uses the page size of the machine that created the file."""
@@ -92,7 +93,8 @@ class BoltFile:
                     if (magic, version, named_bytes) == (MAGIC, VERSION, page_bytes):
                         valid.append((transaction, page_bytes, root))
         if not valid:
-            raise NotBolt("it is not a database of etcd")
+            is_packed = is_compressed(self._data[:HEAD_BYTES])
+            raise NotBolt(f"it {COMPRESSED}" if is_packed else "it is not an etcd database")
         return max(valid)[1:]
 
     def _leaves(self, page: int, seen: bytearray | None = None) -> Iterator[tuple[int, int]]:

@@ -48,6 +48,9 @@ that deletion."""
 SPLIT_OFF_FILE = "SPLIT-OFF"
 """This file exists once the member has raised `SplitOff`. It would otherwise serve again after each restart,
 until the others reach it."""
+EXPECTED_ELSEWHERE_FILE = "EXPECTED-ELSEWHERE"
+"""This file exists once a lone node has learnt that its address belongs to another cluster's member
+(`raftd.lifecycle.former_cluster`)."""
 NO_DATA_FILE = "NO-DATA"
 """This file exists while the directory has neither a cluster nor a restored snapshot, so that `clientctl
 deliver` can tell without opening the databases."""
@@ -70,7 +73,7 @@ _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
-    *(RETENTION_FILE, RETENTION_PART_FILE),
+    *(RETENTION_FILE, RETENTION_PART_FILE, EXPECTED_ELSEWHERE_FILE),
     *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE, RESTORED_MEMBERS_FILE, RESTORED_FROM_FILE),
     *(
         file + suffix

@@ -1,6 +1,10 @@
 """A snapshot holds all that the store held, and a store restored from it behaves like the original."""
 
+import bz2
+import gzip
 import hashlib
+import lzma
+import tarfile
 from random import Random
 
 import pytest
@@ -17,7 +21,7 @@ from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.kv.schema.log_entry import Kind
 from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
-from raftd.shared.bolt.reader import BoltFile
+from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bolt.writer import write_bolt
 from raftd.shared.pb import auth_pb2, rpc_pb2
 from raftd.store import Store, StoreRefused, verify
@@ -128,9 +132,11 @@ def test_a_directory_is_filled_whole_or_not_at_all(tmp_path):
         (lambda whole: whole[:-1], "digest"),
         (lambda whole: whole[:8192], "digest"),
         (lambda whole: whole[:9000] + b"x" + whole[9001:], "digest"),
+        *((module.compress, "compressed") for module in (gzip, bz2, lzma)),
+        (lambda whole: tarfile.TarInfo("snapshot").tobuf() + whole, "an archive"),
         (lambda whole: b"", "digest"),
         (lambda whole: b"just a text", "digest"),
-        (lambda whole: b"x" * 4096 + hashlib.sha256(b"x" * 4096).digest(), "not a database of etcd"),
+        (lambda whole: b"x" * 4096 + hashlib.sha256(b"x" * 4096).digest(), "not an etcd database"),
     ],
 )
 def test_what_is_not_a_whole_snapshot_is_refused(tmp_path, damage, reason):
@@ -139,6 +145,9 @@ def test_what_is_not_a_whole_snapshot_is_refused(tmp_path, damage, reason):
     bad.write_bytes(damage((tmp_path / "snapshot").read_bytes()))
     with pytest.raises(NotRestorable, match=reason):
         list(restored_rows(bad, checked_digest(bad)))
+    if reason != "digest":  # the route of `snapshot status` and of --skip-hash-check
+        with pytest.raises(NotBolt, match=reason):
+            BoltFile(bad)
 
 
 @pytest.mark.parametrize("digest", [b"", b"x" * 32])

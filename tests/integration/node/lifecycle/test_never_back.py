@@ -26,7 +26,7 @@ async def is_refused(members, member, **options):
     members.start(member)
     await until(lambda: member.ended.is_set() or member.process.is_ready.is_set())
     if member.ended.is_set():
-        return "do not stem from" in member.refusal.text
+        return "was not restored from" in member.refusal.text
     await crash(member)
     return False
 
@@ -40,12 +40,15 @@ async def test_a_member_with_data_accepts_only_the_restore_that_made_them(tmp_pa
         await crash(only)
         assert [await is_refused(members, only, restore=it) for it in (used, absent)] == [True, True]
         await restore(members, used, bumps=True)
+        nightly = await save(members, "nightly.db")
         await crash(only)
         copy = used.copy(tmp_path / "copy.db")
         refusals = [await is_refused(members, only, restore=it) for it in (used, copy, other, absent)]
         assert refusals == [False, False, True, True]
         used.unlink()
         assert not await is_refused(members, only, restore=used)
+        nightly.copy(used)
+        assert [await is_refused(members, only, restore=it) for it in (used, nightly)] == [False, True]
         other.copy(used)
         assert await is_refused(members, only, restore=used)
         (only.configuration.directory / "RESTORED-FROM").unlink()  # as after a restore by 0.3.0
@@ -66,28 +69,48 @@ async def test_a_joining_member_says_that_restore_was_used_only_if_it_was(tmp_pa
     assert ("it was used" in log[-1]["event"]) == is_restored
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
-async def test_a_lone_founder_stands_aside_for_its_former_cluster_unless_restored_from_it(
-    tmp_path, monkeypatch, is_restored
+@pytest.mark.parametrize("source", [None, "this cluster", "an earlier cluster"])
+async def test_a_lone_node_without_writes_stands_aside_for_good_unless_restored_from_the_caller(
+    tmp_path, monkeypatch, source
 ):
+    stands_aside = source != "this cluster"
     monkeypatch.setattr(former_cluster, "_has_network_address", lambda _: True)
-    monkeypatch.setattr(former_cluster, "LISTEN_S", 0 if is_restored else float("inf"))
+    monkeypatch.setattr(former_cluster, "LISTEN_S", float("inf") if stands_aside else 0)
     async with serving(tmp_path, 3) as members:
         first, *others = members.all
         await first.put(b"key", b"value")
-        snapshot = await save(members) if is_restored else None
+        snapshot = await save(members) if source else None
+        if source == "an earlier cluster":
+            await restore(members, snapshot, bumps=True)
         await crash(first)
         shutil.rmtree(first.configuration.directory)
         await start(members, first, initial_cluster=first.configuration.initial_cluster[:1], restore=snapshot)
         await until(lambda: first.server.core.links.counters["peer_streams_refused"])
-        assert first.node.refuses_clients != is_restored
-        if not is_restored:
+        assert first.node.refuses_clients == stands_aside
+        monkeypatch.setattr(former_cluster, "LISTEN_S", 0)
+        await crash(*others, first)
+        await start(members, first)
+        assert first.node.refuses_clients == stands_aside
+        if stands_aside:
             async with Client([first.address], timeout=0.5) as client:
                 with pytest.raises(NotDone):
                     await client.put("key", "lost")
-            monkeypatch.setattr(former_cluster, "SILENCE_S", 0.1)
-        await crash(*others)
-        await until(lambda: not first.node.refuses_clients)
+
+
+async def test_a_lone_node_with_writes_keeps_serving_when_another_cluster_dials_it(tmp_path):
+    async with serving(tmp_path, 3) as members:
+        first, *others = members.all
+        await crash(*members.all)
+        shutil.rmtree(first.configuration.directory)
+        await start(members, first, initial_cluster=first.configuration.initial_cluster[:1])
+        await first.put(b"key", b"value")
+        await start(members, *others)
+        for _ in ("running", "restarted"):
+            await until(lambda: first.server.core.links.counters["peer_streams_refused"])
+            assert await first.get(b"key") == b"value"
+            assert not first.node.refuses_clients
+            await crash(first)
+            await start(members, first)
 
 
 @pytest.mark.parametrize("is_left_out", [False, True])
