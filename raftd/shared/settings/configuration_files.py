@@ -13,7 +13,7 @@ from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 YAML_ENDINGS: Final = (".yaml", ".yml")
 _PARSER_ERRORS: Final = (ValueError, LookupError, AttributeError, RecursionError)
 """What the parsers raise besides their own errors, for example for an impossible date."""
-_YAML_START: Final = re.compile(r"""(?:\s|#.*\n)*+(?:---|\{|["']?[\w-]+["']? *:)""")
+_YAML_START: Final = re.compile(r"""(?:\s|#.*\n)*+(?:---|\{|["']?[\w-]+["']?[ \t]*:)""")
 """Matches the first line of YAML, or of JSON, which YAML includes."""
 _EXPONENT: Final = re.compile(r"\d+(?:\.\d*)?[eE][-+]?\d+$")
 """A number for etcd's parser; PyYAML insists on a point and a sign."""
@@ -55,14 +55,8 @@ def read_yaml(file: Path) -> dict[str, Any]:
     """Read a YAML file, omitting keys without a value, as found in etcd's sample. Raises
     ConfigurationError."""
 
-    class Loader(yaml.SafeLoader):
-        def scan_plain(self) -> yaml.ScalarToken:
-            """YAML would take an invisible character for a part of an unquoted key or value."""
-            line, token = self.line + 1, super().scan_plain()
-            if stray := next((it for it in token.value if not (it.isascii() or it.isprintable())), None):
-                what = f"{unicodedata.name(stray, 'character').lower()} (U+{ord(stray):04X})"
-                raise ConfigurationError(f"--config-file {file} has a {what} in line {line}; retype it")
-            return token
+    class Loader(yaml.CSafeLoader):
+        """Unlike PyYAML's own parser, libyaml accepts tabs within a line, as etcd's parser does."""
 
     def unquoted(loader: Loader, node: yaml.ScalarNode) -> Unquoted:
         return Unquoted(node.value, yaml.SafeLoader.yaml_constructors[node.tag](loader, node))
@@ -70,13 +64,29 @@ def read_yaml(file: Path) -> dict[str, Any]:
     for kind in ("bool", "int", "float", "timestamp"):
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", unquoted)
     Loader.add_implicit_resolver("tag:yaml.org,2002:float", _EXPONENT, list("0123456789"))
+    text = _text(file)
     try:
-        found = yaml.load(_text(file), Loader)
+        for token in yaml.scan(text, Loader):
+            # YAML would take an invisible character for a part of an unquoted key or value.
+            if isinstance(token, yaml.ScalarToken) and token.plain and token.start_mark:
+                _refuse_invisible(file, token.value, token.start_mark.line + 1)
+        documents = [document for document in yaml.load_all(text, Loader) if document]
     except (yaml.YAMLError, *_PARSER_ERRORS) as error:
+        _refuse_invisible(file, text, 1)  # the likely cause
         raise ConfigurationError(f"--config-file {file} is not valid YAML: {_one_line(error)}") from None
-    if not isinstance(found or {}, dict):
+    if len(documents) > 1:
+        raise ConfigurationError(f"--config-file {file} has several documents; remove the --- between them")
+    found = documents[0] if documents else {}
+    if not isinstance(found, dict):
         raise ConfigurationError(f"--config-file {file} has no keys with values")
-    return {as_written(key): value for key, value in (found or {}).items() if value not in (None, [])}
+    return {as_written(key): value for key, value in found.items() if value not in (None, [])}
+
+
+def _refuse_invisible(file: Path, text: str, first_line: int) -> None:
+    for number, line in enumerate(text.split("\n"), first_line):
+        if stray := next((it for it in line if not (it.isascii() or it.isprintable())), None):
+            what = f"{unicodedata.name(stray, 'character').lower()} (U+{ord(stray):04X})"
+            raise ConfigurationError(f"--config-file {file} has a {what} in line {number}; retype it")
 
 
 def as_written(value: object) -> str:

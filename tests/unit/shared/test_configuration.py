@@ -20,7 +20,7 @@ from raftd.shared.settings.configuration import (
     text,
     url,
 )
-from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.settings.configuration_files import ConfigurationError, read_options
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -282,9 +282,18 @@ def test_comments_and_quotes_in_yaml_may_have_any_character(tmp_path):
         ("raftd.yaml", "verify: true\nname:\u00a0n1", "no-break space (U+00A0) in line 2"),
         ("raftd.yaml", "verify: true\n\u00a0\nname: n1", "no-break space (U+00A0) in line 2"),
         ("raftd.yaml", "name: n1\u200b", "zero width space (U+200B) in line 1"),
+        ("raftd.yaml", "name: n1\n---\nverify: true", "several documents"),
+        pytest.param("raftd.yaml", "- " * 100_000, "is not valid YAML", id="deep"),
         ("raftd.toml", 'name\u00a0= "n1"', "line 1, column 5"),
     ],
 )
 def test_the_cause_of_an_unreadable_file_is_named(tmp_path, name, content, cause):
     (tmp_path / name).write_text(content)
     assert cause in refusal("--data-dir", "d", "--config-file", str(tmp_path / name))
+
+
+@pytest.mark.parametrize("name", ["etcd.yml", "etcd.conf"])
+@pytest.mark.parametrize("content", ["name: n1\t\t# me", "name:\tn1", "name\t: n1\t", "---\nname: n1\n---\n"])
+def test_yaml_that_etcd_reads_is_read(tmp_path, name, content):
+    (tmp_path / name).write_text(content)
+    assert read_options(tmp_path / name) == ({"name": "n1"}, True)
