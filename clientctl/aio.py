@@ -31,6 +31,7 @@ from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.endpoints import listed
+from clientctl.arguments.key_ranges import name_of
 from clientctl.config import (
     ELECTION_TTL_S,
     JOB_RETRY_DELAY_MAX_S,
@@ -50,7 +51,7 @@ from clientctl.lock import Lock as LockOnTrio
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Terms
 from clientctl.recipes.update import Update
-from clientctl.requests import Consistency, Data, Operation, to_bytes, txn_request
+from clientctl.requests import Consistency, Data, Operation, txn_request
 from clientctl.semaphore import BaseSemaphore
 from clientctl.threads import holds
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
@@ -341,10 +342,11 @@ class Client(AsyncOnly):
     ) -> Self:
         """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
 
-        In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
-        and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
-        `/etc/raftd/clientctl.toml` if it exists, except on Windows. Raises ValueError, which names the file
-        or the variable.
+        With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
+        user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
+        the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
+        Windows). The other arguments override all of these. Raises ValueError, which names the file or the
+        variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -467,7 +469,7 @@ class Client(AsyncOnly):
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
     ) -> Semaphore:
         new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
-        return Semaphore(to_bytes(name), limit, new_permit, _current_task)
+        return Semaphore(name_of(name), limit, new_permit, _current_task)
 
     @documented_as(trio_client.Client.queue, returns="Queue")
     def queue(
@@ -563,7 +565,7 @@ class Mutex(MutexHandle, AsyncGuard):
     # These two note their caller at once, because `asyncio.wait_for` and `asyncio.shield` may run the
     # coroutine in another task.
 
-    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> Coroutine[Any, Any, bool]:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> Coroutine[Any, Any, bool]:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
 
@@ -602,7 +604,7 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
             kind, error, traceback
         )
 
-    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> Coroutine[Any, Any, bool]:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> Coroutine[Any, Any, bool]:
         """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
 
         async def acquire(caller: Caller) -> bool:

@@ -21,6 +21,7 @@ from clientctl import lock as locks
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration, timeout_of, ttl_of
 from clientctl.arguments.endpoints import parse_endpoints
+from clientctl.arguments.key_ranges import name_of
 from clientctl.cache import Cache
 from clientctl.config import (
     ELECTION_TTL_S,
@@ -55,6 +56,7 @@ from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.recipes.due_times import Times
 from clientctl.recipes.held_keys import HeldKeys
+from clientctl.recipes.key_dict import KeyDict
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.queue.dispatcher import JobDispatchers
 from clientctl.recipes.queue.markers import MarkerLeases
@@ -197,10 +199,11 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     ) -> Self:
         """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
 
-        In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
-        and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
-        `/etc/raftd/clientctl.toml` if it exists, except on Windows. Raises ValueError, which names the file
-        or the variable.
+        With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
+        user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
+        the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
+        Windows). The other arguments override all of these. Raises ValueError, which names the file or the
+        variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -276,14 +279,14 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         ignore_value: bool = False,
         ignore_lease: bool = False,
         lease: LeaseId = 0,
-        ttl: Duration = 0,
+        ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> PutResponse:
         """Set `key` to `value`. With `prev_kv`, the reply includes the previous key and value.
 
         `ignore_value` writes a new version of an existing key with its current value. The key is deleted when
-        `lease` ends; `ttl` attaches it to a new lease of that many seconds instead. `ignore_lease` keeps the
-        current lease.
+        `lease` ends; `ttl`, which must be positive, attaches it to a new lease of that many seconds instead.
+        `ignore_lease` keeps the current lease.
 
         A key never expires before its `ttl`. A change of leader, or a restart of all members, delays the
         expiry by at most about a minute, plus the time without a leader. A restore starts the `ttl` over.
@@ -291,9 +294,11 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         request = put_request(
             key, value, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease, lease=lease
         )
-        if ttl:
+        if ttl is not None:
             if request.lease:
                 raise ValueError("lease and ttl exclude each other")
+            if not ttl_of(ttl):
+                raise ValueError("ttl must be positive; for a key that never expires, pass None")
             request.lease = (await self.lease_grant(ttl_of(ttl), timeout=timeout)).ID
         return await self.execute_put(request, timeout=timeout)
 
@@ -371,11 +376,11 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
 
     async def get_dict(
         self, prefix: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
-    ) -> dict[bytes, bytes]:
+    ) -> KeyDict:
         """Return all keys that start with `prefix`, whole and in order, with their values at one revision.
-        They are read as by `get_pages`."""
+        They are read as by `get_pages`. The dictionary's keys are bytes, and may also be looked up as str."""
         pages = self.get_pages(prefix, prefix=True, consistency=consistency, timeout=timeout)
-        return {found.key: found.value async for page in pages for found in page.kvs}
+        return KeyDict({found.key: found.value async for page in pages for found in page.kvs})
 
     async def delete(
         self,
@@ -590,7 +595,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         As in etcd, every key below `name/` counts as a holder, so the lock `jobs` waits for the lock
         `jobs/1`. Such a wait logs a warning. A key without a lease raises `InvalidRequest` instead.
         """
-        return locks.Mutex(self, to_bytes(name), ttl_of(ttl), lease, self._lease_limits, timeout)
+        return locks.Mutex(self, name_of(name), ttl_of(ttl), lease, self._lease_limits, timeout)
 
     def semaphore(
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
@@ -600,7 +605,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         All its users should give the same `limit`. `ttl`, `timeout` and the keys below `name/` are as in
         `lock`.
         """
-        key, ttl_s, limits = to_bytes(name), ttl_of(ttl), self._lease_limits
+        key, ttl_s, limits = name_of(name), ttl_of(ttl), self._lease_limits
         return Semaphore(key, limit, partial(locks.Mutex, self, key, ttl_s, None, limits, timeout, limit))
 
     def queue(
@@ -617,7 +622,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         If a worker crashes, its job returns to the queue after `ttl`. A job that fails waits for
         `retry_delay`, which doubles with each further attempt, up to `max_retry_delay`.
         """
-        return Queue(self, to_bytes(name), ttl_of(ttl), self._lease_limits, retry_delay, max_retry_delay)
+        return Queue(self, name_of(name), ttl_of(ttl), self._lease_limits, retry_delay, max_retry_delay)
 
     async def lead[Value](
         self,
@@ -645,7 +650,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         Candidates lead one at a time, in order of arrival. `ttl` is as in `lock`. A campaign is for one
         term; `lead` campaigns again after a loss.
         """
-        return Election(self, to_bytes(name), ttl_of(ttl), self._lease_limits)
+        return Election(self, name_of(name), ttl_of(ttl), self._lease_limits)
 
     def every(
         self,
@@ -667,7 +672,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         a waiting loop, and leaves the next tick to the other workers.
         """
         times = Times(seconds, cron, timezone)
-        return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)
+        return Schedule(self, name_of(name), times, self._lease_limits, skip_missed=skip_missed)
 
     # The same operations, taking request messages
 

@@ -59,7 +59,8 @@ class Lock:
 
     @property
     def held(self) -> Compare:
-        """A condition for `Client.txn` that is true only while the lock is held."""
+        """A condition for `Client.txn`, which the cluster finds true only while the lock is held. In an `if`,
+        it raises TypeError: use `lost` there."""
         return self._turn.key.condition
 
     @property
@@ -156,7 +157,8 @@ class BaseMutex[LeaseT](ABC):
 
     @property
     def held(self) -> Compare:
-        """A condition for `Client.txn` that is true only while the lock is held."""
+        """A condition for `Client.txn`, which the cluster finds true only while the lock is held. In an `if`,
+        it raises TypeError: use `lost` there."""
         return self._acquired().held
 
     @property
@@ -193,15 +195,16 @@ class BaseMutex[LeaseT](ABC):
             raise RuntimeError(NOT_THE_CALLERS)
 
     def _wait_s(self, blocking: bool, timeout: Duration | None) -> float:
-        """Return how long `acquire` waits. The arguments are those of `threading.Lock.acquire`."""
+        """Return how long `acquire` waits. Unlike in `threading.Lock.acquire`, a timeout of -1 does not mean
+        "forever", because a computed one can have that value."""
         if not isinstance(blocking, int):
             raise TypeError("blocking must be True or False: give a duration as timeout=")
-        if timeout is None or timeout == -1:
+        if timeout is None:
             return self._timeout_s if blocking else 0
         if not blocking:
             raise ValueError("blocking=False and timeout exclude each other")
         if seconds_of(timeout) < 0:
-            raise ValueError("timeout must not be negative, except for -1")
+            raise ValueError("timeout must not be negative; pass 0 to try once, or None to keep waiting")
         return seconds_of(timeout)
 
 
@@ -254,7 +257,7 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
         finally:
             self._end_turn()
 
-    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
         with suppress(WaitTimeout), self._noting_outcome(self._caller(trio.lowlevel.current_task())):

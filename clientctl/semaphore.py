@@ -116,7 +116,7 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
             kind, error, traceback
         )
 
-    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
         with self._taking(Caller.of_method(self._runner()), has_block=False) as permit:
             return await permit.acquire(blocking, timeout)

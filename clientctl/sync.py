@@ -30,6 +30,7 @@ from clientctl import cache, election, job_queue
 from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
+from clientctl.arguments.key_ranges import name_of
 from clientctl.config import (
     ELECTION_TTL_S,
     JOB_RETRY_DELAY_MAX_S,
@@ -47,7 +48,7 @@ from clientctl.job_queue import Job
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Terms
 from clientctl.recipes.update import Update
-from clientctl.requests import Consistency, Data, Operation, to_bytes, txn_request
+from clientctl.requests import Consistency, Data, Operation, txn_request
 from clientctl.semaphore import BaseSemaphore
 from clientctl.threads import holds
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
@@ -246,10 +247,11 @@ class Client:
     ) -> Self:
         """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
 
-        In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
-        and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
-        `/etc/raftd/clientctl.toml` if it exists, except on Windows. Raises ValueError, which names the file
-        or the variable.
+        With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
+        user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
+        the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
+        Windows). The other arguments override all of these. Raises ValueError, which names the file or the
+        variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -357,7 +359,7 @@ class Client:
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
     ) -> Semaphore:
         new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
-        return Semaphore(to_bytes(name), limit, new_permit, threading.get_ident)
+        return Semaphore(name_of(name), limit, new_permit, threading.get_ident)
 
     @documented_as(trio_client.Client.queue, returns="Queue")
     def queue(
@@ -444,7 +446,7 @@ class Mutex(MutexHandle, Guard):
         assert self._acquisition is not None, "it was entered"
         _leave(self._acquisition.context, has_failed=kind is not None)
 
-    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait."""
         context = self._new_context(self._wait_s(blocking, timeout))
@@ -479,7 +481,7 @@ class Semaphore(BaseSemaphore[Lease, Mutex], Guard):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._to_release(Caller.of_method(self._runner()), has_block=True).__exit__(kind)
 
-    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
         with self._taking(Caller.of_method(self._runner()), has_block=False) as permit:
             return permit.acquire(blocking, timeout)

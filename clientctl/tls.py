@@ -50,9 +50,9 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Network
             )
         if not tls and scheme == "https":
             installed = flags_and_toml.INSTALLED_FILE
-            own = (
-                f"for this machine's, add --config-file {installed}; or " if os.path.exists(installed) else ""
-            )
+            # Not --config-file, which would replace endpoints that have come from the environment.
+            advice = f"for this machine's, set CLIENTCTL_CONFIG_FILE={installed}; or "
+            own = advice if os.path.exists(installed) else ""
             raise ValueError(f"endpoint {endpoint!r} needs certificates: {own}{_TLS_HINT}")
         if tls or is_loopback(host_of(endpoint)) or may_dial(networks, host_of(endpoint)):
             continue

@@ -9,18 +9,14 @@ from clientctl.arguments.default_timeouts import TIMEOUT_S
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.flags_and_toml import (
     DEFAULT_ENDPOINTS,
-    FLAGS,
-    installed_settings,
-    merged,
+    effective_settings,
     name_and_password,
     read_config_file,
-    variables_of,
-    with_files,
 )
 from clientctl.tls import Tls
 
 _USED: Final = (
-    *("endpoints", "timeout", "dial_timeout", "user", "password"),
+    *("config_file", "endpoints", "timeout", "dial_timeout", "user", "password"),
     *("cacert", "cert", "key", "insecure_transport", "discovery_srv", "plaintext_networks"),
 )
 
@@ -39,10 +35,12 @@ def arguments_of(
     path: str | os.PathLike[str] | None, timeout: Duration | None, user: str, password: str
 ) -> Arguments:
     """Return the arguments for a client. See `Client.from_config`."""
-    path = path or os.environ.get("CLIENTCTL_CONFIG_FILE")
-    file = read_config_file(os.fspath(path)) if path else installed_settings()
-    given = {name: value for name, value in (("user", user), ("password", password)) if value}
-    values = merged(merged(file, _from_variables()), given)
+    given: dict[str, Any] = {name: value for name, value in (("user", user), ("password", password)) if value}
+    if path is not None:
+        if not os.fspath(path):
+            raise ValueError("path is empty; to use the default settings, leave it out")
+        given["config_file"] = os.fspath(path)
+    values = command_settings(given)
     tls = Tls(*(values.get(name, "") for name in ("cacert", "cert", "key")))
     if not (values.get("insecure_transport", True) or tls):
         raise ValueError("insecure-transport is false, but no certificates are set: set cacert")
@@ -62,19 +60,8 @@ def arguments_of(
 
 
 def command_settings(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings that `clientctl` would have with these flags. Raises ValueError."""
-    values = merged(_from_variables(), given)
-    if path := values.get("config_file") or os.environ.get("CLIENTCTL_CONFIG_FILE"):
-        values["config_file"] = read_config_file(path)
-    return with_files(values)
-
-
-def _from_variables() -> dict[str, Any]:
-    values = {}
-    for name in _USED:
-        if variable := next(filter(os.environ.get, variables_of(name)), None):
-            try:
-                values[name] = FLAGS[name].parse(os.environ[variable])
-            except ValueError as error:
-                raise ValueError(f"{variable}: {error}") from None
-    return values
+    """Return the settings that `clientctl` would have with these flags, where `config_file` is a path. Raises
+    ValueError."""
+    if "config_file" in given:
+        given = {**given, "config_file": read_config_file(given["config_file"])}
+    return effective_settings(given, _USED)

@@ -4,7 +4,7 @@ TOML file. This module avoids slow imports.
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
@@ -24,6 +24,13 @@ WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
 _FORMATS = ("simple", "json", "fields", "protobuf", "table")
 HERE: Final = "%(here)s"
 """In a path in a file of settings: the directory of that file."""
+_SELECT_CLUSTER: Final = frozenset(
+    {
+        *("endpoints", "config_file", "discovery_srv", "user"),
+        *("cacert", "cert", "key", "insecure_transport", "insecure_skip_tls_verify"),
+    }
+)
+_NEVER_EMPTY: Final = ("CLIENTCTL_ENDPOINTS", "CLIENTCTL_CONFIG_FILE")
 
 
 def name_and_password(user: str, password: str) -> tuple[str, str | None]:
@@ -57,12 +64,53 @@ def _belongs_to(user: str, password: str, owner: str) -> bool:
     return is_one_source or not user.partition(":")[2]
 
 
-def with_files(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values of flags and variables, over those of the file that they name. If they name neither a
-    file nor endpoints, the machine's settings take its place. Raises ValueError."""
-    if "config_file" in given:
-        return merged(given["config_file"], given)
-    return merged({} if "endpoints" in given else installed_settings(), given)
+def effective_settings(
+    given: Mapping[str, Any], names: Iterable[str], base: Mapping[str, Any] = frozendict()
+) -> dict[str, Any]:
+    """Combine what was typed or passed with the environment and the files. Raises ValueError.
+
+    `given` holds parsed flag values, and always wins. Only the variables of the flags in `names` are read.
+    `base` holds the settings of a cluster that was named in another way, as by --dir.
+
+    If a file or a `base` names the cluster, the variables that select a cluster or an identity are ignored,
+    because they are about another one. Otherwise the variables take precedence over the file in
+    CLIENTCTL_CONFIG_FILE, or over the machine's own, which is read only if nothing gives endpoints.
+    """
+    # An overridden user is still read, to tell whose password is in the environment.
+    wanted = {name for name in names if name not in given or name == "user"}
+    if base or "config_file" in given:
+        # A password on its own selects nobody: it is how a script supplies that of the user it has named.
+        has_other_owner = variable_of("endpoints") or variable_of("user")
+        wanted -= _SELECT_CLUSTER | ({"password"} if has_other_owner else set())
+        named = merged(base, given.get("config_file", {}))
+        return merged(merged(_from_variables(wanted), named), given)
+    values = merged(_from_variables(wanted), given)
+    if "config_file" in values:
+        return merged(values["config_file"], values)
+    return merged({} if "endpoints" in values else installed_settings(), values)
+
+
+def _from_variables(names: Iterable[str]) -> dict[str, Any]:
+    values = {}
+    for name in sorted(names):
+        if variable := variable_of(name):
+            try:
+                values[name] = FLAGS[name].parse(os.environ[variable])
+            except ValueError as error:
+                raise ValueError(f"{variable}: {error}") from None
+    return values
+
+
+def variable_of(name: str) -> str:
+    """Return the name of the environment variable that sets a flag, or "" if there is none.
+
+    An empty variable counts as unset, except for our own two that name the cluster. Those are refused later,
+    or `CLIENTCTL_ENDPOINTS=$UNSET` would select whatever cluster comes next in the order of precedence.
+    """
+    for variable in variables_of(name):
+        if os.environ.get(variable) or (variable in _NEVER_EMPTY and variable in os.environ):
+            return variable
+    return ""
 
 
 def installed_settings() -> dict[str, Any]:
@@ -178,7 +226,7 @@ def read_config_file(path: str) -> dict[str, Any]:
     """Read the settings in a TOML file. Raises ValueError with a message that names the file and the
     setting."""
     try:
-        table = read_toml(Path(path))
+        table = read_toml(Path(parse_path(path)))
     except ConfigurationError as error:
         raise ValueError(str(error)) from None
     settings: dict[str, Any] = {}

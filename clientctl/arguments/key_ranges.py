@@ -25,3 +25,11 @@ def to_bytes(data: Data) -> bytes:
     if not isinstance(data, bytes):
         raise TypeError(f"keys and values are bytes or str, and not {type(data).__name__}")
     return data
+
+
+def name_of(name: Data) -> bytes:
+    """Return the name of a lock, an election, a queue or a schedule. Raises ValueError if it is empty, which
+    usually means that a variable was not set."""
+    if not (encoded := to_bytes(name)):
+        raise ValueError("the name is empty")
+    return encoded

@@ -10,22 +10,19 @@ from click.core import ParameterSource
 from clientctl.arguments.flags_and_toml import (
     FLAGS,
     INSTALLED_FILE,
-    merged,
+    effective_settings,
     read_config_file,
-    variables_of,
-    with_files,
+    variable_of,
 )
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 lazy from clientctl.cli.over_ssh import operator_values
 
 
 class _Sources:
-    """Where a command line's settings come from. A typed flag overrides its variable, and both override a
-    configuration file. --dir replaces the variables and the machine's file."""
+    """The global flags on a command line."""
 
     def __init__(self) -> None:
         self.typed: dict[str, Any] = {}
-        self.variables: dict[str, Any] = {}
         self.directory = ""
 
 
@@ -38,9 +35,8 @@ def _sources(context: click.Context) -> _Sources:
 def global_options(*, is_root: bool) -> tuple[click.Option, ...]:
     """Return the global flags, which every command accepts, so that they may appear anywhere.
 
-    Only the root command lists them in its help and reads them from the environment.
+    Only the root command lists them in its help.
     """
-    # A boolean flag takes no value on the command line, but its environment variable does.
     switch: dict[str, Any] = {"is_flag": True, "flag_value": "true"}
     return tuple(
         click.Option(
@@ -51,7 +47,6 @@ def global_options(*, is_root: bool) -> tuple[click.Option, ...]:
             metavar=flag.metavar,
             help=flag.help,
             expose_value=False,
-            envvar=variables_of(name) if is_root else None,
             allow_from_autoenv=False,
             hidden=not is_root or not flag.help,
             callback=partial(_store_value, name),
@@ -101,45 +96,34 @@ def typed_flags(context: click.Context) -> dict[str, object]:
 
 
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
-    """Store a flag's value. Parsing starts at the root, so a flag after the command overrides one before it,
-    which overrides the environment variable."""
+    """Store a flag's value. Parsing starts at the root, so a flag after the command overrides one before
+    it."""
     if value is None:
         return
     try:
-        parsed = FLAGS[name].parse(value)
+        _sources(context).typed[name] = FLAGS[name].parse(value)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
-    sources = _sources(context)
-    is_variable = context.get_parameter_source(f"_{name}") is ParameterSource.ENVIRONMENT
-    (sources.variables if is_variable else sources.typed)[name] = parsed
-    if name == "user" and not is_variable and (other := parameter.value_from_envvar(context)):
-        sources.variables[name] = other  # another variable may hold that user's password
 
 
 def settings_of(context: click.Context, default_file: str = "", *, only_nodes: bool = False) -> Settings:
     """Return the effective settings for a command. `default_file` is read if it names no cluster. With
     `only_nodes`, --dir selects no proxy."""
-    root, sources = context.find_root(), _sources(context)
-    variables, given = dict(sources.variables), dict(sources.typed)
-    if directory := sources.directory:
-        # The variables and the machine's file are about another cluster.
-        shown = {name: variables[name] for name in ("write_out", "hex", "debug") if name in variables}
-        defaults = operator_values(directory, only_nodes=only_nodes)
-        values = merged(defaults | shown, merged(given.get("config_file", {}), given))
-        return settings_from(values, as_etcdctl=root.info_name == ETCDCTL)
+    sources = _sources(context)
+    base = operator_values(sources.directory, only_nodes=only_nodes) if sources.directory else {}
     try:
         if default_file and not names_cluster(context):
-            variables["config_file"] = read_config_file(default_file)
-        values = with_files(merged(variables, given))
+            base = read_config_file(default_file)
+        values = effective_settings(sources.typed, FLAGS, base)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    return settings_from(values, as_etcdctl=root.info_name == ETCDCTL)
+    return settings_from(values, as_etcdctl=context.find_root().info_name == ETCDCTL)
 
 
 def names_cluster(context: click.Context) -> bool:
     """True if a flag or a variable gives endpoints, certificates or another file than the machine's own."""
     sources = _sources(context)
-    names = set(sources.variables)
+    names = set(filter(variable_of, FLAGS))
     if os.environ.get("CLIENTCTL_CONFIG_FILE") == INSTALLED_FILE:  # a delivery sets it for all login shells
         names.discard("config_file")
     names.update(sources.typed)

@@ -67,8 +67,9 @@ def root() -> None:
     """Read, write and watch keys, hold locks and elections, and inspect the servers.
 
     The flags below may also follow the command, or come from the environment (CLIENTCTL_ENDPOINTS, …, or
-    ETCDCTL_ENDPOINTS, …) or from the TOML file named by --config-file. Flags take precedence over variables,
-    and variables over the file.
+    ETCDCTL_ENDPOINTS, …) or from a TOML file. The order of precedence is: flags, the file named by
+    --config-file, variables, and the file in CLIENTCTL_CONFIG_FILE. With --config-file or --dir, the
+    variables that select a cluster or a user are ignored.
 
     Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it uses etcdctl's exit
     statuses.

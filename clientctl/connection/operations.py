@@ -125,8 +125,6 @@ class Operations:
                 request.SerializeToString(), deadline, txn=txn, min_revision=min_revision
             )
             if result.code != errors.UNIMPLEMENTED:
-                if result.code == errors.UNAVAILABLE:
-                    self._seen.revision = 0  # a checkout before 0.1.0 may have been forced, and kept its id
                 return self._parse_reply(reply, result.body, error_of_read(result))
         return await self._call(request, reply, deadline, is_read=True)
 

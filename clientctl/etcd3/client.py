@@ -94,6 +94,8 @@ class Etcd3Client:
         password: str | None = None,
         grpc_options: object = None,
     ) -> None:
+        if not host:
+            raise ValueError("host is empty")
         if (user is None) != (password is None):
             raise Etcd3Exception("user and password belong together: give both or none")
         if ca_cert is not None and (cert_key is None) != (cert_cert is None):

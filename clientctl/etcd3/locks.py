@@ -9,6 +9,7 @@ from typing import Any, Protocol, Self
 from weakref import WeakValueDictionary
 
 from clientctl.arguments.durations import Duration, seconds_of
+from clientctl.arguments.key_ranges import name_of
 from clientctl.etcd3.exceptions import WatchTimedOut, translated
 from clientctl.etcd3.leases import Lease
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions
@@ -39,6 +40,7 @@ class Lock:
     lock_prefix = "/locks/"
 
     def __init__(self, name: str, ttl: Duration = 60, etcd_client: _Client | None = None) -> None:
+        name_of(name)
         self.name = name
         self.ttl = ttl
         if etcd_client is not None:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from clientctl import leases
 from clientctl.arguments.durations import Duration
+from clientctl.arguments.key_ranges import name_of
 from clientctl.cache import Cache, CacheView, Snapshot
 from clientctl.client import Client
 from clientctl.config import JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S
@@ -21,7 +22,7 @@ from clientctl.errors import KeyValueError
 from clientctl.job_queue import Queue
 from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex, describe_holder
 from clientctl.lock import Lock as LockOnTrio
-from clientctl.requests import Data, to_bytes
+from clientctl.requests import Data
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -124,7 +125,7 @@ class MutexHandle(BaseMutex[Lease]):
     ) -> None:
         self._acquisition: _Acquisition | None = None
         """The latest one, even after its release. Read it once: another thread may replace it."""
-        super().__init__(timeout, to_bytes(name))
+        super().__init__(timeout, name_of(name))
         self._client, self._ttl, self._lease, self._holders = client, ttl, lease, holders
         self._mutexes: dict[TrioThread, Mutex] = {}
         """The Trio mutex at which this handle's users take turns; a forked child has its own."""
@@ -226,7 +227,7 @@ class QueueHandle:
         retry_delay: Duration = JOB_RETRY_DELAY_S,
         max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
     ) -> None:
-        self.name = to_bytes(name)
+        self.name = name_of(name)
         self._client = client
         self._options = {"ttl": ttl, "retry_delay": retry_delay, "max_retry_delay": max_retry_delay}
         self._cached = _QueueOfClient(client.on_trio, client.on_trio.queue(name, **self._options))

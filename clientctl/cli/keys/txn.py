@@ -56,7 +56,8 @@ def _txn(settings: Settings, interactive: bool) -> int:
                 write(f"{title}\n".encode())
             elif interactive:
                 say(title)
-            sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
+            section = read_section(lines.read, is_last=title is titles[-1], as_etcdctl=settings.as_etcdctl)
+            sections.append(list(section))
         if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
             with input_so_far():  # the calling program may keep its pipe open until it has the reply
                 check_end(lines.read)

@@ -63,14 +63,18 @@ class ScriptError(ValueError):
     """The text is not a valid transaction. The message quotes the offending line."""
 
 
-def read_section(read_line: Callable[[], str], *, is_last: bool = False) -> Iterator[str]:
-    """Yield the lines up to the next empty one. `read_line` returns "" at the end of the input.
+def read_section(
+    read_line: Callable[[], str], *, is_last: bool = False, as_etcdctl: bool = False
+) -> Iterator[str]:
+    """Yield the lines up to the next empty one. `read_line` returns "" at the end of the input. etcdctl trims
+    every kind of space from a line, even one that would be part of the last word.
 
     The end of the input may also end the last section, because editors strip trailing empty lines. In an
     earlier section it raises ScriptError: the input was truncated, and half a transaction must not run.
     """
-    for count, line in enumerate(map(str.strip, iter(read_line, ""))):
-        if not line:
+    for count, untrimmed in enumerate(iter(read_line, "")):
+        line = untrimmed.strip(None if as_etcdctl else SPACES)
+        if not line.strip():
             return
         if count == TXN_SECTION_LINES_MAX:
             raise ScriptError(f"a section has more than {count:,} lines; split the transaction")

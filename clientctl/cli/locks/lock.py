@@ -35,7 +35,15 @@ _KILL_MARGIN_S: Final = 0.25
 
 
 _ADVICE = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
-_NAME = click.argument("name", callback=parse_bytes)
+
+
+def _parse_name(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes | None:
+    if value == "":
+        raise click.BadParameter("it is empty", context, parameter)
+    return parse_bytes(context, parameter, value)
+
+
+_NAME = click.argument("name", callback=_parse_name)
 
 
 @subcommand(root, "lock", dash_advice=_ADVICE)

@@ -18,8 +18,17 @@ from google.protobuf.message_factory import GetMessageClass
 
 POOL = DescriptorPool()
 
+
+def _refuse_truth(_: object) -> bool:
+    raise TypeError(
+        "a condition such as `lock.held` has no truth value, because only the cluster can evaluate it: "
+        "pass it to `client.txn`, or check `lost` on the lock, leadership or job"
+    )
+
+
 _TRUTH: Final[frozendict[str, Callable[[Any], bool]]] = frozendict(
     {
+        "etcdserverpb.Compare": _refuse_truth,
         "etcdserverpb.TxnResponse": lambda reply: bool(reply.succeeded),
         "etcdserverpb.RangeResponse": lambda reply: bool(reply.count or reply.kvs),
         "etcdserverpb.DeleteRangeResponse": lambda reply: bool(reply.deleted),

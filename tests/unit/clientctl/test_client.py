@@ -71,8 +71,7 @@ async def test_transactions(autojump_clock: MockClock, node: Node) -> None:
 
 
 async def test_serializable_reads_do_not_go_back(autojump_clock: MockClock) -> None:
-    """Not even at another node, which may lag behind. They may once none has answered in time: the cluster
-    may have been restored from an older backup."""
+    """Not even at another node, which may lag behind, nor after a read has failed."""
     node = Node(Store())
     async with client_of(node) as client:
         present = range_request("k", consistency="serializable")
@@ -84,13 +83,13 @@ async def test_serializable_reads_do_not_go_back(autojump_clock: MockClock) -> N
             assert node.min_revision == revision
             await client.txn([], [present], [present])
             assert node.min_revision == revision
-        for code, min_revision in ((errors.INVALID_ARGUMENT, 3), (errors.UNAVAILABLE, 0)):
+        for code in (errors.INVALID_ARGUMENT, errors.UNAVAILABLE):
             node.refuses_reads = code
             with pytest.raises(KeyValueError):
                 await client.get("k", consistency="serializable", timeout=1)
             node.refuses_reads = errors.OK
             await client.get("k", consistency="serializable")
-            assert node.min_revision == min_revision
+            assert node.min_revision == 3
 
 
 async def test_reads_alone_need_no_session(autojump_clock: MockClock) -> None:

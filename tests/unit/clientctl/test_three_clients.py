@@ -3,7 +3,9 @@
 import inspect
 import os
 import threading
+from contextlib import nullcontext
 from datetime import timedelta
+from functools import partial
 
 import pytest
 import trio
@@ -276,7 +278,7 @@ async def test_a_client_from_the_machines_file(client, cluster, installed):
 
 def test_an_endpoint_that_lacks_certificates_names_the_machines_file(installed):
     installed.touch()
-    with pytest.raises(ValueError, match=f"--config-file {installed}"):
+    with pytest.raises(ValueError, match=f"CLIENTCTL_CONFIG_FILE={installed}"):
         TrioClient("https://127.0.0.1:1")
 
 
@@ -303,15 +305,81 @@ def test_the_precedence_of_settings(installed, tmp_path, monkeypatch):
     assert found("endpoints", "user") == [("b:1",), ""]
     assert found("endpoints", path=installed) == [("a:1",)]
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "c:1")
-    assert found("endpoints", path=installed) == [("c:1",)]
+    assert found("endpoints") == [("c:1",)]
+    assert found("endpoints", path=installed) == [("a:1",)]
     monkeypatch.setenv("CLIENTCTL_ENDPOINTS", "d:1,e:1")
     assert found("endpoints") == [("d:1", "e:1")]
+
+
+@pytest.mark.parametrize("prefix", ["CLIENTCTL", "ETCDCTL"])
+def test_a_named_file_sets_aside_the_variables_of_another_cluster(tmp_path, monkeypatch, prefix):
+    (file := tmp_path / "test.toml").write_text('endpoints = "test:1"\n')
+    alone = configured_client.arguments_of(file, None, "", "")
+    production = {"ENDPOINTS": "production:1", "USER": "root", "PASSWORD": "secret", "DISCOVERY_SRV": "x"}
+    production |= {"CACERT": "ca", "CERT": "crt", "KEY": "key", "INSECURE_TRANSPORT": "false"}
+    for name, value in (*production.items(), ("CONFIG_FILE", "absent.toml"), ("DIAL_TIMEOUT", "7s")):
+        monkeypatch.setenv(f"{prefix}_{name}", value)
+    assert configured_client.arguments_of(file, None, "", "") == alone | {"dial_timeout": 7}
+    with pytest.raises(ValueError, match="needs a password"):
+        configured_client.arguments_of(file, None, "root", "")
+    for name in ("ENDPOINTS", "USER"):
+        monkeypatch.delenv(f"{prefix}_{name}")
+    assert configured_client.arguments_of(file, None, "ann", "")["password"] == "secret"
+
+
+@each_client
+async def test_an_empty_name_selects_nothing(client, cluster):
+    calls = (client.lock, client.election, client.queue, type(client).from_config)
+    for call in (*calls, partial(client.semaphore, limit=2), partial(client.every, seconds=1)):
+        with pytest.raises(ValueError, match="is empty"):
+            call("")
+
+
+@each_client
+async def test_a_condition_has_no_truth_value(client, cluster):
+    await done(client.queue("jobs").put("job"))
+    ticks = client.every("schedule", seconds=0.01)
+    tick = await following(ticks)
+    for holding in (client.lock("lock"), client.election("leader").campaign(), client.queue("jobs").take()):
+        async with block(holding) as holder:
+            assert await done(client.txn([holder.held]))
+            with pytest.raises(TypeError, match=r"client\.txn.*lost"):
+                bool(holder.held)
+    with pytest.raises(TypeError):
+        bool(tick.held)
+
+
+@each_client
+async def test_get_dict_finds_a_key_as_str(client, cluster):
+    await done(client.put("flags/é", "on"))
+    found = await done(client.get_dict("flags/"))
+    assert found == {"flags/é".encode(): b"on"}
+    for view in (found, found.copy()):
+        assert (view.get("flags/é"), view["flags/é"], view.get("flags/b")) == (b"on", b"on", None)
+        assert "flags/é" in view
+        assert view.keys() & {"flags/é"}
+    assert (found.pop("flags/é", None), found) == (b"on", {})
+
+
+@each_client
+@pytest.mark.parametrize("seconds", [0, -0.5, -1, -2])
+async def test_no_computed_duration_means_forever(client, cluster, other, seconds):
+    for duration in (seconds, timedelta(seconds=seconds)):
+        with pytest.raises(ValueError, match="ttl must"):
+            await done(client.put("key", "value", ttl=duration))
+        with other.lock("taken"):
+            for guard in (client.lock("taken"), client.semaphore("taken", 1)):
+                with pytest.raises(ValueError, match="negative") if seconds else nullcontext():
+                    assert not await done(guard.acquire(timeout=duration))
+    assert not other.get("key")
 
 
 @pytest.mark.parametrize(
     ("variable", "value", "message"),
     [
         ("CLIENTCTL_CONFIG_FILE", "absent.toml", "absent.toml"),
+        ("CLIENTCTL_CONFIG_FILE", "", "CLIENTCTL_CONFIG_FILE: names no file"),
+        ("CLIENTCTL_ENDPOINTS", "", "CLIENTCTL_ENDPOINTS: names no endpoint"),
         ("CLIENTCTL_TIMEOUT", "soon", "CLIENTCTL_TIMEOUT: 'soon' is not"),
         ("ETCDCTL_INSECURE_TRANSPORT", "false", "no certificates are set"),
     ],

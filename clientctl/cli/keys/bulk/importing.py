@@ -38,9 +38,9 @@ _TTL_AND_NUMBER: Final = Struct("qq")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @click.option(
     "--format",
-    type=click.Choice(("jsonl", "etcdctl", "object"), case_sensitive=False),
+    type=click.Choice(("jsonl", "consul", "etcdctl", "object"), case_sensitive=False),
     default="jsonl",
-    help="The records of `export` or Consul, the output of `get -w json`, or an object of keys and values.",
+    help="The output of `export`, `consul kv export` or `get -w json`, or an object of keys and values.",
 )
 @click.option("--prefix", callback=parse_prefix, help="Put this before each key.")
 @click.option(

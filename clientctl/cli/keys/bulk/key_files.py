@@ -2,12 +2,14 @@
 
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import IO, Annotated, Final, NamedTuple
 
 import msgspec
 
 from clientctl.cli.keys.bulk.json_stream import READ_BYTES, JsonStream, Truncated
+from raftd.shared.encoding.compression import COMPRESSED, is_compressed
 from raftd.shared.encoding.text_files import NOT_UTF_8
 
 VALUE_BYTES_MAX: Final = 16 << 20
@@ -18,8 +20,8 @@ LEASE_TTL_S_MAX: Final = 9_000_000_000
 _TOO_LARGE: Final = f"a key or a value has more than {VALUE_BYTES_MAX >> 20} MiB"
 _HEADER: Final = rb'\s*\{\s*"(cluster_id|member_id|revision|raft_term)"'
 _REPLY: Final = re.compile(rb'"header"\s*:' + _HEADER)
+_PAIRS: Final = re.compile(rb'\s*\{\s*"kvs"\s*:\s*\[')
 _RECORDS: Final = re.compile(rb'\s*(\[|\{\s*"((key|value)(_base64)?|ttl|flags|error)")')
-_COMPRESSED: Final = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd", b"PK\x03\x04")
 _OTHER_REPLIES: Final = frozendict(deleted="del", prev_kvs="del", succeeded="txn", responses="txn")
 
 
@@ -38,15 +40,23 @@ class Record(NamedTuple):
 
 
 class _Entry(msgspec.Struct, forbid_unknown_fields=True):
-    """A record of `export` or, with `flags`, of `consul kv export`."""
+    """A record of `export`. It has `flags` only to be able to refuse Consul's records by name."""
 
     key: msgspec.Raw = msgspec.Raw()
     key_base64: bytes | None = None
     value: msgspec.Raw = msgspec.Raw()
     value_base64: bytes | None = None
     ttl: Annotated[int, msgspec.Meta(ge=1, le=LEASE_TTL_S_MAX)] | None = None
-    flags: int | None = None
+    flags: msgspec.Raw = msgspec.Raw()
     error: str | None = None
+
+
+class _ConsulEntry(msgspec.Struct, forbid_unknown_fields=True):
+    """A record of `consul kv export`, whose value is in base64."""
+
+    key: str
+    value: bytes
+    flags: int | None = None
 
 
 class _Pair(msgspec.Struct):
@@ -57,6 +67,7 @@ class _Pair(msgspec.Struct):
 
 
 _decode_entry: Final = msgspec.json.Decoder(_Entry).decode
+_decode_consul_entry: Final = msgspec.json.Decoder(_ConsulEntry).decode
 _decode_pair: Final = msgspec.json.Decoder(_Pair).decode
 _decode_string: Final = msgspec.json.Decoder(str).decode
 
@@ -82,26 +93,33 @@ def records_in(file: IO[bytes], format: str) -> Iterator[Record]:
         raise BadFile(_explained(f"{where}{cause}", stream.head, format)) from None
 
 
-def _of_records(stream: JsonStream) -> Iterator[Record]:
+def _of_records(decode: Callable[[memoryview, int], Record], stream: JsonStream) -> Iterator[Record]:
     is_empty = True
     while first := stream.peek():
         for _ in stream.items() if first == b"[" else [None]:
             is_empty, line = False, stream.line
-            yield _record(_decode_entry(stream.value()), line)
+            yield decode(stream.value(), line)
     if is_empty:  # as `jq --slurp` prints an empty input
         raise BadFile("the input is empty")
 
 
-def _record(entry: _Entry, line: int) -> Record:
+def _record(text: memoryview, line: int) -> Record:
+    entry = _decode_entry(text)
     if entry.error is not None:
         raise ValueError(entry.error)
     if entry.flags:
-        raise ValueError("keys here cannot keep Consul's flags; jq '.[].flags = 0' drops them")
+        raise ValueError(
+            'a record with "flags" is from Consul, whose values are base64; give --format consul'
+        )
     key = _either("key", entry.key, entry.key_base64)
-    value = _either("value", entry.value, entry.value_base64)
-    if entry.flags is not None:
-        value = msgspec.json.decode(entry.value, type=bytes)
-    return Record(key, value, entry.ttl or 0, line)
+    return Record(key, _either("value", entry.value, entry.value_base64), entry.ttl or 0, line)
+
+
+def _consul_record(text: memoryview, line: int) -> Record:
+    entry = _decode_consul_entry(text)
+    if entry.flags:
+        raise ValueError("keys here cannot keep Consul's flags; jq 'del(.. | .flags?)' drops them")
+    return Record(entry.key.encode(), entry.value, 0, line)
 
 
 def _either(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
@@ -161,25 +179,49 @@ def _check_end(stream: JsonStream) -> None:
         raise ValueError("the file has more data after its JSON object")
 
 
-_READERS: Final = frozendict(jsonl=_of_records, etcdctl=_of_etcdctl, object=_of_object)
+_READERS: Final = frozendict[str, Callable[[JsonStream], Iterator[Record]]](
+    jsonl=partial(_of_records, _record),
+    consul=partial(_of_records, _consul_record),
+    etcdctl=_of_etcdctl,
+    object=_of_object,
+)
+_WHEN_TO_USE: Final = frozendict(
+    jsonl="if its values are plain text, give --format jsonl",
+    consul="if its values are base64, as Consul's are, give --format consul",
+    etcdctl="it looks like a file for --format etcdctl",
+    object="if each member of this object is meant to become a key, give --format object",
+)
+"""A file may be valid in several formats that store different keys, so the advice says what each one does."""
 
 
 def _explained(failure: str, head: bytes, format: str) -> str:
     """Return the message for a file that has failed, which may be of another kind than `format`."""
     head, is_whole = head.removeprefix(b"\xef\xbb\xbf"), len(head) < READ_BYTES
-    if head.startswith(_COMPRESSED):
-        return "the file is compressed; decompress it first, as in `zcat FILE | clientctl import -`"
+    if is_compressed(head):
+        return f"the file {COMPRESSED}"
     if b"\0" in head:
         return f"the file {NOT_UTF_8}"
     if head.lstrip()[:1] not in b"{[":
         return f"{failure}; no --format reads such a file"
-    likely = "jsonl" if _RECORDS.match(head) else "etcdctl" if _REPLY.search(head) else "object"
-    if likely == format:
+    likely: tuple[str, ...]
+    if _RECORDS.match(head):
+        likely = ("consul",) if b'"flags"' in head else ("jsonl", "consul")
+    else:
+        likely = ("etcdctl",) if _REPLY.search(head) or _PAIRS.match(head) else ("object",)
+    if format in likely or "--format" in failure:
         return failure
+    problems = {other: _problem_in(head, other, is_whole=is_whole) for other in likely}
+    if advice := [_WHEN_TO_USE[other] for other in likely if not problems[other]]:
+        return "; ".join((failure, *advice))
+    return f"{failure}; --format {likely[0]} fails too: {problems[likely[0]]}"
+
+
+def _problem_in(head: bytes, format: str, *, is_whole: bool) -> str:
+    """Return why the beginning of a file is invalid in `format`, or "" if it is valid."""
     try:
-        for _ in _READERS[likely](JsonStream(io.BytesIO(head))):
+        for _ in _READERS[format](JsonStream(io.BytesIO(head))):
             pass
     except ValueError as error:
         if is_whole or not isinstance(error, Truncated):
-            return f"{failure}; --format {likely} fails too: {error}"
-    return f"{failure}; it looks like a file for --format {likely}"
+            return str(error)
+    return ""

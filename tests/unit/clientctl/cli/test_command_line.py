@@ -549,3 +549,31 @@ def test_a_whole_put_loads_nothing_that_is_not_needed() -> None:
     }
     ours = {name for name in loaded if name.startswith("raftd.")}
     assert ours == {name for name in ours if name.startswith("raftd.shared")}
+
+
+def test_a_typed_file_wins_over_the_environment(clientctl, tmp_path, monkeypatch):
+    (file := tmp_path / "test.toml").write_text('endpoints = "127.0.1.1:1"\n')
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "127.0.1.2:1")
+    monkeypatch.setenv("CLIENTCTL_CONFIG_FILE", str(tmp_path / "absent.toml"))
+    for arguments in (
+        ["--config-file", file, "endpoint", "status"],
+        ["endpoint", "status", "--config-file", file],
+    ):
+        assert clientctl(*map(str, arguments))[1].startswith(b"127.0.1.1:1, ")
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [("lock", "", "true"), ("elect", "", "me"), ("elect", "", "-l"), ("--config-file=", "get", "k")],
+)
+def test_an_empty_name_is_refused(clientctl, arguments):
+    assert clientctl(*arguments) == (2, b"")
+    assert clientctl.node.dialled == 0
+
+
+@pytest.mark.parametrize("space", ["\u3000", "\u00a0", "\u2003", "\x1f"])
+def test_a_transaction_keeps_a_space_that_ends_a_key(clientctl, space):
+    clientctl("put", "ann", "real")
+    clientctl("put", f"ann{space}", "typo")
+    assert clientctl("txn", stdin=f"\ndel ann{space}\r\n\n\n".encode())[0] == 0
+    assert clientctl("get", "ann", "--prefix", "--print-value-only") == (0, b"real\n")

@@ -280,7 +280,7 @@ def dump(**members):
     [
         ("jsonl", b'{\n  "key": "a",\n  "value": "5"\n}\n'),
         ("jsonl", b'[] \xef\xbb\xbf[{"value": 5, "key": "a"}]'),
-        ("jsonl", b'[\n\t{\n\t\t"key": "a",\n\t\t"flags": 0,\n\t\t"value": "NQ=="\n\t}\n]\n'),
+        ("consul", b'[\n\t{\n\t\t"key": "a",\n\t\t"flags": 0,\n\t\t"value": "NQ=="\n\t}\n]\n'),
         ("etcdctl", dump(kvs=[PAIR | {"lease": "0"}], more=False, count="1")),
         ("object", b'{"a"' + b" " * 99 + b":5}"),
     ],
@@ -292,6 +292,11 @@ def test_json_as_people_have_it_is_read_only_if_whole(clientctl, monkeypatch, fo
     for end in range(len(content.rstrip())):
         with pytest.raises(key_files.BadFile):
             read(content[:end], format)
+
+
+def test_consuls_values_are_decoded_with_and_without_flags(clientctl):
+    content = b'[{"key": "a", "flags": 0, "value": "MQ=="}, {"key": "b", "value": "Mg=="}]'
+    assert read(content, "consul") == [(b"a", b"1", 0), (b"b", b"2", 0)]
 
 
 def test_a_value_may_span_two_reads(clientctl, monkeypatch):
@@ -358,8 +363,11 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
         ("jsonl", gzip.compress(lines(a="1")), "the file is compressed"),
         ("object", b'{"a": 1,\n}', "line 2: invalid JSON: trailing comma"),
         ("jsonl", b"[]", "the input is empty"),
-        ("jsonl", b'[{"key": "a", "flags": 7, "value": ""}]', "cannot keep Consul's flags"),
-        ("jsonl", b'[{"key": "a", "flags": 0, "value": "?"}]', "Invalid base64"),
+        ("jsonl", b'[{"key": "a", "flags": 0, "value": ""}]', "give --format consul"),
+        ("object", b'[{"key": "a", "value": "YQ=="}]', "give --format jsonl; if its values are base64"),
+        ("jsonl", b'{"kvs": [{"key": "YQ==", "value": "YQ=="}]}', "--format etcdctl fails too"),
+        ("consul", b'[{"key": "a", "flags": 7, "value": ""}]', "cannot keep Consul's flags"),
+        ("consul", b'[{"key": "a", "flags": 0, "value": "?"}]', "Invalid base64"),
         ("etcdctl", dump(kvs=[{"key": "YQ=="}], count=1), "--keys-only"),
         ("etcdctl", dump(kvs=[{"key": "YQ==", "value": "", "mod_revision": "2"}]), "--keys-only"),
         ("etcdctl", dump(kvs=[PAIR], more=True, count=2), "--limit"),
