@@ -6,6 +6,7 @@ import trio
 
 from raftd.core.messages import Entry
 from raftd.kv.applied import Applied
+from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Kind, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
@@ -18,6 +19,10 @@ COMPACTION_STEP_S: Final = 0.02
 """The next step waits for the last one for this long at most. A busy cluster replies slowly and also creates
 the most old versions; this allows up to 20,000 of them per second."""
 MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
+WRITES_PER_STEP: Final = LIMITS.compaction_step_rows * 3 // 4
+YIELD_TO_WRITES_S: Final = 0.05
+"""While clients write, the next step is due after that many new versions, or after this time. So a compaction
+gains on the writes, but is spread among them instead of delaying a few for long."""
 COLD_PAUSE_S_MAX: Final = 1.0
 """The longest pause between two steps while the page cache is cold."""
 
@@ -29,6 +34,11 @@ class CompactionSteps:
         self._node = node
         self._wakeup = trio.Event()
         self._awaits_pruning = False
+        self._new_versions = 0
+        """How many versions have been written since the last step was proposed."""
+        self._pending_revision = 0
+        """The revision of the compaction in progress; 0 if there is none."""
+        self._is_urgent = False
         node.follow(self._on_applied)
 
     async def run(self) -> None:
@@ -36,7 +46,19 @@ class CompactionSteps:
             nursery.start_soon(self._remove_old_versions)
             nursery.start_soon(self._watch_leadership)
 
+    def hurry(self) -> None:
+        """Finish the compaction that is in progress at full speed."""
+        self._is_urgent = self._node.tables.compaction_pending
+
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
+        versions = applied.new_versions
+        self._new_versions += WRITES_PER_STEP if versions is None else sum(map(len, versions))
+        if not applied.compaction_pending:
+            self._pending_revision, self._is_urgent = 0, False
+        else:
+            # If a compaction begins before the last one has ended, the steps have not kept up.
+            self._is_urgent |= 0 < self._pending_revision < applied.compacted_revision
+            self._pending_revision = applied.compacted_revision
         # An election appends an entry, so an idle cluster gets here too.
         self._awaits_pruning = applied.awaits_pruning
         if applied.compaction_pending or self._awaits_pruning:
@@ -65,7 +87,7 @@ class CompactionSteps:
 
     async def _pause_after(self, has_ended: trio.Event) -> None:
         """Wait until the step after the one that was just proposed is due."""
-        began = trio.current_time()
+        began, self._new_versions = trio.current_time(), 0
         with trio.move_on_after(COMPACTION_STEP_S):
             await has_ended.wait()
         if not self._node.applier.is_in_memory:
@@ -75,6 +97,15 @@ class CompactionSteps:
                 await has_ended.wait()
                 await trio.sleep(COLD_PAUSE_S_MAX)
         await trio.sleep(COMPACTION_PAUSE_S)
+        while self._yields_to_writes and trio.current_time() < began + YIELD_TO_WRITES_S:  # noqa: ASYNC110
+            await trio.sleep(COMPACTION_PAUSE_S)
+
+    @property
+    def _yields_to_writes(self) -> bool:
+        gates = self._node.gates
+        if self._is_urgent or gates.lacks_space or gates.write_stall is not None:
+            return False
+        return 0 < self._new_versions < WRITES_PER_STEP
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
         kind = Kind.ENABLE_PRUNING if self._awaits_pruning else Kind.COMPACT_STEP

@@ -76,6 +76,7 @@ class Compactor:
         async with self._halving:
             self._halved_at = revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
             if revision > compacted_revision and await self._compact(revision):
+                self._steps.hurry()
                 log.warning(
                     "compacted the oldest history, because a member would run out of space",
                     revision=revision,

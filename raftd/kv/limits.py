@@ -44,7 +44,7 @@ class Limits:
     deletion_step_rows: int = 512
 
     compaction_step_rows: int = 512
-    """Old versions that one COMPACT or COMPACT_STEP command examines: about 5 ms."""
+    """Old versions that one COMPACT or COMPACT_STEP command examines: a few milliseconds."""
     compaction_step_bytes: int = 4 * 1024 * 1024
     """A step also ends once it has examined or removed this many bytes, because LMDB frees the pages of large
     values within one transaction."""

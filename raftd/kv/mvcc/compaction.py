@@ -14,11 +14,11 @@ a put that is live at C. The compaction is finished once the cursor is beyond C.
 
 The steps also prune the key trie (`raftd.kv.mvcc.pruning`).
 
-A step takes 4 to 11 ms on a 2 GHz Xeon, and a large compaction halves the peak rate while it lasts.
+What a step removes is part of the replicated state's definition, so it must be the same in every release.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Mapping
+from typing import Any, Final
 
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.lazy_delete import advance_for_compaction
@@ -69,23 +69,29 @@ def step_compaction(transaction: Transaction, state: State, limits: Limits) -> N
 def _remove_old_versions(transaction: Transaction, state: State, limits: Limits) -> None:
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     advance_for_compaction(transaction, state, start, limits.compaction_step_rows + 1)
-    written, end = _written(transaction, state, limits)
+    revision_keys, rows, end = _written(transaction, state, limits)
     at_compacted = revision_key_of(state.compacted_revision, 0)
+    old_versions: dict[bytes, Any] = {}
     dropped: dict[bytes, Any] = {}
     size = _SizeLimit(limits.compaction_step_bytes)
     links: dict[bytes, bytes] = {}
     is_pruning = state.has_links and state.prunes_links
-    for row, old_versions in _with_old_versions(transaction, written, at_compacted):
-        if size.is_reached() or len(links) >= limits.compaction_step_links:
-            end = row.revision_key
+    predecessors: list[bytes] = list(map(previous_of, rows))
+    for number, predecessor in enumerate(predecessors):
+        revision_key, row = revision_keys[number], rows[number]
+        if size.is_reached or len(links) >= limits.compaction_step_links:
+            end = revision_key
             break
-        if row.predecessor in old_versions and row.predecessor not in dropped:
-            dropped[row.predecessor] = old_versions[row.predecessor]
-            size.add(old_versions[row.predecessor])
-        if row.is_delete and row.revision_key in old_versions:
-            dropped.setdefault(row.revision_key, old_versions[row.revision_key])
+        if number % _BATCH_ROWS == 0:
+            old_versions = _removable(transaction, predecessors[number : number + _BATCH_ROWS], at_compacted)
+        # An earlier compaction may have removed it already.
+        if (version := old_versions.get(predecessor)) is not None and predecessor not in dropped:
+            dropped[predecessor] = version
+            size.add(version)
+        if change_of(row) == DELETED and revision_key < at_compacted:
+            dropped[revision_key] = row
             if is_pruning:
-                links.update(key_encoding.path_of(transaction, key_of(old_versions[row.revision_key])))
+                links.update(key_encoding.path_of(transaction, key_of(row)))
     _drop(transaction, masked(transaction, state), dropped)
     prune(transaction, state, links)
     state.compaction_main, state.compaction_sub = main_and_sub(end)
@@ -102,57 +108,51 @@ class _SizeLimit:
         self._limit_bytes = limit_bytes
         self._most_bytes = self._counted_bytes = 0
         self._not_counted: list[bytes] = []
+        self.is_reached = limit_bytes <= 0
 
     def add(self, version: bytes) -> None:
         self._most_bytes += len(version)
         self._not_counted.append(version)
-
-    def is_reached(self) -> bool:
         if self._most_bytes >= self._limit_bytes:
             self._counted_bytes += sum(map(size_bytes, self._not_counted))
             self._not_counted.clear()
             self._most_bytes = self._counted_bytes
-        return self._most_bytes >= self._limit_bytes
+            self.is_reached = self._most_bytes >= self._limit_bytes
 
 
-class _Written(NamedTuple):
-    revision_key: bytes
-    predecessor: bytes
-    """The revision key of the key's previous version; NO_REVISION_KEY if there is none."""
-    is_delete: bool
-
-
-def _written(transaction: Transaction, state: State, limits: Limits) -> tuple[list[_Written], bytes]:
-    """Return the rows that this step examines, and the revision key that follows them."""
+def _written(
+    transaction: Transaction, state: State, limits: Limits
+) -> tuple[list[bytes], list[bytes], bytes]:
+    """Return the revision keys and the rows that this step examines, and the revision key that follows
+    them."""
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     end = revision_key_of(state.compacted_revision + 1, 0)
-    written: list[_Written] = []
-    size = _SizeLimit(limits.compaction_step_bytes)
-    for revision_key, version in transaction.scan(REVISIONS, start, end):
-        if len(written) == limits.compaction_step_rows or size.is_reached():
-            return written, revision_key
-        written.append(_Written(revision_key, previous_of(version), change_of(version) == DELETED))
-        size.add(version)
-    return written, end
+    revision_keys: list[bytes] = []
+    rows: list[bytes] = []
+    for more_keys, more_rows in transaction.scan_columns(REVISIONS, start, end):
+        revision_keys += more_keys
+        rows += more_rows
+        count = _rows_within(rows[: limits.compaction_step_rows], limits.compaction_step_bytes)
+        if count < len(rows):
+            return revision_keys[:count], rows[:count], revision_keys[count]
+    return revision_keys, rows, end
 
 
-def _with_old_versions(
-    transaction: Transaction, written: Sequence[_Written], below: bytes
-) -> Iterator[tuple[_Written, Mapping[bytes, Any]]]:
-    """Yield each row with the removable versions of its batch, by revision key. Earlier compactions have
-    already removed some."""
-    for first in range(0, len(written), _BATCH_ROWS):
-        part = written[first : first + _BATCH_ROWS]
-        revision_keys = [new.predecessor for new in part if NO_REVISION_KEY < new.predecessor < below]
-        revision_keys += [new.revision_key for new in part if new.is_delete and new.revision_key < below]
-        found = (
-            zip(revision_keys, transaction.get_all(REVISIONS, revision_keys), strict=True)
-            if revision_keys
-            else ()
-        )
-        versions = {revision_key: version for revision_key, version in found if version is not None}
-        for row in part:
-            yield row, versions
+def _rows_within(rows: list[bytes], limit_bytes: int) -> int:
+    """Return how many of the rows it takes to reach a size limit, or else their number."""
+    if sum(map(len, rows)) >= limit_bytes:
+        size = _SizeLimit(limit_bytes)
+        for count, row in enumerate(rows):
+            if size.is_reached:
+                return count
+            size.add(row)
+    return len(rows)
+
+
+def _removable(reader: Reader, revision_keys: list[bytes], below: bytes) -> dict[bytes, Any]:
+    """Return the versions with those of the revision keys that are `below`, with None for a missing one."""
+    wanted = [revision_key for revision_key in revision_keys if NO_REVISION_KEY < revision_key < below]
+    return dict(zip(wanted, reader.get_all(REVISIONS, wanted), strict=True)) if wanted else {}
 
 
 def _drop(transaction: Transaction, reader: Reader, versions: Mapping[bytes, Any]) -> None:
@@ -160,9 +160,11 @@ def _drop(transaction: Transaction, reader: Reader, versions: Mapping[bytes, Any
     if not versions:
         return
     transaction.delete_all(REVISIONS, list(versions), list(versions.values()))
+    anchors: list[bytes] = []
     for revision_key, version in versions.items():
         if has_anchor(version):
             physical = key_encoding.find(reader, key_of(version))
             assert physical is not None, f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
-            there = transaction.delete(HISTORY, physical + revision_key)
-            assert there, f"table {HISTORY} lacks {revision_key.hex()}"
+            anchors.append(physical + revision_key)
+    # The invariants of `raftd.kv.mvcc.store` say that they exist, and reading each might cost a page.
+    transaction.delete_all(HISTORY, anchors, [()] * len(anchors))

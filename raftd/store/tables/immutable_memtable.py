@@ -6,7 +6,7 @@ objects.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import islice, repeat
+from itertools import compress, islice, repeat
 from typing import Any, Final
 
 lazy import lmdb
@@ -145,8 +145,8 @@ class ImmutableMemtable:
         if not checksum.crcs.keys().isdisjoint(keys):
             for key in keys:
                 checksum.crcs.pop(key, None)
-        popped = zip(keys, map(cursor.pop, keys), strict=True)
-        removed, records = columns([(key, bytes(record)) for key, record in popped if record is not None])
+        popped: list[Any] = list(map(cursor.pop, keys))
+        removed, records = list(compress(keys, popped)), list(filter(None, popped))
         checksum.hash -= sum(crcs_of(records))
         checksum.keys -= len(removed)
         return removed

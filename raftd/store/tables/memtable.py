@@ -111,9 +111,22 @@ class Memtable:
         self.known[key] = self.changed[key] = value
 
     def change_all(self, rows: dict[bytes, Any]) -> None:
+        """Write rows that are not in `inserted`."""
         if self.index is not None:
             known = self.known
-            self.index.pending += [key for key in rows if rows[key] is None or known.get(key) is None]
+            self.index.pending += [key for key in rows if known.get(key) is None]
+        self._update(rows)
+
+    def delete_all(self, rows: dict[bytes, None]) -> None:
+        """Delete existing rows, wherever they are."""
+        if self.index is not None:
+            self.index.deletions += rows
+        for key in self.inserted.keys() & rows.keys():
+            if key not in self.known:
+                del self.inserted[key], rows[key]
+        self._update(rows)
+
+    def _update(self, rows: dict[bytes, Any]) -> None:
         self.known.update(rows)
         self.changed.update(rows)
         for grown in (self.known, self.changed, self.crcs):

@@ -21,19 +21,26 @@ class UnflushedIndex:
     which looks them up. After a bulk load that would take long, so a large backlog is only sorted
     (`sort_pending`), and a reader takes just the keys in its range.
 
-    Invariant: for a key that is neither pending nor in `_runs`, `_created` has it if it exists and LMDB lacks
-    it, and `_deleted` has it if it is the other way round. `_is_flushed` has the keys of both.
+    Invariant: for a key that is not in `pending`, `deletions` or `_runs`, `_created` has it if it exists and
+    LMDB lacks it, and `_deleted` has it if it is the other way round. `_is_flushed` has the keys of both.
     """
 
     def __init__(self, pending: list[bytes]) -> None:
         self.pending = pending
         """Keys that may have been created or deleted since the last `update`."""
+        self.deletions: list[bytes] = []
+        """More such keys, which were deleted in bulk. Only a count needs them."""
         self._runs: list[list[bytes]] = []
         """More such keys, in sorted runs."""
         self._created = SortedList()
         self._deleted = SortedList()
         self._is_flushed: dict[bytes, bool] = {}
         self.has_created = False
+
+    def include_deletions(self) -> None:
+        if self.deletions:
+            self.pending += self.deletions
+            self.deletions = []
 
     def sort_pending(self) -> int:
         """If many keys are pending, move some of them into a new run. Return how many."""

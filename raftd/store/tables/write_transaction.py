@@ -9,6 +9,7 @@ from operator import is_, itemgetter
 from typing import Any, Final
 
 from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES
+from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.bulk import give_way
 from raftd.store.errors import NeedsWorker, OverBudget
 from raftd.store.files.environment import Environment
@@ -221,15 +222,18 @@ class WriteTransaction(FlushedTables):
         return self._current(table, batches)
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
-        growth = self._index(table, start, end).growth_between(start, end)
+        growth = self._index(table, start, end, counts=True).growth_between(start, end)
         return FlushedTables.count_between(self, table, start, end) + growth
 
-    def _index(self, table: str, start: bytes, end: bytes | None) -> UnflushedIndex:
+    def _index(self, table: str, start: bytes, end: bytes | None, *, counts: bool = False) -> UnflushedIndex:
         """Return a table's index, brought up to date for a range. What is indexed stays so if the budget runs
         out."""
         self._charge(ROWS_PER_LOOKUP)
         memtable = self.memtables[table]
         index = memtable.index or memtable.start_index()
+        # A scan skips deleted rows by itself, so what a compaction removes is never indexed.
+        if counts or table != REVISIONS:
+            index.include_deletions()
         while count := index.sort_pending():
             self.has_sorted_keys = True
             give_way()
@@ -332,11 +336,7 @@ class WriteTransaction(FlushedTables):
         memtable = self.memtables[table]
         self._begin_write(table, keys, values)
         rows = dict.fromkeys(keys)
-        for key in memtable.inserted.keys() & rows.keys():
-            if key not in memtable.known:
-                memtable.drop_inserted(key)
-                del rows[key]
-        memtable.change_all(rows)
+        memtable.delete_all(rows)
         self.bulk_deletions += len(rows)
         self._count_changes(len(rows))
 

@@ -170,6 +170,7 @@ class BusyNode:
     """A slow leader with enough old versions for this many compaction steps."""
 
     applier = SimpleNamespace(is_in_memory=True)
+    gates = SimpleNamespace(lacks_space=False, write_stall=None)
 
     def __init__(self, steps: int, answer_s: float) -> None:
         self.is_leader, self.tables = True, self

@@ -241,8 +241,8 @@ def test_versions_are_counted_by_their_keys_and_values() -> None:
     random = Random(1)
     size, total = _SizeLimit(5_000), 0
     while total < 5_000:
-        assert not size.is_reached()
+        assert not size.is_reached
         key, value = random.randbytes(random.randint(1, 40)), random.randbytes(random.randint(0, 300))
         size.add(put_row(NO_REVISION_KEY, key, value, 1, 1 << random.randrange(40), 1, 0))
         total += len(key) + len(value)
-    assert size.is_reached()
+    assert size.is_reached
