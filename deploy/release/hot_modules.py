@@ -1,4 +1,5 @@
-"""The modules that a release has compiled by mypyc: those that every call passes through.
+"""The modules that a release has compiled by mypyc: those that every call passes through, and the loops over
+all rows of a snapshot.
 
 They must follow extra rules (tests/repository/project/test_compiled_modules.py).
 """
@@ -14,6 +15,8 @@ COMPILED: Final = (
     "proxyd/routing",
     "proxyd/services",
     "proxyd/watch",
+    "raftd/backup/snapshot_reader.py",
+    "raftd/backup/snapshot_writer.py",
     "raftd/core",
     "raftd/kv",
     "raftd/node",
@@ -21,6 +24,8 @@ COMPILED: Final = (
     "raftd/services",
     "raftd/serving/usage",
     "raftd/serving/frontend",
+    "raftd/shared/bolt/reader.py",
+    "raftd/shared/bolt/writer.py",
     "raftd/shared/http2",
     "raftd/shared/session",
     "raftd/serving/admission",

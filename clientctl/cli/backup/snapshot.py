@@ -2,6 +2,7 @@
 
 import sys
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 lazy import subprocess
 
@@ -204,9 +205,9 @@ def _summary(path: Path) -> _Summary:
     with BoltFile(path, size_bytes) as file:
         for bucket in file.buckets():
             checksum = google_crc32c.extend(checksum, bucket)
-            for key, value in file.rows(bucket):
-                checksum = google_crc32c.extend(google_crc32c.extend(checksum, key), value)
-                keys += 1
-                if bucket == b"key":
-                    revision = int.from_bytes(key[:8], "big")
+            for rows in file.leaves(bucket):
+                checksum = google_crc32c.extend(checksum, b"".join(chain.from_iterable(rows)))
+                keys += len(rows)
+                if bucket == b"key" and rows:
+                    revision = int.from_bytes(rows[-1][0][:8], "big")
     return _Summary(checksum, revision, keys, size_bytes)

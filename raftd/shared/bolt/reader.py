@@ -3,6 +3,7 @@ format."""
 
 import mmap
 from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -26,7 +27,6 @@ from raftd.shared.encoding.compression import COMPRESSED, HEAD_BYTES, is_compres
 _PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
 """bbolt uses the page size of the machine that created the file."""
 
-_Rows = Iterator[tuple[bytes, bytes]]
 OnRead = Callable[[int, int], None]
 """Gets the offsets at which a leaf begins and ends, after its last row."""
 
@@ -65,19 +65,23 @@ class BoltFile:
 
     def rows(self, bucket: bytes, on_read: OnRead | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Yield a bucket's rows in key order, or nothing if the bucket does not exist."""
+        return chain.from_iterable(self.leaves(bucket, on_read))
+
+    def leaves(self, bucket: bytes, on_read: OnRead | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Like `rows`, with a list for each page."""
         for name, value in self._bucket_rows():
             if name == bucket:
                 if len(value) < BUCKET.size:
                     raise NotBolt(f"bucket {bucket!r} is cut off")
                 if root := BUCKET.unpack_from(value)[0]:
                     for begin, end in self._leaves(root):
-                        yield from _leaf_rows(self._data, begin, end)
+                        yield _leaf_rows(self._data, begin, end)
                         if on_read:
                             on_read(begin, end)
                 else:  # a small bucket is stored inline
-                    yield from _leaf_rows(value, BUCKET.size, len(value))
+                    yield _leaf_rows(value, BUCKET.size, len(value))
 
-    def _bucket_rows(self) -> _Rows:
+    def _bucket_rows(self) -> Iterator[tuple[bytes, bytes]]:
         for begin, end in self._leaves(self._root):
             yield from _leaf_rows(self._data, begin, end, only_buckets=True)
 
@@ -123,7 +127,10 @@ class BoltFile:
             raise NotBolt(f"page {page} is of kind {kind}")
 
 
-def _leaf_rows(data: mmap.mmap | bytes, begin: int, end: int, only_buckets: bool = False) -> _Rows:
+def _leaf_rows(
+    data: mmap.mmap | bytes, begin: int, end: int, only_buckets: bool = False
+) -> list[tuple[bytes, bytes]]:
+    rows = []
     at, step = begin + HEAD.size, LEAF_ELEMENT.size
     if at > end or (elements_end := at + HEAD.unpack_from(data, begin)[2] * step) > end:
         raise NotBolt("a page is cut off")
@@ -133,5 +140,6 @@ def _leaf_rows(data: mmap.mmap | bytes, begin: int, end: int, only_buckets: bool
         if (value_end := value_at + value_bytes) > end:
             raise NotBolt("a row extends beyond its page")
         if not only_buckets or flags & IS_BUCKET:
-            yield data[key_at:value_at], data[value_at:value_end]
+            rows.append((data[key_at:value_at], data[value_at:value_end]))
         at += step
+    return rows
