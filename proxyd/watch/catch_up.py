@@ -90,8 +90,7 @@ class _CatchUp:
             failed = "" if sources.has_better_node(view.address) else view.address
 
     async def drive(self, stream: MessageStream, is_leaving: Callable[[], bool]) -> None:
-        await stream.send(self._create())
-        await self._ask_progress(stream)
+        await self._ask_progress(stream, self._create())
         while True:
             responses = await stream.receive_all()
             await trio.lowlevel.checkpoint_if_cancelled()  # the watch may have ended since they arrived
@@ -120,11 +119,12 @@ class _CatchUp:
             create.filters.append(WatchCreateRequest.NODELETE)
         return WatchRequest(create_request=create)
 
-    async def _ask_progress(self, stream: MessageStream) -> None:
+    async def _ask_progress(self, stream: MessageStream, *before: WatchRequest) -> None:
+        """The requests `before` are sent with it, so that they share one read barrier at the node."""
         request = WatchRequest()
         request.progress_request.SetInParent()
         self._awaits_progress = True
-        await stream.send(request)
+        await stream.send_all([*before, request])
 
     def _handle(self, response: WatchResponse) -> bool:
         """Handle one response. Return False if the node cancels the watch for its own reasons. Raises Status

@@ -156,6 +156,8 @@ class WatchStream(WatchFrontend):
             raise result
         barrier, self._barrier = self._barrier, None
         self._is_caught_up = not isinstance(result, Exception)
+        if self._is_caught_up:  # the barrier also serves a progress request that has arrived with this one
+            self._latest_revision = self._service.node.revision
         if not self._is_caught_up and starts_now and barrier is not None and barrier.min_applied_index:
             # The leader has answered, so this node is only behind.
             self._after(partial(self._await_applied, barrier.min_applied_index), done)

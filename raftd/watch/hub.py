@@ -19,6 +19,7 @@ from raftd.kv.mvcc.events import Change, EventFilter
 from raftd.serving.admission.unsent import Backlog
 from raftd.serving.frontend.outbox import Outbox
 from raftd.serving.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
+from raftd.shared.etcd import key_ranges
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.session.fast_codec import header_only
 from raftd.watch.messages import event_field, events_response
@@ -509,11 +510,7 @@ class CatchUp:
     watchers: Sequence[Watcher]
 
     @property
-    def only(self) -> EventFilter | None:
-        """A filter for the changes, if all watchers watch the same range."""
-        (keys, *others) = {watcher.key_range for watcher in self.watchers}
-        return (
-            None
-            if others
-            else EventFilter(*keys, deletes=all(watcher.options.no_put for watcher in self.watchers))
-        )
+    def only(self) -> EventFilter:
+        """A filter for the changes that the watchers want."""
+        ranges = dict.fromkeys([key_ranges.KeyRange(*watcher.key_range) for watcher in self.watchers])
+        return EventFilter(list(ranges), deletes=all(watcher.options.no_put for watcher in self.watchers))

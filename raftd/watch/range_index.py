@@ -13,7 +13,8 @@ from raftd.shared.etcd.key_ranges import range_of
 KeyRange = tuple[bytes, bytes | None]
 
 REBUILD_AFTER: Final = 64
-"""The tree is rebuilt when the added or emptied ranges exceed both this number and an eighth of its size."""
+"""The tree is rebuilt when the added ranges exceed both this number and an eighth of its size, or when the
+emptied ones exceed both this number and the others."""
 
 
 def key_range(key: bytes, range_end: bytes) -> KeyRange:
@@ -69,6 +70,9 @@ class RangeIndex[T]:
             del self._keys[group.start]
         else:
             self._emptied += 1
+            # Not in `matching`, which may never be called.
+            if self._emptied > max(REBUILD_AFTER, len(self._groups) - len(self._keys)):
+                self._rebuild()
 
     def groups(self) -> list[Group[T]]:
         return list(self._groups.values())
@@ -82,7 +86,7 @@ class RangeIndex[T]:
         single = self._keys.get(key)
         if single is not None:
             yield single
-        if max(len(self._recent), self._emptied) > max(REBUILD_AFTER, len(self._tree) // 8):
+        if len(self._recent) > max(REBUILD_AFTER, len(self._tree) // 8):
             self._rebuild()
         for group in self._recent:
             if group.members and group.has_key(key):

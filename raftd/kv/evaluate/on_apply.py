@@ -19,6 +19,7 @@ from raftd.shared.session.fast_codec import header_only
 
 WRITE_BATCH_KEYS: Final = 1024
 """Changes that are passed to the tables in one call; more would hold the GIL for too long."""
+SMALL_RANGE_KEYS: Final = 32
 
 
 def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:
@@ -86,12 +87,15 @@ class _StoreKeySpace(_ViewKeySpace):
         self._store = store
         self._budget = ReadBudget(store, limits)
         self._eager_delete_max = eager_delete_max
+        self._deleted: set[bytes] = set()
+        """The keys in `changes` that deletes of ranges have added."""
 
     def write_pending(self) -> None:
         if self.changes:
             for changes in in_batches(self.changes, WRITE_BATCH_KEYS):
                 self._store.write_in_revision(changes)
             self.changes = []
+            self._deleted.clear()
 
     def exists(self, key: bytes) -> bool:
         self.write_pending()
@@ -104,6 +108,10 @@ class _StoreKeySpace(_ViewKeySpace):
         self.write_pending()
         for key_value in self._store.key_values(key, range_end):
             yield key_value.key, version_of(key_value)
+
+    def key_values(self, key: bytes, range_end: bytes) -> Iterable[bytes]:
+        self.write_pending()
+        return self._store.serialized(key, range_end)
 
     def holds(self, compare: Compare) -> bool:
         self._budget.compare(compare)
@@ -125,6 +133,16 @@ class _StoreKeySpace(_ViewKeySpace):
         return super().read(operation)
 
     def delete_range(self, key: bytes, range_end: bytes) -> int:
+        # The deletes of small ranges are buffered like puts, and several in a row are written together.
+        if len(self.changes) > min(len(self._deleted), WRITE_BATCH_KEYS):
+            self.write_pending()
+        few = self._store.few_keys(key, range_end, int(min(SMALL_RANGE_KEYS, self._eager_delete_max)))
+        if few is not None:
+            live = [found for found in few if found not in self._deleted]
+            self._deleted.update(live)
+            for found in live:
+                self.write(found, None, 0)
+            return len(live)
         self.write_pending()
         count = self._store.delete_range(key, range_end, self._eager_delete_max)
         self.revision = self._store.revision

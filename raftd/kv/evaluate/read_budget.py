@@ -15,7 +15,8 @@ from raftd.kv.evaluate.operations import Compare, Operation
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, interval
 from raftd.kv.requests.ranges import values_read
-from raftd.kv.schema.tables import Reader, in_columns
+from raftd.kv.schema import key_encoding
+from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.version_rows import REVISIONS, size_bytes
 from raftd.shared.bulk import give_way
 from raftd.shared.errors import TOO_MUCH_TO_READ
@@ -88,15 +89,16 @@ class ReadBudget:
     ) -> None:
         row_bytes = row_bytes or self._row_bytes
         self._spend(row_bytes)  # a lookup costs something even if it finds nothing
-        metered = self._view.through(partial(_Metered, on_row=partial(self._charge_row, row_bytes)))
+        keys, view = interval(key, range_end), self._view
+        if keys is not None and not (values or revision or view.has_links):
+            self._spend(row_bytes * (key_encoding.count(view.reader, *keys, has_links=False) or 0))
+            return
+        metered = view.through(partial(_Metered, on_rows=partial(self._charge_rows, row_bytes)))
         metered.look(key, range_end, revision, values)
 
-    def _charge_row(self, row_bytes: int, table: str, row: Any) -> None:
+    def _charge_rows(self, row_bytes: int, table: str, rows: Sequence[Any]) -> None:
         give_way()
-        if table != REVISIONS:
-            self._spend(row_bytes)
-        elif row is not None:
-            self._spend(size_bytes(row))
+        self._spend(sum(map(size_bytes, filter(None, rows))) if table == REVISIONS else row_bytes * len(rows))
 
     def _charge_puts(self, keys: KeyRange | None, key: bytes, values: float) -> None:
         """Charge for the transaction's own puts that fall within a range."""
@@ -115,19 +117,21 @@ class ReadBudget:
 
 
 class _Metered:
-    """A `Reader` that reports each row, or its absence, as soon as it has been read."""
+    """A `Reader` that reports rows, or their absence, as soon as they have been read."""
 
-    def __init__(self, reader: Reader, on_row: Callable[[str, Any], None]) -> None:
+    def __init__(self, reader: Reader, on_rows: Callable[[str, Sequence[Any]], None]) -> None:
         self._reader = reader
-        self._on_row = on_row
+        self._on_rows = on_rows
 
     def get(self, table: str, key: bytes) -> Any:
         row = self._reader.get(table, key)
-        self._on_row(table, row)
+        self._on_rows(table, (row,))
         return row
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
-        return [self.get(table, key) for key in keys]
+        rows = self._reader.get_all(table, keys)
+        self._on_rows(table, rows)
+        return rows
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
         return sum(1 for _ in self.scan(table, start, end))
@@ -136,10 +140,12 @@ class _Metered:
         self, table: str, start: bytes, end: bytes | None, reverse: bool = False
     ) -> Iterator[tuple[bytes, Any]]:
         for key, row in self._reader.scan(table, start, end, reverse):
-            self._on_row(table, row)
+            self._on_rows(table, (row,))
             yield key, row
 
     def scan_columns(
         self, table: str, start: bytes, end: bytes | None
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-        return in_columns(self.scan(table, start, end))
+        for keys, rows in self._reader.scan_columns(table, start, end):
+            self._on_rows(table, rows)
+            yield keys, rows

@@ -72,6 +72,10 @@ class KeySpace:
         """Return the keys of a range with their latest versions, which will be copied into the result."""
         raise NotImplementedError
 
+    def key_values(self, key: bytes, range_end: bytes) -> Iterable[bytes]:
+        """Like `versions`, but return serialized KeyValues."""
+        return [version.key_value(found) for found, version in self.versions(key, range_end)]
+
     def holds(self, compare: Compare) -> bool:
         raise NotImplementedError
 
@@ -189,8 +193,8 @@ def _put(put: Operation, keys: KeySpace) -> bytes:
 
 
 def _delete(delete: Operation, keys: KeySpace) -> bytes:
-    previous = keys.versions(delete.key, delete.range_end) if delete.prev_kv else ()
-    fields = b"".join([_field(_PREV_KVS, version.key_value(key)) for key, version in previous])
+    previous = keys.key_values(delete.key, delete.range_end) if delete.prev_kv else ()
+    fields = b"".join([_field(_PREV_KVS, key_value) for key_value in previous])
     count = 0
     if delete.range_end:
         count = keys.delete_range(delete.key, delete.range_end)

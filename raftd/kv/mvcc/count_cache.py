@@ -11,8 +11,6 @@ class CountCache:
     def __init__(self) -> None:
         self._known: dict[tuple[int, bytes | None], tuple[bytes, int]] = {}
         """Maps a revision and a range's end to the range's start and its number of keys."""
-        self.far_revision = 0
-        """Since this revision, and so since any earlier one, there are too many changes to scan."""
 
     def find(self, revision: int, end: bytes | None) -> tuple[bytes, int] | None:
         """Return the start and the key count of the last range that was counted with this revision and

@@ -4,7 +4,7 @@ Any reader will do: a read transaction, or the write transaction in which an ent
 Events are concatenated from slices of stored rows. `raftd.watch` routes them to watchers.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -25,6 +25,13 @@ from raftd.kv.schema.version_rows import (
     varint,
 )
 from raftd.shared.etcd.key_ranges import KeyRange
+
+ROWS_PER_LOOKUP: Final = 4
+"""A scan reads about this many rows in the time of one lookup."""
+LOOKUPS_MAX: Final = 1024
+LOOKUPS_PER_RANGE: Final = 16
+"""The bounds of an attempt to find the events of some ranges by their keys. A long replay of a busy range
+repeats that attempt for each batch, so it must cost little beside a batch."""
 
 _DELETE: Final = b"\x08\x01"  # field 1: `Event.type`
 _KEY_VALUE: Final = b"\x12"  # field 2, length-delimited: `Event.kv`
@@ -54,11 +61,9 @@ class Change(NamedTuple):
 
 
 class EventFilter(NamedTuple):
-    """Selects the events of keys with start ≤ key < end (None: unbounded); with `deletes`, only the
-    deletes."""
+    """Selects the events of the keys in `ranges`; with `deletes`, only the deletes."""
 
-    start: bytes
-    end: bytes | None
+    ranges: Sequence[KeyRange]
     deletes: bool
 
 
@@ -78,14 +83,28 @@ def read_changes(
     last = state.revision if last is None else min(last, state.revision)
     view = View(reader, state)
     start, end = revision_key_of(max(first, 0), 0), revision_key_of(max(last, 0) + 1, 0)
-    rows: Iterable[tuple[bytes, bytes]] | None = None
-    if wanted is not None and wanted.end == wanted.start + b"\0":
-        rows = view.versions_of(wanted.start, start, end)
-    elif wanted is not None and wanted.deletes:
-        rows = view.deletes_of(KeyRange(wanted.start, wanted.end), start, end)
+    rows = None if wanted is None else _find_by_key(view, wanted, start, end, last - first + 1)
     if rows is None:
         rows = view.reader.scan(REVISIONS, start, end)
     return _changes(rows, view if wants_prev else None)
+
+
+def _find_by_key(
+    view: View, wanted: EventFilter, start: bytes, end: bytes, revisions: int
+) -> Iterable[tuple[bytes, bytes]] | None:
+    """Find the wanted rows through their keys. Return None if a scan of all `revisions` is likely to be as
+    fast."""
+    keys = wanted.ranges[0]
+    if len(wanted.ranges) == 1 and keys.end == keys.start + b"\0":
+        return view.versions_of(keys.start, start, end)
+    if len(wanted.ranges) == 1 and wanted.deletes:
+        return view.deletes_of(keys, start, end)
+    lookups_max = min(revisions // ROWS_PER_LOOKUP, LOOKUPS_MAX + LOOKUPS_PER_RANGE * len(wanted.ranges))
+    return (
+        view.versions_in(wanted.ranges, start, end, lookups_max)
+        if len(wanted.ranges) <= lookups_max
+        else None
+    )
 
 
 def changes_of(transaction: Reader, applied: Applied, *, wants_prev: bool) -> Iterator[Change] | None:

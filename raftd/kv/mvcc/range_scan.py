@@ -1,7 +1,8 @@
 """Counts and iterates over the keys of a range at one revision.
 
 The cost is proportional to what is returned: keys are counted by blocks. A past revision is read as the
-current one, corrected by the changes since. Only if there are too many changes are all versions scanned.
+current one, corrected by the changes since. If the store has had many more changes than the range has keys,
+the versions of those keys are scanned instead.
 """
 
 from bisect import bisect_right
@@ -39,6 +40,8 @@ Columns = tuple[Sequence[bytes], Sequence[KeyRow]]
 
 CHANGES_MAX: Final = 100_000
 """The most changes since a past revision that are scanned to correct the current one."""
+CHANGES_PER_ROW: Final = 4
+"""Scanning this many changes costs about as much as finding one key's version in the history."""
 SKIPPED_KEYS_MAX: Final = 20_000
 """The most keys that are skipped to derive a page's count from that of an earlier page."""
 SEARCHED_CHANGES_MAX: Final = 1024
@@ -194,9 +197,10 @@ class RangeScan:
         found: list[Row] = []
         together: list[tuple[bytes, Row]] = []
         main = 0
+        most = min(SEARCHED_CHANGES_MAX, self.count())  # beyond that, sorting all keys is as fast
         changes = self._view.reader.scan(REVISIONS, b"", None, newest_first)
         for number, (revision_key, version) in enumerate(changes):
-            if number == SEARCHED_CHANGES_MAX:
+            if number == most:
                 return None
             its_main, _ = main_and_sub(revision_key)
             if its_main != main:
@@ -215,16 +219,22 @@ class RangeScan:
         return found + [row for _, row in sorted(together)]
 
     def _changes_since(self, keys: KeyRange) -> dict[bytes, _Changed] | None:
-        """Return the keys of the range that have changed since the revision; None if there are too many
-        changes."""
-        if self._revision <= self._counts.far_revision:
+        """Return the keys of the range that have changed since the revision; None if the store has had more
+        changes than the range has rows, so that the history of its own keys is the shorter way."""
+        reader, at_least = self._view.reader, self._view.revision - self._revision
+        if at_least > CHANGES_MAX:
             return None
-        changes = self._view.reader.scan(REVISIONS, revision_key_of(self._revision + 1, 0), None)
+        live = key_encoding.count(reader, *keys, self._view.has_links)
+        most = CHANGES_MAX if live is None else min(CHANGES_MAX, CHANGES_PER_ROW * (live + 1))
+        # A range may have few keys but a long history, which is counted only as far as it matters.
+        anchors = key_encoding.walk(reader, key_encoding.HISTORY, *keys)
+        changes = reader.scan(REVISIONS, revision_key_of(self._revision + 1, 0), None)
         found: dict[bytes, _Changed] = {}
-        for number, (_, version) in enumerate(changes):
-            if number == CHANGES_MAX:
-                self._counts.far_revision = max(self._revision, self._counts.far_revision)
-                return None
+        for number, (_, version) in enumerate(changes, 1):
+            while max(number, at_least) > most:
+                if most >= CHANGES_MAX or next(anchors, None) is None:
+                    return None
+                most += CHANGES_PER_ROW
             key = key_of(version)
             if keys.holds(key):
                 first = found.get(key)

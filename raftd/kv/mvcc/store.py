@@ -28,7 +28,7 @@ A sparse `history` saves a put one page, and a read of an old revision follows u
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, groupby, islice
 from operator import itemgetter
 from typing import Final, cast
@@ -97,6 +97,11 @@ _key_row_of: Final[Callable[[tuple[bytes, KeyRow]], KeyRow]] = itemgetter(1)
 def _anchor_revision_key(anchor: tuple[bytes, object]) -> bytes:
     key, _ = anchor
     return key[-REVISION_BYTES:]
+
+
+def _is_delete(found: tuple[bytes, bytes]) -> bool:
+    _, row = found
+    return bool(change_of(row) == DELETED)
 
 
 def has_anchor(row: bytes) -> bool:
@@ -174,9 +179,27 @@ class View:
 
     def key_values(self, key: bytes, range_end: bytes) -> Iterator[kv_pb2.KeyValue]:
         """Yield the live versions of the range, in key order."""
-        revision_keys = self.revision_keys(key, range_end, self.revision)
-        for part in in_batches(revision_keys, ROWS_IN_COLUMNS):
-            yield from map(kv_pb2.KeyValue.FromString, self.versions(part))
+        return map(kv_pb2.KeyValue.FromString, self.serialized(key, range_end))
+
+    def serialized(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
+        """Like `key_values`, but yield serialized KeyValues."""
+        for _, key_rows in self._live_columns(key, range_end):
+            for part in in_batches(key_rows, ROWS_IN_COLUMNS):
+                yield from self.versions(live_revision_keys(part))
+
+    def few_keys(self, key: bytes, range_end: bytes, most: int) -> Sequence[bytes] | None:
+        """Return the live keys of the range, in order; None if there are more than `most`."""
+        physicals, key_rows = next_rows(self._live_columns(key, range_end), most + 1)
+        return None if len(physicals) > most else self.keys_of(physicals, key_rows)
+
+    def _live_columns(
+        self, key: bytes, range_end: bytes
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[KeyRow]]]:
+        """Like `live`, in batches."""
+        keys = interval(key, range_end)
+        if keys is None:
+            return in_columns(self._live_row(key))
+        return key_encoding.columns(self.reader, keys.start, keys.end, self.has_links)
 
     def versions(self, revision_keys: Sequence[bytes]) -> list[bytes]:
         """Return the serialized KeyValues with these revision keys."""
@@ -218,10 +241,16 @@ class View:
     def look(self, key: bytes, range_end: bytes, revision: int, values: float) -> None:
         """Read all rows that a range would, so that a wrapped reader can count them. Only the first `values`
         values are read."""
-        revision_keys = self.revision_keys(key, range_end, revision if revision > 0 else self.revision)
-        for number, revision_key in enumerate(revision_keys, start=1):
-            if number <= values:
-                self._version(revision_key)
+        revision_keys: Iterable[bytes]
+        if revision <= 0 or revision == self.revision:
+            columns = self._live_columns(key, range_end)
+            revision_keys = chain.from_iterable(map(live_revision_keys, map(itemgetter(1), columns)))
+        else:
+            revision_keys = self.revision_keys(key, range_end, revision)
+        for part in in_batches(revision_keys, READ_BATCH_VERSIONS):
+            if values > 0:
+                self._rows_at(part[: int(min(values, len(part)))])
+            values -= len(part)
 
     def live(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, KeyRow]]:
         """Yield the rows of `keys` for the range, in key order."""
@@ -297,6 +326,32 @@ class View:
                 yield found_key, found
                 start = found_key + b"\0"
 
+    def versions_in(
+        self, ranges: Iterable[KeyRange], start: bytes, end: bytes, lookups_max: int
+    ) -> Iterator[tuple[bytes, bytes]] | None:
+        """Return the rows of `revisions` of the keys in these ranges, with start ≤ revision key < end, in
+        order. Return None if finding them takes more than `lookups_max` lookups. `start` must not be
+        compacted."""
+        # Each version is live or has an anchor, or else is among the predecessors of one that is or has.
+        heads: list[bytes] = []
+        for keys in ranges:
+            lookups_max -= 1
+            for row, live, table in key_encoding.walk_both(self.reader, keys.start, keys.end):
+                revision_key = live_revision_key(live) if table == KEYS else row[-REVISION_BYTES:]
+                lookups_max -= 1
+                if revision_key >= start:
+                    heads.append(revision_key)
+                    lookups_max -= 1 if table == KEYS else ANCHOR_INTERVAL
+                if lookups_max < 0:
+                    return None
+        found: set[bytes] = set()
+        for head in heads:
+            revision_key = head
+            while revision_key >= start and revision_key != NO_REVISION_KEY and revision_key not in found:
+                found.add(revision_key)
+                revision_key = previous_of(self._version(revision_key))
+        return self._rows_one_by_one(sorted([revision_key for revision_key in found if revision_key < end]))
+
     def deletes_of(self, keys: KeyRange, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
         """Return the tombstone rows of these keys with start ≤ revision key < end. Return None if there may
         be so many that a scan of all rows is as fast. `start` must not be compacted."""
@@ -304,15 +359,14 @@ class View:
         if len(anchors) > SEARCHED_ANCHORS_MAX:
             return None
         revision_keys = sorted(anchor[-REVISION_BYTES:] for anchor, _ in anchors)
-        return self._deletes_at(
-            [revision_key for revision_key in revision_keys if start <= revision_key < end]
-        )
+        rows = self._rows_one_by_one([found for found in revision_keys if start <= found < end])
+        return filter(_is_delete, rows)
 
-    def _deletes_at(self, revision_keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    def _rows_one_by_one(self, revision_keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
         """Read the rows one at a time, because those of puts may be large."""
         for revision_key in revision_keys:
             row: bytes | None = self.reader.get(REVISIONS, revision_key)
-            if row is not None and change_of(row) == DELETED:
+            if row is not None:
                 yield revision_key, row
 
     def version_before(self, revision_key: bytes, past: bytes) -> bytes:
@@ -508,10 +562,7 @@ class MvccStore(View):
         revision."""
         before = self._changes
         keys = interval(key, range_end)
-        if keys is None:
-            found = in_columns(self.live(key, range_end))
-        else:
-            found = key_encoding.columns(self.reader, *keys, self.has_links)
+        found = self._live_columns(key, range_end)
         most = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
         physicals, key_rows = next_rows(found, most)
         if keys is not None and len(physicals) > eager_max and self.are_short(keys):

@@ -6,14 +6,21 @@ leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the firs
 checkouts before 0.1.0 write them.
 """
 
-from operator import attrgetter
-
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
-from raftd.kv.schema.lease_rows import Lease, LeaseChange, find_lease, lease_ids_in, remove_lease, save_lease
+from raftd.kv.schema.lease_rows import (
+    Lease,
+    LeaseChange,
+    find_lease,
+    ids_by_grant,
+    lease_ids_in,
+    remove_lease,
+    save_lease,
+)
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Transaction
-from raftd.shared.bulk import in_batches, merge_sorted
+from raftd.kv.schema.version_rows import varint
+from raftd.shared.bulk import in_batches
 from raftd.shared.errors import LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
 from raftd.shared.pb import rpc_pb2, session_pb2
 
@@ -108,7 +115,8 @@ def execute_leases(view: View) -> rpc_pb2.LeaseLeasesResponse:
     """Return all leases, in the order of their grants, with `header.revision`."""
     response = rpc_pb2.LeaseLeasesResponse()
     response.header.revision = view.revision
-    granted = merge_sorted(view.all_leases(), attrgetter("grant"))
-    for lease in granted:
-        response.leases.add(ID=lease.id)
+    for lease_ids in in_batches(ids_by_grant(view.reader), ROWS_IN_COLUMNS):
+        # Parsing them is several times as fast as adding a message for each.
+        fields = map(varint, lease_ids)
+        response.MergeFromString(b"".join([b"\x12%c\x08%b" % (len(field) + 1, field) for field in fields]))
     return response

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftd.kv.schema.tables import Reader, Transaction
+from raftd.shared.bulk import merge_sorted
 
 LEASES: Final = "leases"
 LEASE_KEYS: Final = "lease_keys"
@@ -22,6 +23,7 @@ SHORT_TTL_MAX_S: Final = 60
 """A lease with a higher TTL is *long*: its renewals are recorded, so that it keeps its age under a new
 leader."""
 _ID_BYTES: Final = 8
+_ID_LIMIT: Final = 1 << 8 * _ID_BYTES
 
 
 class Lease(NamedTuple):
@@ -73,6 +75,16 @@ def find_lease(reader: Reader, lease_id: int) -> Lease | None:
 def all_leases(reader: Reader) -> Iterator[Lease]:
     for key, row in reader.scan(LEASES, b"", None):
         yield Lease(int.from_bytes(key, "big", signed=True), *row)
+
+
+def ids_by_grant(reader: Reader) -> Iterator[int]:
+    """Yield the ids of all leases as unsigned numbers, in the order of their grants."""
+    return map((_ID_LIMIT - 1).__and__, merge_sorted(_grants_with_ids(reader), int))
+
+
+def _grants_with_ids(reader: Reader) -> Iterator[int]:
+    for keys, rows in reader.scan_columns(LEASES, b"", None):
+        yield from [row[1] * _ID_LIMIT + int.from_bytes(key) for key, row in zip(keys, rows, strict=True)]
 
 
 def save_lease(transaction: Transaction, lease: Lease) -> None:

@@ -45,7 +45,7 @@ class Bench:
             found if prev else found._replace(with_prev=None)
             for found in self.history
             if first <= found.revision <= last and found.revision >= self.compacted_revision
-            if only is None or (found.key >= only.start and (only.end is None or found.key < only.end))
+            if only is None or any(keys.holds(found.key) for keys in only.ranges)
             if only is None or found.is_delete or not only.deletes
         ]
         return EventBatch(first, last, changes, self.compacted_revision)
@@ -287,10 +287,13 @@ def test_a_slow_watcher_that_a_compaction_overtakes_is_cancelled() -> None:
 @pytest.mark.parametrize(
     ("watched", "only"),
     [
-        ([(b"a", b"", False)], EventFilter(b"a", b"a\0", deletes=False)),
-        ([(b"a", b"", True), (b"a", b"", False)], EventFilter(b"a", b"a\0", deletes=False)),
-        ([(b"a", b"c", True), (b"a", b"c", True)], EventFilter(b"a", b"c", deletes=True)),
-        ([(b"a", b"", False), (b"b", b"", False)], None),
+        ([(b"a", b"", False)], EventFilter([(b"a", b"a\0")], deletes=False)),
+        ([(b"a", b"", True), (b"a", b"", False)], EventFilter([(b"a", b"a\0")], deletes=False)),
+        ([(b"a", b"c", True), (b"a", b"c", True)], EventFilter([(b"a", b"c")], deletes=True)),
+        (
+            [(b"a", b"", False), (b"b", b"c", False)],
+            EventFilter([(b"a", b"a\0"), (b"b", b"c")], deletes=False),
+        ),
     ],
 )
 def test_only_what_is_wanted_is_read(

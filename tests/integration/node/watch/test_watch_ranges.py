@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftd.watch.range_index import Group, KeyRange, RangeIndex, key_range
+from raftd.watch.range_index import REBUILD_AFTER, Group, KeyRange, RangeIndex, key_range
 
 KEYS = st.binary(max_size=3).filter(bool)
 RANGES = st.tuples(KEYS, st.one_of(st.none(), st.just(b"\x00"), KEYS)).map(
@@ -65,3 +65,14 @@ def test_ten_thousand_ranges_are_not_looked_at_one_by_one() -> None:
     found = [member for group in index.matching(Counting(b"00004711/x")) for member in group.members]
     assert found == [4711]
     assert looked_at < 100
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_ended_watches_leave_nothing_behind(is_written):
+    index = RangeIndex()
+    for number in range(1000):
+        group = index.add((b"config/", b"config0"), number)
+        if is_written and number % 50 == 0:
+            assert list(index.matching(b"config/a")) == [group]
+        index.remove(group, number)
+    assert len(index._recent) + len(index._tree) <= REBUILD_AFTER + 1

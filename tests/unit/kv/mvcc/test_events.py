@@ -10,6 +10,7 @@ from raftd.kv.mvcc.events import Change, Compacted, EventFilter, read_changes
 from raftd.kv.schema.log_entry import Kind
 from raftd.kv.schema.payload_codec import encode_payload
 from raftd.kv.schema.version_rows import REVISIONS
+from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.support.kv.invariants import check_tables
 from tests.support.kv.replica import Replica, events_from, group_of
@@ -155,14 +156,15 @@ def test_an_entry_says_which_revisions_it_made() -> None:
 
 
 def is_wanted(change: Change, wanted: EventFilter) -> bool:
-    is_in = wanted.start <= change.key and (wanted.end is None or change.key < wanted.end)
+    is_in = any(keys.holds(change.key) for keys in wanted.ranges)
     return is_in and (change.is_delete or not wanted.deletes)
 
 
 @pytest.mark.sample(first=5)
 @pytest.mark.parametrize("seed", seeds(20, 1000))
-def test_wanted_changes_are_found(seed: int) -> None:
-    """Filtering by one key, or by the deletes in a range, finds the same events as a full scan."""
+def test_wanted_changes_are_found(seed, monkeypatch):
+    """Finding events by their keys gives the same ones as a full scan."""
+    monkeypatch.setattr("raftd.kv.mvcc.events.ROWS_PER_LOOKUP", 1e-9)  # so that it always seems worthwhile
     dice = random.Random(seed)
     at_once = dice.choice([0, 100])  # deletions of ranges go in steps, or not
     replica = Replica(Limits(compaction_step_rows=5, eager_delete_keys_max=at_once, deletion_step_rows=1))
@@ -188,8 +190,11 @@ def test_wanted_changes_are_found(seed: int) -> None:
         last = dice.choice([None, dice.randint(first, newest + 2)])
         changes = list(read_changes(replica.transaction, first, last, wants_prev=True))
         for wanted in (
-            *(EventFilter(key, key + b"\0", deletes=False) for key in keys),
-            EventFilter(b"a\0", None, deletes=True),
+            *(EventFilter([KeyRange(key, key + b"\0")], deletes=False) for key in keys),
+            EventFilter([KeyRange(b"a\0", None)], deletes=True),
+            EventFilter([KeyRange(b"a\0", b"k" * 1001)], deletes=False),
+            EventFilter([KeyRange(b"a", b"b"), KeyRange(b"a\0", b"c"), KeyRange(b"k", None)], deletes=False),
         ):
             found = list(read_changes(replica.transaction, first, last, wants_prev=True, wanted=wanted))
-            assert found == [change for change in changes if is_wanted(change, wanted)], (first, last, wanted)
+            expected = [change for change in changes if is_wanted(change, wanted)]
+            assert found == expected, (first, last, wanted)
