@@ -38,10 +38,6 @@ cause, and would take down the next node too."""
 # Services (proxyd.services.leader_table).
 MAX_TABLE_WATCHERS: Final = 1_024
 
-# The status page (proxyd.pages.status_page, proxyd.services.latency).
-CALLS_PER_SAMPLE: Final = 16
-"""Latency is sampled for one in this many unary calls or session stream messages."""
-
 # Users (proxyd.user_proxies).
 MAX_USERS: Final = 16_384
 """Distinct tokens and certificates that are in use; calls with further ones are refused."""

@@ -18,7 +18,6 @@ from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
 from raftd.serving.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
 from raftd.serving.process.monitoring import CHECK_TIMEOUT_S, SERIALIZABLE_READ, Check, Monitoring
-from raftd.serving.transport.call_counters import Traffic
 from raftd.serving.transport.local_calls import invoke, own_call
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -34,8 +33,6 @@ class ProxyMonitoring:
         configuration: ProxyConfiguration | None = None,
     ) -> None:
         self._proxy = proxy
-        self.traffic = Traffic()
-        """Updated by the client port's server."""
         self._why_not_alive = why_not_alive
         self._is_stopping = is_stopping
         live = {"progress": self._progress}
@@ -86,7 +83,7 @@ class ProxyMonitoring:
         yield from self._traffic(counts)
         yield from self._watches(counts)
         yield from of_security(counts)
-        yield from of_traffic(self.traffic, self._proxy.admission)
+        yield from of_traffic(self._proxy.admission)
 
     def _cluster(self) -> Iterator[Metric]:
         table, now = self._proxy.table, trio.current_time()
@@ -109,7 +106,7 @@ class ProxyMonitoring:
         yield counters("proxyd_node_reads_total", "Reads that the node has answered.", "node", reads)
 
     def _traffic(self, counts: Mapping[str, int]) -> Iterator[Metric]:
-        proxy = self._proxy
+        traffic = self._proxy.admission.traffic
         yield counter(
             "proxyd_reads_by_followers_total", "Reads sent to followers.", counts["reads_by_followers"]
         )
@@ -119,10 +116,10 @@ class ProxyMonitoring:
         yield counter(
             "proxyd_commands_relayed_total", "Commands of session streams.", counts["commands_relayed"]
         )
-        about = "How long successful reads take; one in 16 calls and messages is measured."
-        yield histogram("proxyd_read_duration_seconds", about, proxy.read_durations)
-        about = "How long successful writes take; one in 16 calls and messages is measured."
-        yield histogram("proxyd_write_duration_seconds", about, proxy.write_durations)
+        about = "How long successful reads of keys take, from arrival to result."
+        yield histogram("proxyd_read_duration_seconds", about, traffic.read_durations)
+        about = "How long successful writes of keys take, from arrival to result."
+        yield histogram("proxyd_write_duration_seconds", about, traffic.write_durations)
         pending = counts["commands_pending"]
         yield gauge("proxyd_commands_pending", "Commands that the leader has not answered.", pending)
 

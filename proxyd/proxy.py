@@ -17,7 +17,6 @@ from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.cluster.user_links import UserLinks
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
-from proxyd.services.latency import Latencies
 from proxyd.services.leader_table import TableService
 from proxyd.siblings.directory import REPORT, TOP, Siblings
 from proxyd.user_proxy import SharedParts, UserProxy
@@ -60,7 +59,6 @@ class Proxy:
             addresses=addresses, table=self.table, dial=dial, proxy_id=self.id, log=log
         )
         self.backup_age = BackupAge()
-        self.read_durations, self.write_durations = Latencies(), Latencies()
         self._security = security
         self.plaintext_networks = [] if security is None else security.plaintext_networks
         self._shared = SharedParts(
@@ -68,8 +66,6 @@ class Proxy:
             admission=self.admission,
             security=security,
             backup_age=self.backup_age,
-            read_durations=self.read_durations,
-            write_durations=self.write_durations,
             notify_s=notify_s,
             siblings=self.siblings,
         )

@@ -106,9 +106,8 @@ async def _serve(
     stopping, streams_max = process.shutdown_requested.is_set, configuration.max_concurrent_streams
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
-    gateway = Gateway(
-        routes(services), monitoring.health, configuration.allowed_hosts, streams_max, watched.traffic
-    )
+    traffic = proxy.admission.traffic
+    gateway = Gateway(routes(services), monitoring.health, configuration.allowed_hosts, streams_max, traffic)
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
             bind = partial(
@@ -118,7 +117,7 @@ async def _serve(
                 grace_s=SHUTDOWN_DRAIN_S,
                 receive_bytes=LARGE_MESSAGE_BYTES_MAX,
                 streams_max=streams_max,
-                traffic=watched.traffic,
+                traffic=traffic,
                 admission=proxy.admission,
                 balancer=proxy.balancer,
             )

@@ -20,7 +20,6 @@ from proxyd.security import Security
 from proxyd.services.backend import ClusterBackend
 from proxyd.services.forwarded import Forwarded
 from proxyd.services.keys import KeysService
-from proxyd.services.latency import Latencies
 from proxyd.services.relay import Relay
 from proxyd.services.usage import UsageService
 from proxyd.siblings.directory import Siblings
@@ -41,8 +40,6 @@ class SharedParts(NamedTuple):
     admission: FairAdmission
     security: Security | None
     backup_age: BackupAge
-    read_durations: Latencies
-    write_durations: Latencies
     notify_s: float
     siblings: Siblings
 
@@ -59,7 +56,6 @@ class UserProxy:
         watches: WatchLimits | None = None,
     ) -> None:
         table, forwards = shared.table, shared.security is not None and shared.security.forwards
-        durations = shared.read_durations, shared.write_durations
         self._shared = shared
         self._links = links
         self.leader_link = LeaderLink(table, links.links, refused)
@@ -78,11 +74,10 @@ class UserProxy:
             self.large_ranges,
             self.nodes,
             self.keep_alives,
-            *durations,
         )
         self.kv = KV(self.backend)
         self.lease = Lease(self.backend, table, lambda: table.election_timeout_s)
-        self.relay = Relay(table, self.leader_link.pipeline, self.reads, *durations)
+        self.relay = Relay(table, self.leader_link.pipeline, self.reads)
         self.shared_watches = SharedWatches(
             table=table,
             reads=self.reads,

@@ -60,8 +60,8 @@ class StatusPage:
             "backup_age_s": self._proxy.backup_age.seconds(),
             "counters": self._proxy.counters(),
             "durations": {
-                "reads": _counted(self._proxy.read_durations),
-                "writes": _counted(self._proxy.write_durations),
+                "reads": _counted(self._proxy.admission.traffic.read_durations),
+                "writes": _counted(self._proxy.admission.traffic.write_durations),
             },
         }
 

@@ -16,7 +16,6 @@ from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import SerializableReads, UnaryReads
 from proxyd.routing.writes import Writes
-from proxyd.services.latency import Latencies
 from raftd.serving.frontend.backend import Backend, OnRenewed
 from raftd.serving.frontend.parsing import is_slow_to_check
 from raftd.shared.errors import Status
@@ -41,8 +40,6 @@ class ClusterBackend(Backend):
         large_ranges: LargeRanges,
         nodes: Nodes,
         keep_alives: KeepAlives,
-        read_durations: Latencies,
-        write_durations: Latencies,
     ) -> None:
         self._table = table
         self._writes = writes
@@ -52,18 +49,14 @@ class ClusterBackend(Backend):
         self._keep_alives = keep_alives
         self.linearizable_reads = UnaryReads(table, reads, connections, large_ranges, serializable=False)
         self.serializable_reads = SerializableReads(table, reads, connections, large_ranges)
-        self._read_durations = read_durations
-        self._write_durations = write_durations
 
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
-        if kind in _WRITES_KEYS:
-            self._write_durations.on_arrived(call)
-            if len(request) > REQUEST_BYTES_MAX:
-                # Too large for a shared stream, so call the leader directly and let it decide. Without a
-                # session, the outcome is unknown if the connection is lost.
-                call.spawn(partial(self._nodes.call_leader, _WRITES_KEYS[kind], request, call, again=False))
-                return
-        elif kind is Kind.COMPACT:
+        if kind in _WRITES_KEYS and len(request) > REQUEST_BYTES_MAX:
+            # Too large for a shared stream, so call the leader directly and let it decide. Without a session,
+            # the outcome is unknown if the connection is lost.
+            call.spawn(partial(self._nodes.call_leader, _WRITES_KEYS[kind], request, call, again=False))
+            return
+        if kind is Kind.COMPACT:
             call.at_end(partial(self._on_compacted, request, call))
         self._writes.add(kind, request, call)
 
@@ -72,11 +65,9 @@ class ClusterBackend(Backend):
             self._table.on_compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
-        self._read_durations.on_arrived(call)
         self._start_read(request, call, False, serializable)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
-        self._read_durations.on_arrived(call)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
         if is_slow_to_check(request) and (isinstance(parsed, rpc_pb2.TxnRequest) or parsed.range_end):
             connection = self._connections.of(call.peer)

@@ -16,7 +16,6 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.reads import SERIALIZABLE_TAG, Reader, Reads
-from proxyd.services.latency import Latencies, StreamSample
 from raftd.serving.frontend.relayed_commands import RelayedCommands
 from raftd.serving.frontend.session_stream import SessionFrontend
 from raftd.serving.transport.service import Service
@@ -47,16 +46,7 @@ IN_FLIGHT_PER_STREAM_MAX: Final = OPERATIONS // 8
 class Relay:
     """Handler of raftd.session.Session."""
 
-    def __init__(
-        self,
-        table: LeaderTable,
-        pipeline: Pipeline,
-        reads: Reads,
-        read_durations: Latencies,
-        write_durations: Latencies,
-    ) -> None:
-        self.read_durations = read_durations
-        self.write_durations = write_durations
+    def __init__(self, table: LeaderTable, pipeline: Pipeline, reads: Reads) -> None:
         self.table = table
         self.pipeline = pipeline
         self.reads = reads
@@ -108,8 +98,6 @@ class RelayedStream(SessionFrontend):
             stream, relay.pipeline, self._on_results, self._deadline, number=number
         )
         self._reads = 0
-        self._read_sample = StreamSample(relay.read_durations)
-        self._command_sample = StreamSample(relay.write_durations)
         self._receiving = trio.CancelScope()
         self._ended = trio.Event()
 
@@ -162,10 +150,7 @@ class RelayedStream(SessionFrontend):
     # Requests.
 
     def _start_commands(self, batch: Batch) -> None:
-        is_alone = not self._relayed.commands
-        if numbers := self._relayed.start(batch):
-            self._relay.relayed += len(numbers)
-            self._command_sample.on_arrived(batch.session, numbers[-1], alone=is_alone)
+        self._relay.relayed += len(self._relayed.start(batch))
 
     def _start_reads(self, reads: Sequence[Read]) -> None:
         deadlines = {ms: self._deadline(ms) for ms in {read.remaining_ms for read in reads}}
@@ -175,7 +160,6 @@ class RelayedStream(SessionFrontend):
         for read_id, request, txn, min_revision, remaining_ms, _ in reads:
             target = serializable if _is_serializable(request, txn) else linearizable
             target.append(WaitingRead(read_id, request, txn, min_revision, deadlines[remaining_ms], client))
-        self._read_sample.on_arrived(0, reads[-1].id, alone=not self._reads)
         self._reads += len(reads)
         self._router.start(self._reader, linearizable, serializable=False)
         self._router.start(self._reader, serializable, serializable=True)
@@ -189,8 +173,6 @@ class RelayedStream(SessionFrontend):
     @ends_its_call
     def _on_read_results(self, results: Sequence[ReadResult]) -> None:
         self._reads -= len(results)
-        has_succeeded = all(result.code == errors.OK for result in results)
-        self._read_sample.on_answered(0, [result.id for result in results], has_succeeded=has_succeeded)
         self._replies.add_read_results(results)
         self._send()
 
@@ -198,12 +180,13 @@ class RelayedStream(SessionFrontend):
         session = results.session if isinstance(results, Written) else results[0].session
         if isinstance(results, Written) and not results.sequences:
             # The client has resumed its session on another stream.
+            if self._replies.meter is not None:
+                self._replies.meter.on_session_moved(session)
             self._changed.unpark_all()
             return
         # The client's serializable reads must see its writes. The last result has the highest revision.
         if isinstance(results, Written):
             self._relay.executed += len(results.sequences)
-            self._command_sample.on_answered(session, results.sequences)
             connection = self._reader.connection
             connection.revision = max(connection.revision, results.last_revision)
             self._replies.add_written(results)
@@ -211,8 +194,6 @@ class RelayedStream(SessionFrontend):
             return
         executed = sum([it.outcome == Outcome.DEFINITE and it.code == errors.OK for it in results])
         self._relay.executed += executed
-        sequences = [result.sequence for result in results]
-        self._command_sample.on_answered(session, sequences, has_succeeded=executed == len(results))
         if session and results[-1].body:
             self._reader.connection.on_replies([results[-1].body])
         if any(result.outcome == Outcome.NOT_DONE for result in results):

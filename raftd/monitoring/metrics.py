@@ -30,7 +30,6 @@ from raftd.serving.process.metrics import (
     of_security,
     of_traffic,
 )
-from raftd.serving.transport.call_counters import Traffic
 from raftd.shared.etcd.version import API_VERSION
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.snapshots.sender import CopySender
@@ -77,7 +76,7 @@ class NodeMetrics:
         self._copies = copies
         self._slow_work = slow_work
         self._admission = admission
-        self.traffic = Traffic()
+        self.traffic = admission.traffic
         """Updated by the client port's server."""
         self._node = node
         self._store = store
@@ -97,7 +96,14 @@ class NodeMetrics:
         yield from self._data()
         yield from self._clients()
         yield from of_security(self._security.counters())
-        yield from of_traffic(self.traffic, self._admission)
+        yield from of_traffic(self._admission)
+        yield from self._latency()
+
+    def _latency(self) -> Iterator[Metric]:
+        about = "How long successful reads of keys take, from arrival to result; includes those of proxies."
+        yield histogram("raftd_read_duration_seconds", about, self.traffic.read_durations)
+        about = "How long successful writes of keys take, from arrival to result; includes those of proxies."
+        yield histogram("raftd_write_duration_seconds", about, self.traffic.write_durations)
 
     def _server(self) -> Iterator[Metric]:
         state = self._node.soft_state

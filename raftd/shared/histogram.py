@@ -25,9 +25,10 @@ class Histogram:
         self.sum_s = self.last_s = 0.0
         self._counts = [0] * (len(bounds_s) + 1)
 
-    def observe(self, duration_s: float) -> None:
-        self._counts[bisect_left(self.bounds_s, duration_s)] += 1
-        self.sum_s += duration_s
+    def observe(self, duration_s: float, count: int = 1) -> None:
+        """Record `count` events that each took this long."""
+        self._counts[bisect_left(self.bounds_s, duration_s)] += count
+        self.sum_s += duration_s * count
         self.last_s = duration_s
 
     def cumulative(self) -> Iterator[tuple[str, int]]:

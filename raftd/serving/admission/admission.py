@@ -17,6 +17,7 @@ from raftd.serving.admission.shares import has_share, limit_reached
 from raftd.serving.admission.unsent import Holder, UnsentBytes, too_many_unread
 from raftd.serving.tls.refusal_log import RefusalLog
 from raftd.serving.transport.admission import Account, Admission, Connection
+from raftd.serving.transport.call_counters import Traffic
 from raftd.serving.usage.client import CONNECTION, HOST, NOBODY, PROXY, Client, address_of, host_of
 from raftd.serving.usage.operations import is_read
 from raftd.serving.usage.registry import WINDOW_S, Clients, name_of
@@ -41,6 +42,8 @@ class FairAdmission(Admission):
         self.clients = clients or Clients()
         self.unsent = unsent or UnsentBytes()
         self.lanes = Lanes()
+        self.traffic = Traffic()
+        """The client port's counters, which its gRPC server and its gateway must be given."""
         self.accounts: dict[ClientAccount, None] = {}
         """The accounts of the open connections."""
         self.sweeps: dict[Callable[[float], None], None] = {}
@@ -159,6 +162,8 @@ class ClientAccount(Holder):
             self.admission.streams -= 1
             return True
         self.admission.release(ticket, now)
+        if call.status is None and ticket.durations is not None:
+            ticket.durations.observe(now - ticket.began_at)
         if now - ticket.began_at > self._clients.slow.threshold_s:
             ticket.log_slow(now)
         return True
@@ -222,6 +227,8 @@ class CallTicket(Ticket):
         super().__init__(client, default_lane, 1, 0 if call.request is None else len(call.request))
         self.account = account
         self.call = call
+        self.durations = account.admission.traffic.durations_of.get(call.method.name)
+        """The histogram that the call enters if it succeeds."""
 
     def start(self) -> None:
         if self.was_deferred:
@@ -264,6 +271,12 @@ def account_of(call: Call | ServedStream) -> ClientAccount | None:
 def client_of(call: Call | ServedStream) -> Client:
     ticket = ticket_of(call)
     return NOBODY if ticket is None else ticket.client
+
+
+def time_as_read(call: Call) -> None:
+    """Move a transaction that has turned out to be read-only to the histogram of reads."""
+    if (ticket := ticket_of(call)) is not None and ticket.call is call:
+        ticket.durations = ticket.account.admission.traffic.read_durations
 
 
 def identify_again(call: Call) -> None:

@@ -1,6 +1,6 @@
 """Admits the batches of a session stream, and accounts for them as for calls.
 
-A batch counts as finished when its last operation is. Only the audit log needs each one.
+A batch counts as finished when its last operation is. Only the metrics and the audit log need each one.
 """
 
 import math
@@ -11,6 +11,7 @@ from typing import Final
 
 from raftd.serving.admission.admission import CallTicket
 from raftd.serving.admission.lanes import Lane, Ticket
+from raftd.serving.admission.operation_counts import READS, OperationCounts
 from raftd.serving.usage.operations import OF_KIND
 from raftd.serving.usage.registry import caller_of
 from raftd.shared import errors
@@ -18,8 +19,6 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, Written
 
-_READS: Final = -1
-"""Stands for the session of reads, which have none."""
 _ABANDONED: Final = Status(errors.CANCELLED, "the stream ended, or the leader changed", Outcome.UNKNOWN)
 
 Admitted = Callable[[Batch | None, Sequence[Read], Status | None], None]
@@ -66,7 +65,7 @@ class BatchTicket(Ticket):
 class ReadTicket(BatchTicket):
     def __init__(self, meter: StreamMeter, reads: Sequence[Read]) -> None:
         size_bytes = sum([len(read.request) for read in reads])
-        super().__init__(meter, meter.admission.lanes.reads, _READS, [read.id for read in reads], size_bytes)
+        super().__init__(meter, meter.admission.lanes.reads, READS, [read.id for read in reads], size_bytes)
         self._reads = reads
 
     def timeouts_ms(self) -> Sequence[int]:
@@ -109,12 +108,17 @@ class StreamMeter:
         """The batches in flight, by session, and by the number of the last operation."""
         self._audited: dict[tuple[int, int], tuple[str, bytes]] = {}
         """The unanswered operations by session and number, if there is an audit log."""
+        self._counts = OperationCounts(self.admission.traffic, ticket.call)
         self._sweep = self._expire
         self.admission.sweeps[self._sweep] = None
 
     def admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
         """Pass commands or else reads to `on_admitted`, now or in turn. The next must wait until then."""
         ticket = ReadTicket(self, reads) if batch is None else CommandTicket(self, batch)
+        if batch is None:
+            self._counts.on_reads(reads, ticket.numbers)
+        else:
+            self._counts.on_commands(batch)
         if ticket.last in self._flights.get(ticket.session, ()):
             ticket.pass_to(self._on_admitted, None)  # a retry of one in flight is not counted again
         else:
@@ -134,12 +138,15 @@ class StreamMeter:
     def on_written(self, written: Written) -> None:
         if self._audited:
             self.on_results(written.results())
-        elif flights := self._flights.get(written.session):
+            return
+        self._counts.on_written(written)
+        if flights := self._flights.get(written.session):
             for sequence in written.sequences:
                 if sequence in flights:
                     self._finish(flights[sequence], 0, False)
 
     def on_results(self, results: Sequence[Result]) -> None:
+        self._counts.on_results(results)
         for session, sequence, code, text, body, outcome in results:
             is_refused = False
             if code or self._audited:
@@ -151,11 +158,12 @@ class StreamMeter:
                 self._finish(flights[sequence], len(body), is_refused)
 
     def on_read_results(self, results: Sequence[ReadResult]) -> None:
-        flights = self._flights.get(_READS, {})
+        self._counts.on_read_results(results)
+        flights = self._flights.get(READS, {})
         for number, code, text, body in results:
             is_refused = False
             if code or self._audited:
-                is_refused = self._record(_READS, number, Status(code, text) if code else body)
+                is_refused = self._record(READS, number, Status(code, text) if code else body)
             if number in flights:
                 self._finish(flights[number], len(body), is_refused)
 
@@ -165,7 +173,7 @@ class StreamMeter:
         if isinstance(answer, Status) and errors.is_refusal(answer):
             self._clients.on_refused(self.client, self._call, operation, request, answer)
             return True
-        if self._clients.audit is not None and session != _READS and operation != "Session":
+        if self._clients.audit is not None and session != READS and operation != "Session":
             self._clients.audit.add(caller_of(self.client, self._call), operation, request, answer)
         return False
 
@@ -186,7 +194,7 @@ class StreamMeter:
     def _release(self, ticket: BatchTicket, now: float) -> None:
         flights = self._flights[ticket.session]
         del flights[ticket.last]
-        if not flights and ticket.session != _READS:
+        if not flights and ticket.session != READS:
             del self._flights[ticket.session]
         self.admission.release(ticket, now)
 
@@ -196,21 +204,28 @@ class StreamMeter:
     def _expire(self, now: float) -> None:
         """Release the batches that may never be answered, because their session has moved to another
         stream."""
+        self._counts.expire()
         for ticket in self._in_flight():
             if now - ticket.admitted_at > ABANDONED_AFTER_S:
                 self._release(ticket, now)
 
+    def on_session_moved(self, session: int) -> None:
+        """Leave the counting of a session's pending commands to the stream on which it has been resumed."""
+        self._counts.abandon(session)
+
     def drop_commands(self) -> None:
         """Release all commands in flight, which will get no results on this stream."""
+        self._counts.abandon_commands()
         for ticket in self._in_flight():
-            if ticket.session != _READS:
+            if ticket.session != READS:
                 self._release(ticket, time.monotonic())
         for session, number in list(self._audited):
-            if session != _READS:
+            if session != READS:
                 self._record(session, number, _ABANDONED)
 
     def close(self) -> None:
         self.drop_commands()
+        self._counts.abandon(READS)
         for ticket in self._in_flight():
             self._release(ticket, time.monotonic())
         if self._waiting is not None:

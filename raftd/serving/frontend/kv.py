@@ -4,6 +4,7 @@ from functools import partial
 
 import trio
 
+from raftd.serving.admission.admission import time_as_read
 from raftd.serving.frontend.backend import Backend
 from raftd.serving.frontend.parsing import is_slow_to_check, parse
 from raftd.serving.frontend.range_stream import stream_range
@@ -60,6 +61,7 @@ class KV:
         if read is None:
             self._backend.write(Kind.TXN, request, call)
         else:
+            time_as_read(call)
             self._backend.read(request, read, call)
 
 

@@ -86,11 +86,12 @@ def _expiries(counted: Mapping[str, float], kind: str) -> dict[str, float]:
     }
 
 
-def of_traffic(traffic: Traffic, admission: FairAdmission) -> Iterator[Metric]:
+def of_traffic(admission: FairAdmission) -> Iterator[Metric]:
     """Return the metrics of a server's calls, with the names and labels that etcd's dashboards expect."""
+    traffic = admission.traffic
     labels = ["grpc_type", "grpc_service", "grpc_method"]
     started = CounterMetricFamily("grpc_server_started", "Calls started.", labels=labels)
-    about = "Calls completed, by status code."
+    about = "Calls completed, by status code: gRPC, JSON and the operations of sessions alike."
     handled = CounterMetricFamily("grpc_server_handled", about, labels=[*labels, "grpc_code"])
     received = CounterMetricFamily("grpc_server_msg_received", "Messages received.", labels=labels)
     sent = CounterMetricFamily("grpc_server_msg_sent", "Messages sent.", labels=labels)
@@ -99,8 +100,9 @@ def of_traffic(traffic: Traffic, admission: FairAdmission) -> Iterator[Metric]:
         started.add_metric(of, calls.started)
         received.add_metric(of, calls.received)
         sent.add_metric(of, calls.sent)
+        has_all_codes = not method.is_stream and method.path.startswith(_WITH_ALL_CODES)
         for code, count in enumerate(calls.ended):
-            if count or code == OK:
+            if count or code == OK or has_all_codes:
                 handled.add_metric([*of, _go_name(code)], count)
     yield from (started, handled, received, sent)
     about = "Bytes received from gRPC clients."
@@ -138,6 +140,9 @@ def _of_clients(admission: FairAdmission) -> Iterator[Metric]:
     yield counter("raftd_audit_records_dropped_total", "Records missing from the audit log.", dropped)
 
 
+_WITH_ALL_CODES: Final = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/raftd.session.Session/")
+"""Their counters are served even while they are 0, because Prometheus misses the first rise of a new series.
+Doing so for every method would add a thousand series to each server."""
 _TYPES: Final = {
     (False, False): "unary",
     (False, True): "server_stream",

@@ -1,10 +1,11 @@
-"""Counts a server's calls by method and status code, and its clients' bytes. These are plain integers,
-because every call updates them; `raftd.serving.process.metrics` turns them into etcd's metrics."""
+"""Counts a server's calls by method and status code, their durations, and its clients' bytes. These are plain
+numbers, because every call updates them; `raftd.serving.process.metrics` turns them into etcd's metrics."""
 
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol
 
-from raftd.shared.errors import CODE_NAMES
+from raftd.shared.errors import CODE_NAMES, OK
+from raftd.shared.histogram import CALL_BOUNDS_S, Histogram
 from raftd.shared.transport.call import Start
 from raftd.shared.transport.method import Method
 
@@ -17,6 +18,14 @@ class MethodCalls:
     def __init__(self) -> None:
         self.started = self.received = self.sent = 0
         self.ended = [0] * len(CODE_NAMES)
+
+    def add(self, code: int, count: int) -> None:
+        """Count operations of a session stream that have ended with `code`, as that many unary calls."""
+        self.started += count
+        self.received += count
+        self.ended[code] += count
+        if code == OK:
+            self.sent += count
 
 
 class Route(NamedTuple):
@@ -47,13 +56,21 @@ class Traffic:
         self.unary_versions: dict[str, int] = {}
         """The calls started by clients that report an API version, by that version."""
         self.stream_versions: dict[str, int] = {}
+        self.read_durations = Histogram(CALL_BOUNDS_S)
+        self.write_durations = Histogram(CALL_BOUNDS_S)
+        """The time from the arrival of each successful read or write of keys to its result."""
+        self.durations_of = dict.fromkeys(("Put", "DeleteRange", "Txn"), self.write_durations)
+        """By the method's name. A read-only transaction belongs in `read_durations` instead."""
+        self.durations_of["Range"] = self.read_durations
 
     def count_version(self, method: Method, version: str) -> None:
         counts = self.stream_versions if method.is_stream else self.unary_versions
         counts[version] = counts.get(version, 0) + 1
 
     def calls_of(self, method: Method) -> MethodCalls:
-        _, calls = self._calls.setdefault(method.path, (method, MethodCalls()))
+        if method.path not in self._calls:
+            self._calls[method.path] = method, MethodCalls()
+        _, calls = self._calls[method.path]
         return calls
 
     def methods(self) -> Iterator[tuple[Method, MethodCalls]]:

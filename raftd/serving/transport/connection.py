@@ -22,7 +22,7 @@ from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
 from raftd.shared.http2.grpc import Request
 from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
-from raftd.shared.metadata import USER_AGENT
+from raftd.shared.metadata import PROXY_METADATA, USER_AGENT
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import awake_time
@@ -98,6 +98,7 @@ class ServedConnection:
         self.received_bytes = 0
         self._unary_calls = 0
         self._last_request: Request | None = None
+        self._routes = port.routes
         self._is_leaving = self._is_moving = False
         self._is_paused = False
         """True while reading is paused because the client is not reading (backpressure)."""
@@ -265,17 +266,19 @@ class ServedConnection:
 
     def _begin(self, event: Requested) -> None:
         stream, request, port = event.stream, event.request, self.port
+        if self._last_request is None and PROXY_METADATA in dict(request.metadata):
+            self._routes = port.routes_of_proxies
         self._last_request = request
         if request.http_status:
             self._begin_page(stream, request)
             return
-        route = port.routes.get(request.path)
+        route = self._routes.get(request.path)
         if route is None:
             text, details = port.not_found_text(request.path), {"method": request.path}
             self._end(stream, Status(UNIMPLEMENTED, text, reason=Reason.METHOD_NOT_FOUND, details=details))
             return
         route.calls.started += 1
-        if request.api_version:
+        if request.api_version and route.calls is not port.uncounted:
             port.traffic.count_version(route.method, request.api_version)
         call = ServedCall(self, route, stream, request.metadata)
         try:

@@ -8,7 +8,7 @@ import trio
 from raftd.serving.transport.active_calls import Calls
 from raftd.serving.transport.admission import Admission
 from raftd.serving.transport.asgi import Application
-from raftd.serving.transport.call_counters import Route, Traffic
+from raftd.serving.transport.call_counters import MethodCalls, Route, Traffic
 from raftd.serving.transport.service import Service
 from raftd.shared import budgets
 from raftd.shared.tls.identity import Identity, Role
@@ -44,6 +44,13 @@ class Port:
             for service in services
             for method, start in service.methods.values()
         }
+        self.uncounted = MethodCalls()
+        self.routes_of_proxies = {
+            path: route if route.method.client_streaming else Route(route.method, route.start, self.uncounted)
+            for path, route in self.routes.items()
+        }
+        """A proxy has already counted the calls that it forwards. Only the streams that it shares among its
+        clients are its own, and count here."""
         self.guard = guard
         self.log_failure = log_failure
         self.calls = Calls(guard)

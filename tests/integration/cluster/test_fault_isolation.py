@@ -196,7 +196,6 @@ async def test_a_bug_ends_only_one_call(
     tmp_path: Path, program: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftd.shared.tasks.containment.FIRST_BACKOFF_S", 0.01)
-    monkeypatch.setattr("proxyd.config.CALLS_PER_SAMPLE", 1)
     put = rpc_pb2.PutRequest(key=b"other")
     ended_calls = 0
     with faults_in(PACKAGES[program]) as faults, structlog.testing.capture_logs() as log:

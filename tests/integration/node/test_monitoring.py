@@ -118,7 +118,7 @@ async def test_calls_are_counted_as_etcds_dashboards_expect(tmp_path: Path) -> N
                 while stream.received_bytes < 100_000:
                     await stream.receive_all()
         await until(lambda: all(calls.started == sum(calls.ended) for _, calls in traffic.methods()))
-        families = {it.name: it for it in of_traffic(traffic, member.server.admission)}
+        families = {it.name: it for it in of_traffic(member.server.admission)}
         labels = {"grpc_service": "etcdserverpb.KV", "grpc_method": "Put", "grpc_type": "unary"}
         counted = {frozenset(it.labels.items()): it.value for it in families["grpc_server_handled"].samples}
         assert counted[frozenset({**labels, "grpc_code": "OK"}.items())] == 1

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import trio
 from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
 
 from raftd.monitoring.endpoints import NodeMonitoring
 from tests.support.http import get
@@ -24,11 +25,11 @@ async def pages(member: Member, *, formed: bool = True) -> AsyncIterator[str]:
         nursery.cancel_scope.cancel()
 
 
+async def samples(address: str) -> list[Sample]:
+    text = (await get(address, "/metrics")).text
+    return [sample for family in text_string_to_metric_families(text) for sample in family.samples]
+
+
 async def metrics(address: str) -> dict[str, float]:
     """The values of metrics; a label's value follows the name."""
-    text = (await get(address, "/metrics")).text
-    return {
-        " ".join((sample.name, *sample.labels.values())): sample.value
-        for family in text_string_to_metric_families(text)
-        for sample in family.samples
-    }
+    return {" ".join((it.name, *it.labels.values())): it.value for it in await samples(address)}

@@ -358,39 +358,3 @@ async def test_draining_answers_what_was_taken_and_ends_the_stream(
     with pytest.raises(Status) as raised:
         await late.handler.wait()
     assert (raised.value.code, raised.value.text) == errors.STOPPED
-
-
-async def test_one_message_in_sixteen_is_measured(autojump_clock: MockClock, client: FakeClient) -> None:
-    session = await client.register()
-    proxy, request = client.setting.proxy, RangeRequest(key=b"k").SerializeToString()
-    for number in range(1, config.CALLS_PER_SAMPLE + 2):
-        await client.send(session, put(number))
-        await client.stream.send(encode_request(reads=[Read(id=number, request=request)]))
-        await until(lambda number=number: len(client.results) == len(client.reads) == number)
-    for durations in (proxy.read_durations, proxy.write_durations):
-        assert list(durations.cumulative())[-1] == ("+Inf", 2)
-
-
-async def test_measuring_continues_after_a_command_without_an_answer(
-    autojump_clock: MockClock, client: FakeClient
-) -> None:
-    """The first command is sampled, but its client resumes the session on another stream."""
-    session, leader = await client.register(), client.setting.cluster.nodes[1]
-    durations = client.setting.proxy.write_durations
-    leader.deaf = True
-    await client.send(session, put(1))
-    await wait_all_tasks_blocked()
-    elsewhere = FakeClient(client.setting)
-    await elsewhere.send(session, put(1))
-    await wait_all_tasks_blocked()
-    leader.deaf = False
-    leader.break_sessions()
-    await until(lambda: elsewhere.results)
-    assert list(durations.cumulative())[-1] == ("+Inf", 0)
-
-    session = await client.register()
-    for number in range(1, config.CALLS_PER_SAMPLE + 1):
-        client.results.clear()
-        await client.send(session, put(number))
-        await until(lambda: client.results)
-    assert list(durations.cumulative())[-1] == ("+Inf", 1)

@@ -16,7 +16,7 @@ from trio.testing import MockClock
 
 from clientctl.client import Client
 from clientctl.errors import NotDone
-from proxyd import config, server
+from proxyd import server
 from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.pages.member_reports import ANSWER_S, ASK_AGAIN_S
@@ -177,7 +177,7 @@ async def test_failed_calls_have_no_latency_and_no_rate(tmp_path):
         async with Client([address], timeout=BOUND_S) as client:
             await client.put("k", "v")
             before = await counted()
-            for _ in range(config.CALLS_PER_SAMPLE + 1):
+            for _ in range(2):
                 for call in (
                     partial(client.put, "k", "v", lease=7),
                     partial(client.get, "k", revision=99),
@@ -229,9 +229,9 @@ async def test_the_page_allows_itself_only() -> None:
     assert answer.headers["x-content-type-options"] == "nosniff"
 
 
-async def test_one_call_in_sixteen_is_measured() -> None:
+async def test_every_call_is_measured() -> None:
     async with cluster_and_proxy() as (_, proxy), connect(proxy.address) as channel:
-        for _ in range(config.CALLS_PER_SAMPLE + 1):
+        for _ in range(2):
             await channel.unary(KV["Range"], RangeRequest(key=b"k"), timeout=BOUND_S)
         await channel.unary(KV["Put"], PutRequest(key=b"k"), timeout=BOUND_S)
         shown = json.loads((await get(proxy.monitoring_address, "/status.json")).text)
