@@ -124,6 +124,45 @@ groups:
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "The event loop of {{ $labels.instance }} is {{ $value | humanizeDuration }} late: the process gets too little CPU."
+  - name: clients
+    rules:
+      # Each call counts at the one server that its client called, so nodes and proxies add up. A member that stands aside
+      # refuses calls on purpose, and their clients repeat them elsewhere.
+      - record: cluster_code:client_calls:rate5m
+        expr: |
+          sum by (cluster, grpc_code) (
+            rate(grpc_server_handled_total{job=~"raftd|proxyd", grpc_type="unary", grpc_service=~"etcdserverpb.KV|etcdserverpb.Lease|raftd.session.Session"}[5m])
+            unless on (cluster, job, instance) max_over_time(raftd_member_standing_aside[5m]) == 1
+          )
+      # These codes are the cluster's fault. A client's own mistake, such as a missing lease or permission, has another one.
+      - alert: RaftdCallsFailing
+        expr: |
+          sum by (cluster) (cluster_code:client_calls:rate5m{grpc_code=~"Unavailable|DeadlineExceeded|Internal|Unknown|DataLoss"})
+          / sum by (cluster) (cluster_code:client_calls:rate5m) > 0.05
+        for: 6m  # longer than the rate's window, so that the short burst of a failover pages nobody
+        labels: {severity: critical}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
+          summary: "{{ $value | humanizePercentage }} of the clients' calls fail or time out."
+      # Only a warning, because one client that floods the cluster or asks for too much gets this code too.
+      - alert: RaftdCallsOverLimit
+        expr: |
+          sum by (cluster) (cluster_code:client_calls:rate5m{grpc_code="ResourceExhausted"})
+          / sum by (cluster) (cluster_code:client_calls:rate5m) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
+          summary: "{{ $value | humanizePercentage }} of the clients' calls are refused because of overload, a limit or lack of space."
+      - alert: RaftdSlowWrites
+        expr: |
+          histogram_quantile(0.99, rate(raftd_write_duration_seconds_bucket[5m])) > 0.5
+          or histogram_quantile(0.99, rate(proxyd_write_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#writes-are-slow
+          summary: "The 99th percentile of the write latency at {{ $labels.instance }} is {{ $value | humanizeDuration }}."
   - name: certificates
     rules:
       - alert: RaftdCertificateExpires

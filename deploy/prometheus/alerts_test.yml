@@ -259,3 +259,111 @@ tests:
       - {series: 'raftd_backup_verified_timestamp_seconds{job="raftd-backup", cluster="after", instance="p1"}', values: _x31 1860+60x300}
     promql_expr_test:
       - {eval_time: 300m, expr: 'count_over_time(ALERTS{alertstate="firing"}[5h])', exp_samples: []}
+  - name: failing calls
+    interval: 1m
+    input_series:
+      # A quarter of the calls fail, although the node and the proxy each see only a part of them.
+      - series: 'grpc_server_handled_total{cluster="failing", job="raftd", instance="n1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}'
+        values: 0+180x30
+      - series: 'grpc_server_handled_total{cluster="failing", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}'
+        values: 0+30x30
+      - series: 'grpc_server_handled_total{cluster="failing", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="DeadlineExceeded"}'
+        values: 0+30x30
+      # No write is even sent, because no session can be registered.
+      - series: 'grpc_server_handled_total{cluster="sessions", job="proxyd", instance="p1", grpc_type="unary", grpc_service="raftd.session.Session", grpc_method="Register", grpc_code="Unavailable"}'
+        values: 0+60x30
+      # The clients' own mistakes, and watches that are cut off.
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}'
+        values: 0+60x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="NotFound"}'
+        values: 0+600x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="InvalidArgument"}'
+        values: 0+600x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="PermissionDenied"}'
+        values: 0+600x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="FailedPrecondition"}'
+        values: 0+600x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OutOfRange"}'
+        values: 0+600x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Canceled"}'
+        values: 0+600x30
+      - series: 'grpc_server_handled_total{cluster="mistakes", job="proxyd", instance="p1", grpc_type="bidi_stream", grpc_service="etcdserverpb.Watch", grpc_method="Watch", grpc_code="Unavailable"}'
+        values: 0+600x30
+      # One burst of failures.
+      - series: 'grpc_server_handled_total{cluster="failover", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}'
+        values: 0+60x30
+      - series: 'grpc_server_handled_total{cluster="failover", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}'
+        values: 0x9 600x20
+      # A sick member sends its clients to the others.
+      - series: 'grpc_server_handled_total{cluster="aside", job="raftd", instance="n1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}'
+        values: 0+60x30
+      - series: 'grpc_server_handled_total{cluster="aside", job="raftd", instance="n2", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}'
+        values: 0+60x30
+      - series: 'raftd_member_standing_aside{cluster="aside", job="raftd", instance="n2"}'
+        values: 1x30
+      # An etcd that the same Prometheus scrapes.
+      - series: 'grpc_server_handled_total{cluster="etcd", job="etcd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}'
+        values: 0+60x30
+      # Overload.
+      - series: 'grpc_server_handled_total{cluster="flooded", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}'
+        values: 0+60x30
+      - series: 'grpc_server_handled_total{cluster="flooded", job="proxyd", instance="p1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="ResourceExhausted"}'
+        values: 0+60x30
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RaftdCallsFailing
+        exp_alerts: []
+      - eval_time: 13m30s  # the burst is about to leave the rate's window
+        alertname: RaftdCallsFailing
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: failing}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
+              summary: "25% of the clients' calls fail or time out."
+          - exp_labels: {severity: critical, cluster: sessions}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
+              summary: "100% of the clients' calls fail or time out."
+      - eval_time: 20m
+        alertname: RaftdCallsOverLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: flooded}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
+              summary: "50% of the clients' calls are refused because of overload, a limit or lack of space."
+  - name: slow writes
+    interval: 1m
+    input_series:
+      - series: 'raftd_write_duration_seconds_bucket{job="raftd", instance="n1", le="0.5"}'
+        values: 0+60x30
+      - series: 'raftd_write_duration_seconds_bucket{job="raftd", instance="n1", le="1.0"}'
+        values: 0+60x30
+      - series: 'raftd_write_duration_seconds_bucket{job="raftd", instance="n1", le="+Inf"}'
+        values: 0+60x30
+      - series: 'raftd_write_duration_seconds_bucket{job="raftd", instance="n2", le="0.5"}'
+        values: 0x30
+      - series: 'raftd_write_duration_seconds_bucket{job="raftd", instance="n2", le="1.0"}'
+        values: 0+60x30
+      - series: 'raftd_write_duration_seconds_bucket{job="raftd", instance="n2", le="+Inf"}'
+        values: 0+60x30
+      - series: 'proxyd_write_duration_seconds_bucket{job="proxyd", instance="p1", le="0.5"}'
+        values: 0x30
+      - series: 'proxyd_write_duration_seconds_bucket{job="proxyd", instance="p1", le="1.0"}'
+        values: 0+60x30
+      - series: 'proxyd_write_duration_seconds_bucket{job="proxyd", instance="p1", le="+Inf"}'
+        values: 0+60x30
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RaftdSlowWrites
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: RaftdSlowWrites
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftd, instance: n2}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#writes-are-slow
+              summary: "The 99th percentile of the write latency at n2 is 995ms."
+          - exp_labels: {severity: warning, job: proxyd, instance: p1}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#writes-are-slow
+              summary: "The 99th percentile of the write latency at p1 is 995ms."

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.processes]
 PROMETHEUS = DEPLOY / "prometheus"
 DASHBOARD = json.loads((DEPLOY / "grafana" / "raftd.json").read_text())
 ALERTS = (PROMETHEUS / "alerts.yml").read_text()
-METRIC = re.compile(r"\b(?:etcd|raftd|proxyd|process)_[a-z0-9_]+\b|\bup\b")
+METRIC = re.compile(r"\b(?:etcd|grpc_server|raftd|proxyd|process)_[a-z0-9_]+\b|\bup\b")
 
 
 @pytest.mark.needs("promtool")
@@ -96,6 +96,6 @@ def test_no_alert_fires_for_an_etcd_that_the_same_prometheus_scrapes():
 
 def test_no_panel_shows_another_program():
     queries = " ".join(target["expr"] for panel in DASHBOARD["panels"] for target in panel["targets"])
-    selectors = re.findall(r"\b(?:etcd_\w+|process_\w+|up\b)(\{[^}]*\})?", queries)
+    selectors = re.findall(r"\b(?:etcd_\w+|grpc_server_\w+|process_\w+|up\b)(\{[^}]*\})?", queries)
     assert selectors
     assert [it for it in selectors if not it.startswith("{job=")] == []
