@@ -177,5 +177,5 @@ def test_a_teardown_removes_what_an_interrupted_installation_has_left(site):
     site.load.stop()
     site.launch(["app2"])
     site["app2"].shell("mkdir -p /var/cache/raftd-delivery/part /opt/raftd/unpacking/part")
-    site.laptop.shell("clientctl teardown")
+    site.laptop.shell("clientctl teardown --yes")
     assert site["app2"].shell("find /opt /var/cache -name 'raftd*' -type d") == ""

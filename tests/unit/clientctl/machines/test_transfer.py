@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from clientctl.main import run
 from clientctl.tools.machines.observe.software import Kind
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
@@ -89,8 +90,9 @@ def test_a_release_is_copied_with_its_source_but_without_a_kept_archive(machine,
     assert (copy / releases.KEPT_FILE).exists() == bool(kept)
 
 
-def test_the_remains_of_an_interrupted_installation_are_removed(machine, connection):
-    for path in ("var/cache/raftd-delivery/part", "opt/raftd/unpacking/part"):
+def test_a_teardown_cleans_a_machine_whose_first_installation_was_interrupted(made, directories, tmp_path):
+    machine = tmp_path / "root@10.0.0.1"
+    for path in ("var/cache/raftd-delivery/part", "opt/raftd/unpacking/part", "run"):
         (machine / path).mkdir(parents=True)
-    assert [connection.call(installer.remove_remains) for _ in range(2)] == [True, False]
+    assert run(["teardown", f"--dir={made}", "--yes"]) == 0
     assert not [*machine.glob("opt/*"), *machine.glob("var/cache/*/")]
