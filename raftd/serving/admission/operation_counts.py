@@ -6,6 +6,8 @@ client repeats it elsewhere, and that server counts it. Nor does an UNAVAILABLE 
 """
 
 from collections.abc import Sequence
+from itertools import groupby, repeat
+from operator import itemgetter
 from typing import Final
 
 from raftd.serving.transport.call_counters import MethodCalls, Traffic
@@ -36,7 +38,13 @@ _METHOD_OF_KIND: Final[dict[int, Method]] = {
     # If this fails, the write that needed the session is never sent, so nothing else would show its failure.
     Kind.REGISTER: Method.unary("/raftd.session.Session/Register"),
 }
+# These take a field of a whole batch in C, which is much faster than a loop.
+_IS_TXN: Final = itemgetter(Read._fields.index("txn"))
+_REMAINING_MS: Final = itemgetter(Read._fields.index("remaining_ms"))
+_ID: Final = itemgetter(ReadResult._fields.index("id"))
+_CODE: Final = itemgetter(ReadResult._fields.index("code"))
 _DEFINITE: Final = int(Outcome.DEFINITE)
+_UNKNOWN: Final = int(Outcome.UNKNOWN)
 _SESSION_EXPIRED: Final = int(Outcome.SESSION_EXPIRED)
 
 
@@ -49,12 +57,14 @@ class _Group:
         self.arrived_at = now
         self.deadline = now + timeout_s
         self.has_timeout = timeout_s < UNANSWERED_S_MAX
+        self.timeout_code = DEADLINE_EXCEEDED
+        """The code with which its operations count if the deadline passes."""
 
     def on_answered(self, code: int, count: int, now: float) -> None:
         if code == OK and self.durations is not None:
             self.durations.observe(now - self.arrived_at, count)
         # Whatever a late answer says, its caller has had a timeout.
-        self.calls.add(DEADLINE_EXCEEDED if now > self.deadline else code, count)
+        self.calls.add(self.timeout_code if now > self.deadline else code, count)
 
 
 class OperationCounts:
@@ -79,9 +89,10 @@ class OperationCounts:
             self._add(batch.session, dict(zip(batch.sequences, [groups[it] for it in kinds], strict=True)))
 
     def on_reads(self, reads: Sequence[Read], ids: Sequence[int]) -> None:
-        timeout_s = _timeout_s([read.remaining_ms for read in reads])
+        timeout_s = _timeout_s(list(map(_REMAINING_MS, reads)))
         arrived = dict.fromkeys(ids, self._reads("Range", timeout_s))
-        if transactions := [read.id for read in reads if read.txn]:
+        if any(map(_IS_TXN, reads)):
+            transactions = [read.id for read in reads if read.txn]
             arrived.update(dict.fromkeys(transactions, self._reads("Txn", timeout_s)))
         self._add(READS, arrived)
 
@@ -98,17 +109,19 @@ class OperationCounts:
             elif outcome == _SESSION_EXPIRED:  # the client repeats the command in a new session
                 self._forget(session, sequence)
             else:
-                self._on_failed(session, sequence, code or UNAVAILABLE)
+                self._on_failed(session, sequence, code or UNAVAILABLE, outcome == _UNKNOWN or not session)
         for session, sequences in answered.items():
             self._on_answered(session, sequences, OK)
 
     def on_read_results(self, results: Sequence[ReadResult]) -> None:
-        succeeded = [result.id for result in results if result.code == OK]
-        self._on_answered(READS, succeeded, OK)
-        if len(succeeded) < len(results):
-            for result in results:
-                if result.code != OK:
-                    self._on_failed(READS, result.id, result.code)
+        if not any(map(_CODE, results)):
+            self._on_answered(READS, list(map(_ID, results)), OK)
+            return
+        for result in results:
+            if result.code == OK:
+                self._on_answered(READS, (result.id,), OK)
+            else:
+                self._on_failed(READS, result.id, result.code, False)
 
     def expire(self) -> None:
         """Count the operations whose deadlines have passed. Their results will be ignored."""
@@ -142,41 +155,37 @@ class OperationCounts:
         else:
             self._pending[session] = arrived
 
-    def _on_failed(self, session: int, number: int, code: int) -> None:
+    def _on_failed(self, session: int, number: int, code: int, is_retried_to_the_end: bool) -> None:
         """Count a failure, unless the client will send the operation again under the same number.
 
-        Without a timeout, it would do so for as long as the outage lasts. Each attempt then counts, so that
-        the outage shows.
+        It retries after UNAVAILABLE until shortly before the deadline. A registration, and a write whose
+        outcome is unknown, are retried right up to the deadline. Without a timeout, the retries last as long
+        as the outage, so each attempt counts, or the outage would not show.
         """
         group = self._pending.get(session, {}).get(number)
         if group is None:
             return
-        has_time_left = group.has_timeout and not is_too_late_to_retry(group.deadline, current_time())
-        if code != UNAVAILABLE or not has_time_left:
+        has_time_left = is_retried_to_the_end or not is_too_late_to_retry(group.deadline, current_time())
+        if code == UNAVAILABLE and group.has_timeout and has_time_left:
+            group.timeout_code = UNAVAILABLE
+        else:
             self._on_answered(session, (number,), code)
 
     def _on_answered(self, session: int, numbers: Sequence[int], code: int) -> None:
         pending = self._pending.get(session)
         if pending is None:
             return
-        now, count = current_time(), 0
-        run: _Group | None = None
-        for number in numbers:
-            group = pending.pop(number, None)
-            if group is not run:
-                if run is not None:
-                    run.on_answered(code, count, now)
-                run, count = group, 0
-            count += 1
-        if run is not None:
-            run.on_answered(code, count, now)
+        now = current_time()
+        for group, run in groupby(map(pending.pop, numbers, repeat(None))):
+            if group is not None:
+                group.on_answered(code, len(list(run)), now)
         if not pending:
             del self._pending[session]
 
     def _expire(self, session: int, now: float) -> None:
         for number, group in list(self._pending.get(session, {}).items()):
             if now > group.deadline:
-                group.calls.add(DEADLINE_EXCEEDED, 1)
+                group.calls.add(group.timeout_code, 1)
                 self._forget(session, number)
 
     def _forget(self, session: int, number: int) -> None:
@@ -188,9 +197,4 @@ class OperationCounts:
 
 def _timeout_s(remaining_ms: Sequence[int]) -> float:
     """Return the longest timeout of a batch, in which 0 stands for none."""
-    longest_ms = 0
-    for ms in remaining_ms:
-        if not ms:
-            return UNANSWERED_S_MAX
-        longest_ms = max(longest_ms, ms)
-    return min(longest_ms / 1000, UNANSWERED_S_MAX)
+    return min(max(remaining_ms) / 1000, UNANSWERED_S_MAX) if all(remaining_ms) else UNANSWERED_S_MAX

@@ -116,3 +116,13 @@ async def test_only_the_last_attempt_counts_unless_there_is_no_timeout(mock_cloc
         stream.send(2, timeout_ms=0)
         stream.answer(2, UNAVAILABLE, Outcome.NOT_DONE)
     assert stream.counted() == {("Put", UNAVAILABLE): 4}
+
+
+async def test_a_write_with_an_unknown_outcome_counts_once_although_it_is_retried_to_the_end(mock_clock):
+    stream = Stream()
+    for timeout_ms in (20, 10):
+        stream.send(1, timeout_ms=timeout_ms)
+        stream.answer(1, UNAVAILABLE, Outcome.UNKNOWN)
+    mock_clock.jump(1)
+    stream.counts.expire()
+    assert stream.counted() == {("Put", UNAVAILABLE): 1}
