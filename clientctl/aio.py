@@ -64,6 +64,7 @@ from clientctl.threads.thread_safe_handles import (
     Lock,
     MutexHandle,
     QueueHandle,
+    RegistrationHandle,
 )
 from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle, read_filters
 from clientctl.threads.trio_thread import FORKED_TEXT, HeldContext, TrioThread
@@ -82,6 +83,7 @@ __all__ = [
     "Lock",
     "Mutex",
     "Queue",
+    "Registration",
     "Semaphore",
     "Watch",
 ]
@@ -194,17 +196,19 @@ async def _enter[T](context: HeldContext[T]) -> T:
 
 
 class _Body:
-    """The body of a block, in the current task. It is cancelled if its counterpart on the client's thread is
-    cancelled, or if `lease` is lost."""
+    """The body of a block, in the current task. It is cancelled if it has a `lease` that is lost, or whose
+    counterpart on the client's thread is cancelled."""
 
-    def __init__(self, context: HeldContext[Any], lease: Lease) -> None:
+    def __init__(self, context: HeldContext[Any], lease: Lease | None) -> None:
         task = asyncio.current_task()
         assert task is not None, "a coroutine is run by a task"
         self._context = context
         self._task, self._cancellations = task, task.cancelling()
         self._is_running, self._is_lost = True, False
-        _when_set(context.ending, self._cancel)
-        self._set_timer(lease)
+        self._timer: asyncio.TimerHandle | None = None
+        if lease is not None:
+            _when_set(context.ending, self._cancel)
+            self._set_timer(lease)
 
     def _cancel(self) -> None:
         # If the handle was dropped, no block would turn the cancellation into `LeaseLost`.
@@ -226,7 +230,8 @@ class _Body:
         """Exit the counterpart. Return True if `error`, with which the body has ended, is a cancellation by
         this object. Any other error takes precedence over that of the counterpart."""
         self._is_running = False
-        self._timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         is_only_ours = self._is_lost and self._task.uncancel() <= self._cancellations
         is_ours = is_only_ours and isinstance(error, asyncio.CancelledError)
         try:
@@ -240,7 +245,7 @@ class _Body:
 
 
 class _Block[T](Deferred[holds.Hold[T]], AsyncGuard):
-    """Holds a lease, a leadership or a job while its block runs."""
+    """Holds a lease, a leadership, a registration or a job while its block runs."""
 
     async def __aenter__(self) -> T:
         self._begin()
@@ -435,13 +440,22 @@ class Client(AsyncOnly):
 
     @documented_as(trio_client.Client.update)
     async def update(
-        self, key: Data, function: Callable[[bytes | None], Data], *, timeout: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[bytes | None], Data],
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> bytes:
-        update = Update(self.on_trio, key, timeout)
-        while True:
-            value = function(await _wait(self.thread, update.read))
-            if await _wait(self.thread, partial(update.write, value)):
-                return update.value
+        thread, client = self.thread, self.on_trio
+        update = Update(client, client.update_turns, key, ttl, timeout)
+        try:
+            while True:
+                value = function(await _wait(thread, update.read))
+                if await _wait(thread, partial(update.write, value)):
+                    return update.value
+        finally:
+            thread.call_soon(update.end)
 
     lease_grant = _wrap_call(trio_client.Client.lease_grant)
     lease_revoke = _wrap_call(trio_client.Client.lease_revoke)
@@ -452,6 +466,10 @@ class Client(AsyncOnly):
     def lease(self, ttl: Duration, *, lease_id: int = 0) -> _Block[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         return _Block("lease", holds.of_lease(self, ttl, lease_id))
+
+    @documented_as(trio_client.Client.register, returns="_Block[Registration]")
+    def register(self, key: Data, value: Data = b"", *, ttl: Duration = LOCK_TTL_S) -> _Block[Registration]:
+        return _Block("register", holds.of_registration(self, Registration, key, value, ttl))
 
     @documented_as(trio_client.Client.lock, returns="Mutex")
     def lock(
@@ -717,6 +735,19 @@ class Cache(CacheHandle):
         Raises `WaitTimeout` after `timeout` seconds.
         """
         return await _wait(self._thread, partial(self._opened.wait, revision, timeout=timeout))
+
+    @documented_as(cache.Cache.changes, returns="AsyncIterator")
+    def changes(self) -> _Iterator[cache.Snapshot]:
+        return _Iterator(self._thread, self.on_trio.changes(), self)
+
+
+class Registration(RegistrationHandle):
+    """The value of a `client.register(…)` block. `key` is the registered key."""
+
+    async def set_value(self, value: Data) -> None:
+        """Change the key's value. If that is not possible now, as during an outage, the value is stored as
+        soon as it is. Raises `InvalidRequest` if the server rejects the value, and then keeps the old one."""
+        await _wait(self._thread, partial(self._registration.set_value, value))
 
 
 class Election(ElectionHandle):

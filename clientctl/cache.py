@@ -17,6 +17,7 @@ from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueEr
 from clientctl.handles.blocks import OpenBlocks
 from clientctl.handles.dropping import close_when_dropped
 from clientctl.handles.failures import Attempts, FailureLog
+from clientctl.handles.waits import Reader
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.frozen_map import FrozenMap
 from clientctl.recipes.outages import is_outage
@@ -200,6 +201,33 @@ class Cache(CacheView):
         """
         return await self._follower.wait(revision, timeout)
 
+    def changes(self) -> Reader[Snapshot]:
+        """Iterate over snapshots: the current one, and then one after each change. A reader that is slower
+        than the changes gets only the latest. The loop waits through outages, and ends with the cache. After
+        a compaction or a restore has made the cache reload, a snapshot may equal the previous one."""
+        return _Changes(self)
+
+
+class _Changes(Reader[Snapshot]):
+    """It refers to the cache, which would otherwise end once its program drops it."""
+
+    def __init__(self, cache: Cache) -> None:
+        super().__init__()
+        self._cache = cache
+        self._last: Snapshot | None = None
+
+    def __repr__(self) -> str:
+        return f"<Changes of {self._cache!r}>"
+
+    async def _next_item(self) -> Snapshot:
+        with self._waits.wait():
+            await trio.lowlevel.checkpoint()
+            snapshot = await self._cache._follower.next_snapshot(self._last)
+        if snapshot is None:
+            raise StopAsyncIteration
+        self._last = snapshot
+        return snapshot
+
 
 class _Follower:
     """Keeps the contents of a `Cache` current. Its task does not refer to the `Cache`, so a cache that its
@@ -249,6 +277,7 @@ class _Follower:
     def close(self) -> None:
         self.is_closed = True
         self._running.cancel()
+        self._changed.set()
 
     def snapshot(self) -> Snapshot:
         if self._snapshot is None:
@@ -280,6 +309,14 @@ class _Follower:
         if self.snapshot().revision < revision or self._is_forked:
             raise WaitTimeout.of(f"revision {revision}", timeout_of(timeout))
         return self.snapshot()
+
+    async def next_snapshot(self, last: Snapshot | None) -> Snapshot | None:
+        """Wait until the keys have changed since `last`. Return None once the cache is closed."""
+        while not self.is_closed:
+            if last is None or self.snapshot()._values is not last._values:
+                return self.snapshot()
+            await self._changed.wait()
+        return None
 
     async def _run(self, is_loaded: bool) -> None:
         try:

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import UTC, tzinfo
-from functools import partial
+from functools import cached_property, partial
 from os import PathLike
 from types import TracebackType
 from typing import Self, overload
@@ -19,10 +19,9 @@ from google.protobuf.message import Message
 
 from clientctl import lock as locks
 from clientctl.arguments.configured_client import arguments_of
-from clientctl.arguments.durations import Duration, timeout_of, ttl_of
+from clientctl.arguments.durations import Duration, key_ttl_of, timeout_of, ttl_of
 from clientctl.arguments.endpoints import parse_endpoints
 from clientctl.arguments.key_ranges import name_of
-from clientctl.cache import Cache
 from clientctl.config import (
     ELECTION_TTL_S,
     JOB_RETRY_DELAY_MAX_S,
@@ -46,22 +45,17 @@ from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.store_calls import StoreCalls
 from clientctl.connection.watch_stream import WatchStreams
-from clientctl.election import Election, Leadership
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.handles.blocks import TrioBlock, trio_block
 from clientctl.handles.failures import cluster_failures
 from clientctl.handles.suspensions import Moment
-from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
-from clientctl.recipes.due_times import Times
 from clientctl.recipes.held_keys import HeldKeys
 from clientctl.recipes.key_dict import KeyDict
 from clientctl.recipes.outages import Outages
-from clientctl.recipes.queue.dispatcher import JobDispatchers
-from clientctl.recipes.queue.markers import MarkerLeases
 from clientctl.recipes.revocations import Revocations
-from clientctl.recipes.update import Update
+from clientctl.recipes.update import Update, UpdateTurns
 from clientctl.recipes.wait_queue import QueueEntries
 from clientctl.requests import (
     Consistency,
@@ -79,8 +73,6 @@ from clientctl.requests import (
     txn_request,
     watch_request,
 )
-from clientctl.schedule import Schedule
-from clientctl.semaphore import Semaphore
 from clientctl.tls import Tls
 from clientctl.watch import Watch
 from raftd.shared import errors
@@ -100,6 +92,15 @@ from raftd.shared.pb.rpc_pb2 import (
 from raftd.shared.session.messages import Kind
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
+lazy from clientctl.cache import Cache
+lazy from clientctl.election import Election, Leadership
+lazy from clientctl.job_queue import Queue
+lazy from clientctl.recipes.due_times import Times
+lazy from clientctl.recipes.queue.dispatcher import JobDispatchers
+lazy from clientctl.recipes.queue.markers import MarkerLeases
+lazy from clientctl.registration import Registration
+lazy from clientctl.schedule import Schedule
+lazy from clientctl.semaphore import Semaphore
 lazy from clientctl.user import User
 
 __all__ = ["Client"]
@@ -177,8 +178,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
-        self.job_dispatchers = JobDispatchers(self, self._open_nursery)
-        self.marker_leases = MarkerLeases(self)
+        self.update_turns = UpdateTurns()
         self.outages = Outages(self._is_worth_waiting, self._lease_limits, failures)
         self.held_keys = HeldKeys(self.execute_txn, self._open_nursery, self.outages)
         self.revocations = Revocations(
@@ -187,6 +187,16 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
 
     def __repr__(self) -> str:
         return f"clientctl.Client({list(self.endpoints)})"
+
+    @cached_property
+    def job_dispatchers(self) -> JobDispatchers:
+        """:meta private:"""
+        return JobDispatchers(self, self._open_nursery)
+
+    @cached_property
+    def marker_leases(self) -> MarkerLeases:
+        """:meta private:"""
+        return MarkerLeases(self)
 
     @classmethod
     def from_config(
@@ -297,9 +307,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         if ttl is not None:
             if request.lease:
                 raise ValueError("lease and ttl exclude each other")
-            if not ttl_of(ttl):
-                raise ValueError("ttl must be positive; for a key that never expires, pass None")
-            request.lease = (await self.lease_grant(ttl_of(ttl), timeout=timeout)).ID
+            request.lease = (await self.lease_grant(key_ttl_of(ttl), timeout=timeout)).ID
         return await self.execute_put(request, timeout=timeout)
 
     async def get(
@@ -421,20 +429,30 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         return await self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
     async def update(
-        self, key: Data, function: Callable[[bytes | None], Data], *, timeout: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[bytes | None], Data],
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> bytes:
         """Atomically replace the value of `key` by `function(value)`, and return the new value. The function
-        gets None if there is no such key. The key keeps its lease.
+        gets None if there is no such key. An existing key keeps its lease. A key that this call creates
+        expires after `ttl`, if that is given, so it can count events within a window of time.
 
-        If another writer comes in between, the function is called again, so it should have no side effects.
-        An exception from it changes nothing. The update is applied exactly once, or at most once if it raises
+        One client's updates of one key take turns, unless one of them stalls for two seconds. If another
+        writer comes in between, the function is called again, so it should have no side effects. An exception
+        from it changes nothing. The update is applied exactly once, or at most once if it raises
         `OutcomeUnknown`. `timeout` bounds all attempts together, and `WaitTimeout` is raised if the function
         and conflicts use it up. By default, each call to a server has the client's timeout, and `NotDone` is
         raised after about two minutes of conflicts.
         """
-        update = Update(self, key, timeout)
-        while not await update.write(function(await update.read())):
-            pass
+        update = Update(self, self.update_turns, key, ttl, timeout)
+        try:
+            while not await update.write(function(await update.read())):
+                pass
+        finally:
+            update.end()
         return update.value
 
     # History
@@ -574,6 +592,23 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         at = trio.current_time() if granted_at is None else granted_at
         return TrioBlock("keep_lease", partial(self._keeper.kept, lease_id, ttl_of(ttl), at))
 
+    @trio_block
+    async def register(
+        self, key: Data, value: Data = b"", *, ttl: Duration = LOCK_TTL_S
+    ) -> AsyncIterator[Registration]:
+        """Keep `key` in the cluster while the block runs, and delete it afterwards. If this process crashes,
+        the key expires after `ttl`. The block begins once the key is stored, and is never cancelled.
+
+        The key comes back by itself after an outage, a lost lease or a restore, and within a third of `ttl`
+        after somebody has deleted or overwritten it. `set_value` changes its value.
+
+        A new registration takes the key from an earlier one, which logs a warning and waits until the key is
+        free again.
+        """
+        registration = Registration(self, to_bytes(key), to_bytes(value), ttl_of(ttl))
+        async with registration.running(self._open_nursery()):
+            yield registration
+
     # Coordination
 
     def lock(
@@ -659,17 +694,19 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         seconds: Duration | None = None,
         cron: str | None = None,
         timezone: tzinfo = UTC,
-        skip_missed: bool = False,
+        skip_missed: bool = True,
     ) -> Schedule:
         """Iterate over the ticks of a shared schedule that this worker claims. Each tick goes to at most one
         of the workers that use `name`, the key that records the last run.
 
         Ticks are due at multiples of `seconds` since 1970, or according to a `cron` expression in `timezone`.
-        Missed ticks are delivered immediately, oldest first; with `skip_missed`, only the latest is. A tick
-        is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. A
-        wait may be cancelled or interrupted: a tick that it has claimed comes at the next one. After a change
-        of `seconds`, `cron` or `timezone`, the schedule starts from the present. The iterator's `close` ends
-        a waiting loop, and leaves the next tick to the other workers.
+        If several ticks were missed, as during downtime, only the latest is delivered. With
+        `skip_missed=False`, all of them are, immediately and oldest first.
+
+        A tick is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing
+        token. A wait may be cancelled or interrupted: a tick that it has claimed comes at the next one. After
+        a change of `seconds`, `cron` or `timezone`, the schedule starts from the present. The iterator's
+        `close` ends a waiting loop, and leaves the next tick to the other workers.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, name_of(name), times, self._lease_limits, skip_missed=skip_missed)

@@ -16,13 +16,13 @@ from clientctl.handles.blocks import trio_block
 from clientctl.leases import Lease, lease_lost
 from clientctl.recipes.held_keys import HeldKey
 from clientctl.recipes.outages import is_loss
-from clientctl.recipes.queue.dispatcher import WorkerClient, now_ms
-from clientctl.recipes.queue.keys import Attempts, JobKeys, is_held
-from clientctl.recipes.queue.positions import delayed_position, ready_position
 from clientctl.requests import Data, Operation, range_request, to_bytes, txn_request
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
+lazy from clientctl.recipes.queue.dispatcher import WorkerClient, now_ms
+lazy from clientctl.recipes.queue.keys import Attempts, JobKeys, is_held
+lazy from clientctl.recipes.queue.positions import delayed_position, ready_position
 
 __all__ = ["Job", "Queue"]
 

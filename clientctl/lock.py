@@ -79,10 +79,11 @@ async def hold(
     timeout: float | None = None,
     holders: int = 1,
     waits: Waits | None = None,
+    value: bytes = b"",
 ) -> AsyncIterator[Lock]:
     """Hold a lock while the block runs. See `Client.lock`."""
     queue = KeyQueue(client, name, limits, holders)
-    async with queue.acquire(b"", ttl, lease, timeout, waits or Waits()) as turn:
+    async with queue.acquire(value, ttl, lease, timeout, waits or Waits()) as turn:
         yield Lock(turn, turn.entry.lease)
 
 
@@ -224,6 +225,8 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
     ) -> None:
         super().__init__(timeout, name)
         self._hold = partial(hold, client, name, ttl, lease, limits, holders=holders)
+        self.value = b""
+        """What the holder's key holds. `clientctl lock` describes itself there."""
         self._client = client
         # Keeps this object's next user out until the last one has released it, even after a loss.
         self._turn = trio.Semaphore(1)
@@ -294,7 +297,7 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(quoted(self.name), timeout_s) from None
             timeout_s = waiting.deadline - trio.current_time()
-        return self._hold(timeout_s, waits=self._waits)
+        return self._hold(timeout_s, waits=self._waits, value=self.value)
 
     def _end_turn(self) -> None:
         self._lock = None

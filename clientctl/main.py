@@ -2,8 +2,8 @@
 
 Exit status: 0 success (also for an empty range, or a delete that matches no key); 1 a single key is missing,
 a transaction's condition is false, or a check failed; 2 usage error; 3 not done, or a server is unhealthy; 4
-outcome unknown; 5 done, but the output could not be written; 130 interrupted. `lock` with a command exits
-with that command's status.
+outcome unknown; 5 done, but the output could not be written; 75 --wait has expired; 130 interrupted.
+`lock` with a command exits with that command's status.
 
 Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it uses etcdctl's exit statuses and
 messages.

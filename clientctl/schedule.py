@@ -22,12 +22,12 @@ from clientctl.handles.program_code import log
 from clientctl.handles.waits import Reader
 from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.due_times import Times
 from clientctl.requests import compare, put_request
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.lineage import differ
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
+lazy from clientctl.recipes.due_times import Times
 
 __all__ = ["Tick"]
 

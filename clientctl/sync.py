@@ -60,6 +60,7 @@ from clientctl.threads.thread_safe_handles import (
     Lock,
     MutexHandle,
     QueueHandle,
+    RegistrationHandle,
 )
 from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle, read_filters
 from clientctl.threads.trio_thread import HeldContext, TrioThread
@@ -78,6 +79,7 @@ __all__ = [
     "Lock",
     "Mutex",
     "Queue",
+    "Registration",
     "Semaphore",
     "Watch",
 ]
@@ -171,7 +173,7 @@ def _leave[T](context: HeldContext[T], *, has_failed: bool = False) -> None:
 
 
 class _Block[T](Deferred[holds.Hold[T]], Guard):
-    """Holds a lease, a leadership or a job while its block runs."""
+    """Holds a lease, a leadership, a registration or a job while its block runs."""
 
     def __enter__(self) -> T:
         self._begin()
@@ -325,13 +327,22 @@ class Client:
 
     @documented_as(trio_client.Client.update)
     def update(
-        self, key: Data, function: Callable[[bytes | None], Data], *, timeout: Duration | None = None
+        self,
+        key: Data,
+        function: Callable[[bytes | None], Data],
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> bytes:
-        update = Update(self.on_trio, key, timeout)
-        while True:
-            value = function(self.thread.wait(update.read))
-            if self.thread.wait(partial(update.write, value)):
-                return update.value
+        thread, client = self.thread, self.on_trio
+        update = Update(client, client.update_turns, key, ttl, timeout)
+        try:
+            while True:
+                value = function(thread.wait(update.read))
+                if thread.wait(partial(update.write, value)):
+                    return update.value
+        finally:
+            thread.call_soon(update.end)
 
     lease_grant = _wrap_call(trio_client.Client.lease_grant)
     lease_revoke = _wrap_call(trio_client.Client.lease_revoke)
@@ -342,6 +353,10 @@ class Client:
     def lease(self, ttl: Duration, *, lease_id: int = 0) -> _Block[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         return _Block("lease", holds.of_lease(self, ttl, lease_id))
+
+    @documented_as(trio_client.Client.register, returns="_Block[Registration]")
+    def register(self, key: Data, value: Data = b"", *, ttl: Duration = LOCK_TTL_S) -> _Block[Registration]:
+        return _Block("register", holds.of_registration(self, Registration, key, value, ttl))
 
     @documented_as(trio_client.Client.lock, returns="Mutex")
     def lock(
@@ -650,12 +665,25 @@ class Cache(CacheHandle):
         """
         return self._client.thread.wait(partial(self.on_trio.wait, revision, timeout=timeout))
 
+    @documented_as(cache.Cache.changes, returns="Iterator")
+    def changes(self) -> _Iterator[cache.Snapshot]:
+        return _Iterator(self._client.thread, self.on_trio.changes(), self)
+
     def close(self) -> None:
         """Stop updating the cache, which stays readable. Leaving the `with` block does the same."""
         self._is_closed = True
         if (context := self._context.peek()) is not None:
             with suppress(ClientClosed):
                 context.leave().result()
+
+
+class Registration(RegistrationHandle):
+    """The value of a `client.register(…)` block. `key` is the registered key."""
+
+    def set_value(self, value: Data) -> None:
+        """Change the key's value. If that is not possible now, as during an outage, the value is stored as
+        soon as it is. Raises `InvalidRequest` if the server rejects the value, and then keeps the old one."""
+        self._thread.wait(partial(self._registration.set_value, value))
 
 
 class Election(ElectionHandle):

@@ -37,3 +37,10 @@ def ttl_of(ttl: Duration) -> int:
     if seconds_of(ttl, "ttl") < 0:
         raise ValueError(f"ttl must not be negative, but is {seconds_of(ttl):g} s")
     return whole_seconds_of(ttl)
+
+
+def key_ttl_of(ttl: Duration) -> int:
+    """Like `ttl_of`, for a key that could also be permanent. A computed 0 must not pass for that."""
+    if not (seconds := ttl_of(ttl)):
+        raise ValueError("ttl must be positive; for a key that never expires, pass None")
+    return seconds

@@ -292,7 +292,11 @@ FLAGS: Mapping[str, Flag] = {
     "dial_timeout": Flag(
         ("--dial-timeout",), parse_interval, "Timeout of the first connection. Default: 2s.", "DURATION"
     ),
-    "hex": Flag(("--hex",), parse_boolean, r"Show bytes as \xNN in simple output."),
+    "hex": Flag(
+        ("--hex",),
+        parse_boolean,
+        r"Show bytes as \xNN in simple output, and lease ids in JSON as hexadecimal strings.",
+    ),
     "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
     "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),
     "key": Flag(("--key",), parse_path, "Its private key; must be accessible only to you.", "FILE"),

@@ -127,7 +127,7 @@ def parse_lease_id(context: click.Context, parameter: click.Parameter, value: st
     except ValueError:
         lease = -1
     if not 0 <= lease < 1 << 63:
-        text = f"{value!r} is not the id of a lease; give it in hexadecimal, as lease list shows it"
+        text = f"{value!r} is not the id of a lease; give it in hexadecimal, as lease list and --hex show it"
         raise click.BadParameter(text, context, parameter)
     return lease
 

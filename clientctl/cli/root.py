@@ -75,7 +75,7 @@ def root() -> None:
     statuses.
 
     Exit status: 0 done, 1 key absent, condition false or check failed, 2 usage error, 3 not done, 4 outcome
-    unknown, 5 done, but the output could not be written, 130 interrupted.
+    unknown, 5 done, but the output could not be written, 75 --wait has expired, 130 interrupted.
     """
 
 

@@ -52,6 +52,11 @@ class Settings(NamedTuple):
         return ETCDCTL_ERROR if self.as_etcdctl else NOT_DONE
 
     @property
+    def hex_leases(self) -> bool:
+        """True if JSON has lease ids as --lease takes them. As numbers, they are too large for jq."""
+        return self.hex and not self.as_etcdctl
+
+    @property
     def user_name(self) -> str:
         return name_and_password(self.user, self.password)[0]
 

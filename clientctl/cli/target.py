@@ -46,7 +46,7 @@ _HAVE_ONE_FORMAT: Final = frozenset(
     }
 )
 _HAVE_HEX: Final = frozenset(
-    {"get", "put", "del", "txn", "watch", "history", "undelete", "lock", "elect", "member"}
+    {"get", "put", "del", "txn", "watch", "history", "undelete", "lock", "elect", "member", "lease"}
 )
 _ONLY_ADVISE: Final = ("help", "etcdctl", "migrate")
 _TIMEOUTS: Final = ("timeout", "dial_timeout")

@@ -3,15 +3,18 @@ thread:
 
     while not await update.write(function(await update.read())):
         pass
+    update.end()  # also after an exception
 """
 
+import math
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import trio
 
-from clientctl.arguments.durations import Duration, seconds_of
+from clientctl.arguments.durations import Duration, key_ttl_of, seconds_of
 from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown, WaitTimeout
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.outages import is_outage
@@ -28,14 +31,66 @@ UPDATE_FAIR_SHARE: Final = 0.1
 """An update blames a server only for a call that had at least this fraction of the timeout."""
 UPDATE_CONFLICTS_MAX: Final = 1000
 """An update gives up after this many conflicts, which take about two minutes."""
+UPDATE_STALL_S: Final = 2.0
+"""Updates stop waiting for their turns once no other has succeeded for this long."""
+
+
+class UpdateTurns:
+    """The queues of one client's updates, by key. They only save conflicts, so an update may leave its queue
+    and go ahead at any time."""
+
+    def __init__(self) -> None:
+        self._queues: dict[bytes, _Queue] = {}
+
+    async def wait(self, key: bytes, update: Update, deadline: float) -> None:
+        """Wait until the earlier updates of the key have ended or stalled, or until `deadline`."""
+        queue = self._queues.setdefault(key, _Queue())
+        turn = queue.turns[update] = trio.Event()
+        if len(queue.turns) == 1:
+            return
+        joined_at = trio.current_time()
+        while not turn.is_set():
+            limit = min(deadline, max(joined_at, queue.moved_at) + UPDATE_STALL_S)
+            if trio.current_time() >= limit:
+                return
+            with trio.move_on_at(limit):
+                await turn.wait()
+
+    def leave(self, key: bytes, update: Update) -> None:
+        queue = self._queues.get(key)
+        if queue is None or queue.turns.pop(update, None) is None:
+            return
+        if queue.turns:
+            # Only a success shows that waiting is worthwhile. In an outage, all fail within one timeout.
+            queue.moved_at = trio.current_time() if update.is_written else queue.moved_at
+            next(iter(queue.turns.values())).set()
+        else:
+            del self._queues[key]
+
+
+class _Queue:
+    def __init__(self) -> None:
+        self.turns: dict[Update, trio.Event] = {}
+        self.moved_at = -math.inf
 
 
 class Update:
     """One read-modify-write of a key. `value` is what the last `write` has tried to store."""
 
-    def __init__(self, client: RecipeClient, key: Data, timeout: Duration | None) -> None:
+    def __init__(
+        self,
+        client: RecipeClient,
+        turns: UpdateTurns,
+        key: Data,
+        ttl: Duration | None,
+        timeout: Duration | None,
+    ) -> None:
         self.value = b""
+        self.is_written = False
         self._client = client
+        self._turns = turns
+        self._needs_turn = True
+        self._ttl = None if ttl is None else key_ttl_of(ttl)
         self._key = to_bytes(key)
         self._timeout_s = None if timeout is None else seconds_of(timeout)
         self._deadline: float | None = None
@@ -45,6 +100,11 @@ class Update:
 
     async def read(self) -> bytes | None:
         """Return the key's value, or None if there is no such key."""
+        if self._needs_turn:
+            self._needs_turn, remaining_s = False, self._remaining_s()
+            # Half of its time is left for the update itself.
+            deadline = math.inf if remaining_s is None else trio.current_time() + remaining_s / 2
+            await self._turns.wait(self._key, self, deadline)
         request = range_request(self._key)
         reply = await self._call(lambda: self._client.execute_range(request, timeout=self._remaining_s()))
         self._found = reply.kvs[0] if reply.kvs else KeyValue()
@@ -58,10 +118,32 @@ class Update:
         self.value = to_bytes(value)
         unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
         put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
-        if await self._call(lambda: self._transact(txn_request([unchanged], [put]))):
-            return True
-        await self._back_off()
-        return False
+        if self._ttl is not None and not self._found.mod_revision:
+            put.lease = await self._call(partial(self._grant, self._ttl))
+        try:
+            self.is_written = await self._call(lambda: self._transact(txn_request([unchanged], [put])))
+        except NotDone:  # after an unknown outcome, the lease may have the key
+            await self._revoke(put.lease)
+            raise
+        if not self.is_written:
+            await self._revoke(put.lease)
+            await self._back_off()
+        return self.is_written
+
+    def end(self) -> None:
+        """Let the next update of the key begin. Call it on the client's thread."""
+        self._needs_turn = False  # a cancelled `read` may not have begun yet
+        self._turns.leave(self._key, self)
+
+    async def _grant(self, ttl: int) -> int:
+        try:
+            return (await self._client.lease_grant(ttl, timeout=self._remaining_s())).ID
+        except OutcomeUnknown as error:  # the key is certainly unchanged
+            raise NotDone.from_status(error.as_status()) from error
+
+    async def _revoke(self, lease_id: int) -> None:
+        if lease_id:
+            await self._client.revocations.give_up(lease_id)
 
     async def _call[Value](self, execute: Callable[[], Awaitable[Value]]) -> Value:
         """Make one call to a server. Raises `WaitTimeout` if the function and the conflicts have left it no

@@ -1,5 +1,5 @@
-"""Describes the blocks of `clientctl.sync` and `clientctl.aio` that hold something: a lease, a leadership or
-a job. Each client has one class that enters and leaves all of them."""
+"""Describes the blocks of `clientctl.sync` and `clientctl.aio` that hold something: a lease, a leadership,
+a registration or a job. Each client has one class that enters and leaves all of them."""
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
@@ -10,12 +10,13 @@ from typing import Any
 from clientctl import election
 from clientctl.arguments.durations import Duration
 from clientctl.job_queue import Job
-from clientctl.requests import Data
+from clientctl.requests import Data, to_bytes
 from clientctl.threads.thread_safe_handles import (
     ElectionHandle,
     LeadershipHandle,
     Lease,
     QueueHandle,
+    RegistrationHandle,
     ThreadedClient,
     lease_on_trio,
 )
@@ -26,11 +27,12 @@ from raftd.shared.etcd.lock_recipe import quoted
 @dataclass(frozen=True, slots=True)
 class Hold[T]:
     """`what` is held, by a context from `new_context`. `value_of` takes that context's value and the context,
-    and returns the block's value and its lease. `on_success` is called if the body raises nothing."""
+    and returns the block's value, and the lease whose loss ends the block. `on_success` is called if the body
+    raises nothing."""
 
     what: str
     new_context: Callable[[], HeldContext[Any]]
-    value_of: Callable[[Any, HeldContext[Any]], tuple[T, Lease]]
+    value_of: Callable[[Any, HeldContext[Any]], tuple[T, Lease | None]]
     on_success: Callable[[T], None] = lambda value: None
 
 
@@ -67,6 +69,18 @@ def of_leadership[Leadership: LeadershipHandle](
         return kind(context.thread, on_trio, held_by), held_by
 
     return Hold(f"the leadership of {quoted(handle._first_election.name)}", new_context, value_of)
+
+
+def of_registration[Registration: RegistrationHandle](
+    client: ThreadedClient, kind: type[Registration], key: Data, value: Data, ttl: Duration
+) -> Hold[Registration]:
+    def new_context() -> HeldContext[Any]:
+        return _held(client.thread, partial(client.on_trio.register, key, value, ttl=ttl), client)
+
+    def value_of(on_trio: Any, context: HeldContext[Any]) -> tuple[Registration, None]:
+        return kind(context.thread, on_trio), None
+
+    return Hold(f"the registration of {quoted(to_bytes(key))}", new_context, value_of)
 
 
 def of_job(handle: QueueHandle, timeout: Duration | None) -> Hold[Job]:

@@ -25,6 +25,7 @@ from clientctl.lock import Lock as LockOnTrio
 from clientctl.requests import Data
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 from raftd.shared.pb.rpc_pb2 import Compare
+lazy from clientctl.registration import Registration
 
 
 class Lease:
@@ -209,6 +210,29 @@ class LeadershipHandle:
     def lost(self) -> bool:
         """True if this client has resigned, its lease is lost, or its key is found deleted."""
         return self.lease.lost or self._leadership.lost
+
+
+class RegistrationHandle:
+    """A handle to a registration."""
+
+    def __init__(self, thread: TrioThread, registration: Registration) -> None:
+        self.key = registration.key
+        self._thread = thread
+        self._registration = registration
+
+    def __repr__(self) -> str:
+        return repr(self._registration)
+
+    @property
+    def value(self) -> bytes:
+        """The value that is kept in the cluster."""
+        return self._registration.value
+
+    @property
+    def is_registered(self) -> bool:
+        """False while the key is known to be missing or to belong to a later registration, or may have
+        expired."""
+        return self._registration.is_registered
 
 
 class _QueueOfClient(NamedTuple):

@@ -40,6 +40,7 @@ ON_TRIO = {
     "Election": "clientctl.election",
     "Leadership": "clientctl.election",
     "Cache": "clientctl.cache",
+    "Registration": "clientctl.registration",
 }
 """The classes that each of the three clients has, with the module of Trio's. Only the blocking ones are
 described."""

@@ -78,6 +78,7 @@ class Leases:
         self._recording: set[int] = set()
         """The leases in the checkpoints that are in flight."""
         self._reserve_checkpoints = self._checkpoints_in_flight = 0
+        self._is_expiring = False
         self._changed = trio.Event()
         node.follow(self._on_applied, self._rebuild)
 
@@ -124,6 +125,15 @@ class Leases:
             return None
         waiting = set(pending)
         return [PENDING_TTL if lease_id in waiting else ttl for lease_id, ttl in zip(ids, ttls, strict=True)]
+
+    @property
+    def is_settled(self) -> bool:
+        """True if this node counts the leases down, and has revoked all that have run out."""
+        clock = self._clock_of(self._term)
+        if clock is None or self._is_expiring:
+            return False
+        due_ms = clock.due_at_ms()
+        return due_ms is None or due_ms > self._countdown_time_ms()
 
     def _countdown_time_ms(self) -> int:
         return self._node.cluster_time_ms() + self._node.held_time_ms()
@@ -331,6 +341,7 @@ class Leases:
         for lease in due:
             expiry.leases.add(id=lease.id, grant=lease.grant)
         command = single(Kind.LEASE_EXPIRE, expiry.SerializeToString())
+        self._is_expiring = True
         try:
             if isinstance(await execute(self._node, command), Refusal):
                 with trio.move_on_after(RETRY_S):
@@ -339,4 +350,5 @@ class Leases:
                 log.info("leases expired", count=len(due))
                 due = ()
         finally:
+            self._is_expiring = False
             clock.put_back(due, self._countdown_time_ms())

@@ -17,6 +17,7 @@ from clientctl.threads.greenlets import are_threads_replaced
 from clientctl.threads.trio_thread import TrioThread
 from raftd import config
 from raftd.lifecycle import startup
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.options import NodeConfiguration
 from raftd.serving.process.daemon import Daemon
 from raftd.serving.transport.descriptors import raise_soft_limit
@@ -27,6 +28,7 @@ from raftd.shared.settings.hosts import split_address
 from raftd.testing.steady_clock import SteadyClock
 lazy from clientctl.sync import Client  # not needed by tests that use another client
 
+SETTLE_POLL_S = 0.001
 HEARTBEAT_MS = 2 * config.TICK_MS
 ELECTION_TIMEOUT_MS = 20 * config.TICK_MS
 START_S = 30.0
@@ -145,13 +147,25 @@ class Member:
             for account in list(program.admission.accounts):
                 account.connection.close()
 
-    def advance_clock(self, seconds: float) -> None:
-        """Do this node's part of `Cluster.advance_clock`.
+    async def advance_clock(self, seconds: float) -> None:
+        """Do the leader's part of `Cluster.advance_clock`, on the cluster's thread.
 
         :meta private:
         """
-        if self._node is not None:
-            self._cluster.thread.call_soon(partial(self._node.advance_cluster_time, int(seconds * 1000)))
+        # A lease is counted down only once its grant is applied, which may be after the reply.
+        await run_read(self._node.read, Read(read_nothing, internal=True))
+        await self._until_leases_settle()
+        self._node.advance_cluster_time(int(seconds * 1000))
+        await self._until_leases_settle()
+
+    async def _until_leases_settle(self) -> None:
+        assert self._daemon is not None
+        program: Any = self._daemon.program
+        with trio.move_on_after(START_S):
+            while not program.duties.leases.is_settled:  # noqa: ASYNC110 (only tests wait for it)
+                await trio.sleep(SETTLE_POLL_S)
+            return
+        raise TimeoutError(f"node {self.name} could not expire its leases; has the cluster lost its quorum?")
 
 
 class Cluster:
@@ -249,10 +263,11 @@ class Cluster:
         return self._clients[-1]
 
     def advance_clock(self, seconds: float) -> None:
-        """Advance the cluster's time. Leases that would expire within that time expire at once, and the
-        ticks of `Client.every` that fall within it become due for all clients in this process."""
-        for member in self.members:
-            member.advance_clock(seconds)
+        """Advance the cluster's time, and return once the leases that run out within that time have expired
+        with their keys. The ticks of `Client.every` that fall within it become due for all clients in this
+        process. Leases do not age while no majority of the nodes is running."""
+        if 2 * sum(member.is_running for member in self.members) > len(self.members):
+            self.thread.wait(partial(self.leader.advance_clock, seconds))
         skipped_time.skip(self._id, seconds)
 
     def close(self) -> None:

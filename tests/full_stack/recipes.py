@@ -73,7 +73,7 @@ class RecipeClient(LockingClient):
         await self.connection.credentials()
         try:
             with trio.move_on_after(seconds):
-                async for tick in self.connection.every(SCHEDULE, seconds=TICK_S):
+                async for tick in self.connection.every(SCHEDULE, seconds=TICK_S, skip_missed=error_s > 0):
                     self._note(tick)
         except KeyValueError as error:
             self.story.tell(f"{self.name}: a schedule fails, {error}")

@@ -1,5 +1,6 @@
 """The `history` command."""
 
+import time
 from typing import Any
 lazy from base64 import b64encode
 
@@ -11,12 +12,14 @@ from clientctl.cli.options import FROM_KEY, PREFIX, WholeNumber, check_range, co
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, write
-from clientctl.cli.output.tables import printable, table
+from clientctl.cli.output.tables import printable, table, utc_time
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import HISTORY_CHANGES
 lazy from clientctl.cli.output import replies
+lazy from clientctl.client import Client
 lazy from clientctl.history import Change, History, history
+lazy from clientctl.tools.members.survey import revision_times
 
 _RANGE = combined(
     click.argument("key", callback=parse_bytes),
@@ -37,25 +40,32 @@ _RANGE = combined(
 def _history(
     settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int
 ) -> int:
-    """The range is from KEY up to but excluding RANGE_END. Compacted changes are not available.
+    """The range is from KEY up to but excluding RANGE_END. Compacted changes are not available. The time of a
+    change is known for at least a day, as long as a node has been running since, and for the newest 1,000
+    revisions shown.
 
     Exits with 1 if there are no changes.
     """
     refuse_formats(settings, "fields", "protobuf")
     check_range(range_end, prefix, from_key)
     keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
-    found = with_client(
-        settings, lambda client: history(client, *keys, limit=limit + 1, timeout=settings.timeout)
-    )
-    _show_history(settings, found, limit)
+
+    async def read(client: Client) -> tuple[History, dict[int, int]]:
+        found = await history(client, *keys, limit=limit + 1, timeout=settings.timeout)
+        newest_first = sorted({change.revision for change in found.changes}, reverse=True)
+        return found, await revision_times(client, newest_first) if newest_first else {}
+
+    found, times_s = with_client(settings, read)
+    _show_history(settings, found, times_s, limit)
     return DONE if found.changes else settings.negative
 
 
-def _show_history(settings: Settings, found: History, limit: int) -> None:
+def _show_history(settings: Settings, found: History, times_s: dict[int, int], limit: int) -> None:
     newest_first = list(reversed(found.changes))[:limit]
     has_more = len(found.changes) > limit
     if settings.write_out == "json":
-        changes = [_as_json(change) for change in newest_first]
+        changes = [_as_json(change, times_s.get(change.revision)) for change in newest_first]
+        changes = replies.with_hex_ids(changes, ["lease"]) if settings.hex_leases else changes
         shown = {"revision": found.revision, "oldest": found.oldest_revision, "changes": changes}
         write(replies.json_line(shown | {"more": True} if has_more else shown))
         return
@@ -64,22 +74,25 @@ def _show_history(settings: Settings, found: History, limit: int) -> None:
         (
             *(str(change.revision), "delete" if change.value is None else "put"),
             *(printable(show(change.key)), printable(show(change.value or b""))),
+            utc_time(times_s.get(change.revision)),
         )
         for change in newest_first
     ]
     if settings.write_out == "table":
-        write(table(("REVISION", "CHANGE", "KEY", "VALUE"), rows))
+        write(table(("REVISION", "CHANGE", "KEY", "VALUE", "TIME"), rows))
     else:
-        write("".join("\t".join(row).rstrip("\t") + "\n" for row in rows).encode("utf-8", "surrogateescape"))
+        write("".join("\t".join(row) + "\n" for row in rows).encode("utf-8", "surrogateescape"))
     if has_more:
         say(f"these are the newest {limit:,} changes; for earlier ones, give a larger --limit")
     elif found.oldest_revision > 1:
         say(f"compacted before revision {found.oldest_revision}")
 
 
-def _as_json(change: Change) -> dict[str, Any]:
+def _as_json(change: Change, time_s: int | None) -> dict[str, Any]:
     """Convert a change to JSON, with bytes in base64 as in etcdctl."""
     shown = {"revision": change.revision, "key": b64encode(change.key).decode()}
+    if time_s:
+        shown["time"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time_s))
     if change.value is None:
         return {**shown, "deleted": True}
     value = b64encode(change.value).decode()

@@ -2,7 +2,6 @@
 
 import math
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -16,7 +15,7 @@ from clientctl.cli.options import INT64, KEYS_TO_CHANGE, WholeNumber, keys_to_ch
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, say_error, write
-from clientctl.cli.output.tables import printable
+from clientctl.cli.output.tables import printable, utc_time
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from clientctl.client import Client
@@ -178,8 +177,7 @@ def _to_show(found: Sequence[Deletion]) -> list[Deletion]:
 def _show(settings: Settings, found: Sequence[Deletion], times_s: dict[int, int]) -> None:
     show, shown = show_as(hex=settings.hex), _to_show(found)
     for deletion in shown:
-        time_s = times_s.get(deletion.revision)
-        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(time_s)) if time_s else "time unknown"
+        when = utc_time(times_s.get(deletion.revision))
         first = printable(show(deletion.first_key))
         what = first if deletion.count == 1 else f"{deletion.count} keys, from {first}"
         rest = "" if deletion.missing == deletion.count else f"; {deletion.missing} still missing"

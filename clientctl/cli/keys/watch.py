@@ -157,17 +157,17 @@ async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jo
 def _show(settings: Settings, response: WatchResponse) -> None:
     response.ClearField("watch_id")  # etcdctl does not write it either
     if settings.write_out == "json":
-        write(_json(response))
+        write(_json(response, settings.hex_leases))
     else:
         write_reply(settings, response, lambda: _simple(settings, response))
 
 
-def _json(response: WatchResponse) -> bytes:
+def _json(response: WatchResponse, hex_leases: bool) -> bytes:
     events = []
     for event in response.events:
         kind = f'"type":{event.type},' if event.type else ""
-        previous = f',"prev_kv":{json_pair(event.prev_kv)}' if event.HasField("prev_kv") else ""
-        events.append(f'{{{kind}"kv":{json_pair(event.kv)}{previous}}}')
+        previous = f',"prev_kv":{json_pair(event.prev_kv, hex_leases)}' if event.HasField("prev_kv") else ""
+        events.append(f'{{{kind}"kv":{json_pair(event.kv, hex_leases)}{previous}}}')
     return (
         f'{{"Header":{json_header(response.header)},"Events":[{",".join(events)}],'
         f'"CompactRevision":{response.compact_revision},"Canceled":{str(response.canceled).lower()},'

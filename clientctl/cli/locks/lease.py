@@ -21,6 +21,7 @@ lazy from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLive
 _SECONDS = Quantity("s", WholeNumber(-(1 << 63)))
 """Any TTL that fits in a request. The server rounds up TTLs that are too short, and rejects those too
 long."""
+_ID_MEMBERS = ("ID", "id")
 _ID = click.argument("lease", callback=parse_lease_id)
 
 
@@ -41,6 +42,7 @@ def _grant(settings: Settings, ttl: int) -> int:
         reply,
         lambda: b"lease %016x granted with TTL(%ds)\n" % (reply.ID, reply.TTL),
         json=lambda: _json(reply.header, {"ID": reply.ID, "TTL": reply.TTL, "Error": reply.error}),
+        lease_ids=_ID_MEMBERS,
     )
     return DONE
 
@@ -98,6 +100,7 @@ def _show_renewal(settings: Settings, reply: LeaseKeepAliveResponse) -> None:
         reply,
         lambda: b"lease %016x keepalived with TTL(%d)\n" % (reply.ID, reply.TTL),
         json=lambda: _json(reply.header, {"ID": reply.ID, "TTL": reply.TTL}),
+        lease_ids=_ID_MEMBERS,
     )
 
 
@@ -116,6 +119,7 @@ def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
         reply,
         lambda: _time_to_live_line(reply, keys=keys),
         json=lambda: _json(reply.header, _time_to_live_json(reply)),
+        lease_ids=_ID_MEMBERS,
     )
     return DONE if reply.TTL > 0 else settings.negative
 
@@ -144,6 +148,7 @@ def _list(settings: Settings) -> int:
             b"found %d leases\n" % len(reply.leases) + b"".join(b"%016x\n" % one.ID for one in reply.leases)
         ),
         json=lambda: _json(reply.header, {"leases": [{"id": lease.ID} for lease in reply.leases]}),
+        lease_ids=_ID_MEMBERS,
     )
     return DONE
 

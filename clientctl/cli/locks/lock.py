@@ -1,8 +1,7 @@
 """The `lock` and `elect` commands."""
 
 import os
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import click
@@ -10,18 +9,19 @@ lazy import trio
 lazy from trio import sleep_forever
 
 from clientctl.cli.command import race, subcommand, until_signal, with_client
-from clientctl.cli.options import TTL, parse_bytes
+from clientctl.cli.global_flags import typed_flags
+from clientctl.cli.options import TTL, Quantity, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
-from clientctl.cli.output.streams import DONE, Interrupted, is_read_by_person, say, say_error
+from clientctl.cli.output.streams import DONE, WAIT_EXPIRED, Interrupted, say_error
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
 lazy from clientctl.cli.jobs.supervisor import KILL_AFTER_S, Supervisor
+lazy from clientctl.cli.locks.waiting import WaitExpired, after_wait, own_description
 lazy from clientctl.cli.output import replies
-lazy from clientctl.cli.output.quoting import quoted
 lazy from clientctl.client import Client
 lazy from clientctl.config import SUSPENSION_CHECK_S
-lazy from clientctl.errors import KeyValueError, LeaseLost
+lazy from clientctl.errors import LeaseLost
 lazy from clientctl.leases import Lease
 lazy from raftd.shared.errors import UNAVAILABLE
 lazy from raftd.shared.pb.rpc_pb2 import RangeResponse
@@ -44,27 +44,36 @@ def _parse_name(context: click.Context, parameter: click.Parameter, value: str |
 
 
 _NAME = click.argument("name", callback=_parse_name)
+_WAIT = click.option(
+    "--wait",
+    type=Quantity("s", click.FloatRange(min=0)),
+    help="Give up after this long, and exit with 75. 0 tries once. Default: no limit.",
+)
 
 
 @subcommand(root, "lock", dash_advice=_ADVICE)
 @_NAME
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
-def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> int:
+@_WAIT
+def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wait: float | None) -> int:
     """Without a command, the holder's key is shown once the lock is held. A command receives the key and its
-    revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status.
+    revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. The key's value names
+    the holder's host, process id and program, which a waiter prints on standard error.
 
     Signals are passed on to the command and the programs that it has started, and the lock is held until they
     have ended. If the lock cannot be renewed, they get SIGTERM in the last fifth of --ttl, and SIGKILL before
     it expires. If somebody else ends the lock, they get SIGTERM, and SIGKILL 5 seconds later.
     """
     refuse_formats(settings, "table")
+    _check_timeout(settings, wait)
     status: int | None = None
 
     async def hold(client: Client) -> None:
         nonlocal status
-        await _announce_wait(settings, client, name, "the lock")
-        async with client.lock(name, ttl=ttl) as lock:
+        mutex = client.lock(name, ttl=ttl, timeout=wait)
+        mutex.value = b"" if settings.as_etcdctl else own_description(command)
+        async with after_wait(mutex, client, name, "the lock", is_quiet=settings.as_etcdctl) as lock:
             if not command:
                 status = DONE  # a signal is the regular way to release it
                 _show(settings, await client.get(lock.key))
@@ -80,12 +89,13 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
             if problem:
                 say_error(problem)
 
-    with_client(
-        settings, lambda client: until_signal(lambda: hold(client), unless_ignored=bool(command)), writes=True
-    )
-    if status is None:
-        raise Interrupted("interrupted; the lock is not held")
-    return status
+    async def hold_until_signal(client: Client) -> int:
+        await until_signal(lambda: hold(client), unless_ignored=bool(command))
+        if status is None:
+            raise Interrupted("interrupted; the lock is not held")
+        return status
+
+    return _run(settings, hold_until_signal)
 
 
 async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:
@@ -102,7 +112,10 @@ async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:
 @click.argument("value", required=False, callback=parse_bytes)
 @click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
 @click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP)
-def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:
+@_WAIT
+def _elect(
+    settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int, wait: float | None
+) -> int:
     """Once elected, proclaim VALUE and lead until interrupted. With -l, show the leader's key and value, now
     and after each change.
     """
@@ -111,14 +124,19 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
         raise click.UsageError("a value is given, but -l only listens")
     if not listen and value is None:
         raise click.UsageError("elect needs a value, or -l")
+    if listen and wait is not None:
+        raise click.UsageError("--wait limits a campaign, but -l only listens")
+    if not listen:
+        _check_timeout(settings, wait)
 
     async def campaign(client: Client) -> int:
         won = False
 
         async def lead() -> None:
             nonlocal won
-            await _announce_wait(settings, client, name, "the leadership")
-            async with client.election(name, ttl=ttl).campaign(value or b"") as leadership:
+            block = client.election(name, ttl=ttl).campaign(value or b"", timeout=wait)
+            waiting = after_wait(block, client, name, "the leadership", is_quiet=settings.as_etcdctl)
+            async with waiting as leadership:
                 won = True
                 _show(settings, await client.get(leadership.key))
                 await sleep_forever()
@@ -133,16 +151,22 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
             while True:
                 _show(settings, await observation.receive())
 
-    return with_client(settings, observe if listen else campaign, writes=not listen)
+    return _run(settings, observe if listen else campaign, writes=not listen)
 
 
-async def _announce_wait(settings: Settings, client: Client, name: bytes, what: str) -> None:
-    """Tell a person if somebody else is first in line for `what`."""
-    if is_read_by_person(as_etcdctl=settings.as_etcdctl):
-        with suppress(KeyValueError):  # taking the lock reports it
-            first = await client.get(name + b"/", prefix=True, sort_by="create", order="ascend", limit=1)
-            for holder in first.kvs:
-                say(f"Waiting for {what}, which {quoted(holder.key)} holds.")
+def _check_timeout(settings: Settings, wait: float | None) -> None:
+    if wait is None and not settings.as_etcdctl and "timeout" in typed_flags(click.get_current_context()):
+        raise click.UsageError(
+            "--timeout limits only each call to a server; to limit the wait, give --wait, or else --wait inf"
+        )
+
+
+def _run(settings: Settings, operate: Callable[[Client], Awaitable[int]], *, writes: bool = True) -> int:
+    try:
+        return with_client(settings, operate, writes=writes)
+    except WaitExpired as expired:
+        say_error(str(expired))
+        return WAIT_EXPIRED
 
 
 def _show(settings: Settings, reply: RangeResponse) -> None:

@@ -1,6 +1,6 @@
 """Writes replies in the format selected by --write-out."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import click
@@ -35,15 +35,17 @@ def write_reply(
     *,
     json: Callable[[], Any] | None = None,
     table: Callable[[], bytes] | None = None,
+    lease_ids: Collection[str] = ("lease",),
 ) -> None:
     """Write a server's reply.
 
     `json` returns the value to print as JSON; the default is the reply itself. A command that passes no
-    `table` must have rejected that format already.
+    `table` must have rejected that format already. `lease_ids` names the members of the JSON that hold them.
     """
     match settings.write_out:
         case "json":
-            write(replies.json_line(replies.json_value(reply) if json is None else json()))
+            value = replies.json_value(reply) if json is None else json()
+            write(replies.json_line(replies.with_hex_ids(value, lease_ids) if settings.hex_leases else value))
         case "fields":
             write(field_lines(reply))
         case "protobuf":

@@ -48,13 +48,14 @@ class _CountTable(RangeOutput):
 class _Json(RangeOutput):
     """Writes one JSON object for all pages, with the header and count of the first page."""
 
-    def __init__(self, show: Show) -> None:
+    def __init__(self, show: Show, hex_leases: bool) -> None:
         super().__init__(show)
+        self._hex_leases = hex_leases
         self._has_begun = self._has_pairs = self._more = False
         self._count = 0
 
     def page(self, page: RangeResponse) -> bytes:
-        pairs = ",".join([json_pair(pair) for pair in page.kvs])
+        pairs = ",".join([json_pair(pair, self._hex_leases) for pair in page.kvs])
         self._more = page.more
         if self._has_begun:
             return f",{pairs}".encode() if pairs else b""
@@ -135,7 +136,7 @@ def range_output(settings: Settings, *, values_only: bool, count_only: bool) -> 
     show = show_as(hex=settings.hex)
     match settings.write_out:
         case "json":
-            return _Json(show)
+            return _Json(show, settings.hex_leases)
         case "fields":
             return _Fields(show)
         case "protobuf":
@@ -183,7 +184,7 @@ def json_header(header: ResponseHeader) -> str:
     return f"{{{','.join(fields)}}}"
 
 
-def json_pair(pair: KeyValue) -> str:
+def json_pair(pair: KeyValue, hex_leases: bool = False) -> str:
     """Like `json_header`, with bytes in base64. It is unrolled, because it runs for each key."""
     fields = f',"key":"{b2a_base64(key, newline=False).decode()}"' if (key := pair.key) else ""
     if number := pair.create_revision:
@@ -195,5 +196,5 @@ def json_pair(pair: KeyValue) -> str:
     if value := pair.value:
         fields += f',"value":"{b2a_base64(value, newline=False).decode()}"'
     if number := pair.lease:
-        fields += f',"lease":{number}'
+        fields += f',"lease":"{number:x}"' if hex_leases else f',"lease":{number}'
     return f"{{{fields[1:]}}}"

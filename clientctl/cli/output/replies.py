@@ -2,7 +2,7 @@
 raw bytes."""
 
 import base64
-from collections.abc import Iterable, MutableSequence, Sequence
+from collections.abc import Collection, Iterable, MutableSequence, Sequence
 from typing import Any
 lazy import json
 
@@ -95,18 +95,16 @@ def json_value(value: Any) -> Any:
 
 def member_json(reply: Message, *, hex: bool) -> Any:
     """Convert a membership reply. With `hex`, ids are hexadecimal, as in `member list`."""
-    return _with_hex_ids(json_value(reply)) if hex else json_value(reply)
+    return with_hex_ids(json_value(reply), ("cluster_id", "member_id", "ID")) if hex else json_value(reply)
 
 
-def _with_hex_ids(value: Any) -> Any:
+def with_hex_ids(value: Any, names: Collection[str]) -> Any:
+    """Return a JSON value in which the members with these names are hexadecimal strings, at any depth."""
     if isinstance(value, list):
-        return [_with_hex_ids(item) for item in value]
+        return [with_hex_ids(item, names) for item in value]
     if not isinstance(value, dict):
         return value
-    return {
-        name: f"{item:x}" if name in ("cluster_id", "member_id", "ID") else _with_hex_ids(item)
-        for name, item in value.items()
-    }
+    return {name: f"{item:x}" if name in names else with_hex_ids(item, names) for name, item in value.items()}
 
 
 def _json_field(content: Any) -> Any:

@@ -19,6 +19,8 @@ NOT_DONE: Final = 3
 UNKNOWN: Final = 4
 NOT_SHOWN: Final = 5
 """The operation succeeded, but its result could not be written to standard output."""
+WAIT_EXPIRED: Final = 75
+"""A lock or a leadership was still taken after --wait. It is EX_TEMPFAIL, which few commands use."""
 INTERRUPTED: Final = 130
 ETCDCTL_ERROR: Final = 1
 """etcdctl's status for all errors other than usage errors."""

@@ -1,5 +1,6 @@
 """Draws tables as etcdctl does: with centred headings, and cells aligned to the right."""
 
+import time
 from collections.abc import Iterable, Sequence
 
 _PADDED_WIDTH_MAX = 40
@@ -75,3 +76,8 @@ def _line(cells: Sequence[str]) -> bytes:
 def _centred(text: str, width: int) -> str:
     left = (width - len(text)) // 2
     return " " * left + text + " " * (width - len(text) - left)
+
+
+def utc_time(time_s: int | None) -> str:
+    """Format the time of a revision, in seconds since 1970. No node may remember it."""
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(time_s)) if time_s else "time unknown"

@@ -374,5 +374,8 @@ class JobDispatchers:
 class WorkerClient(RecipeClient, Protocol):
     """What a queue needs of its client."""
 
-    job_dispatchers: JobDispatchers
-    marker_leases: MarkerLeases
+    @property
+    def job_dispatchers(self) -> JobDispatchers: ...
+
+    @property
+    def marker_leases(self) -> MarkerLeases: ...

@@ -1,9 +1,12 @@
 """`lock` and `watch` outlast the commands that they run, and pass each signal on once."""
 
+import json
 import os
 import pty
+import re
 import select
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
@@ -16,7 +19,7 @@ from clientctl.cli.jobs.processes import all_processes, with_descendants
 from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.support.processes.commands import patient_environment
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = pytest.mark.processes
 
@@ -269,3 +272,58 @@ def test_as_etcdctl_a_command_gets_all_descriptors_but_the_input(start, tmp_path
             "etcdctl", *LOCK, "--", "cat", "-", f"/dev/fd/{file.fileno()}", pass_fds=[file.fileno()]
         )
         assert holder.communicate(b"the script's input")[0] == b"passed on"
+
+
+@pytest.mark.parametrize("wait", ["0", "300ms"])
+def test_a_limited_wait_names_the_holder_once_and_leaves_the_queue(client, start, wait):
+    holder = start(*LOCK, "--", "sh", "-c", "echo started; cat", "secret")
+    until_started(holder)
+    waiter = start(*LOCK, "--wait", wait, "--", "echo", "ran")
+    output, errors = waiter.communicate()
+    assert (waiter.returncode, output) == (75, b"")
+    assert errors.count(f"sh (process {holder.pid} on {socket.gethostname()})".encode()) == 1
+    (value,) = client.get_dict("job/").values()
+    assert b"secret" not in value
+
+
+def test_a_waiter_says_who_holds_the_lock_and_then_runs(start):
+    holder = start(*LOCK, "--", "sh", "-c", "echo started; cat")
+    until_started(holder)
+    waiter = start(*LOCK, "--", "echo", "ran")
+    assert waiter.stderr.readline().startswith(b"Waiting for the lock, which is held by sh (process ")
+    holder.stdin.close()
+    assert waiter.stdout.read() == b"ran\n"
+
+
+def test_a_free_lock_is_taken_without_waiting(start):
+    assert start(*LOCK, "--wait=0", "--timeout=5m", "--", "echo", "ran").communicate() == (b"ran\n", b"")
+
+
+@pytest.mark.parametrize("command", [(*LOCK, "true"), ("elect", "job", "me")])
+def test_a_timeout_without_a_limit_of_the_wait_is_refused(start, command):
+    refused = start("--timeout=2s", *command)
+    assert b"give --wait" in refused.communicate()[1]
+    assert refused.returncode == 2
+
+
+def test_a_lease_id_from_json_is_accepted_again(client, start):
+    def printed(*arguments):
+        return json.loads(start(*arguments, "-w", "json", "--hex").communicate()[0])
+
+    lease = printed("lease", "grant", "600")["ID"]
+    printed("put", "job/leased", "v", "--lease", lease)
+    assert client.get("job/leased").kvs[0].lease == int(lease, 16)
+    assert printed("get", "job/leased")["kvs"][0]["lease"] == lease
+    assert printed("lease", "timetolive", lease)["id"] == lease
+    assert {"id": lease} in printed("lease", "list")["leases"]
+    (change,) = printed("history", "job/leased")["changes"]
+    assert change["lease"] == lease
+
+
+def test_history_shows_when_a_key_has_changed(client, start):
+    def has_time():  # a node knows no times in its first second
+        client.put("job/timed", "v")
+        newest = start("history", "job/timed", "--limit=1").communicate()[0]
+        return re.fullmatch(rb"\d+\tput\tjob/timed\tv\t[-\d]{10} [:\d]{8} UTC\n", newest)
+
+    block_until(has_time)

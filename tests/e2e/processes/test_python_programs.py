@@ -80,7 +80,7 @@ holding = hold()
 next(holding)  # the interpreter closes this generator when its threads no longer run
 """
 SCHEDULER = """
-for tick in client.every("schedule", seconds=0.05):
+for tick in client.every("schedule", seconds=0.05, skip_missed=False):
     os.write(1, f'["{tick.due.isoformat()}", {tick.revision}]\\n'.encode())
 """
 

@@ -31,7 +31,7 @@ PRINTS = {
     "recipes_3": ["one of at most three: True\n"] * 2,
     "recipes_4": ["None\n"] * 2,
     "recipes_5": ["stored: True\n"] * 2,
-    "recipes_6": ["log level info\n"] * 2,
+    "recipes_6": ["log level info\nnow {b'config/level': b'info'}\n"] * 2,
     "recipes_7": ["{b'services/web/host-1': b'10.0.0.1:80'}\n"] * 2,
     "recipes_8": ["1\n", "2\n"],
     "recipes_9": ["sending b'to ann'\n"] * 2,

@@ -23,6 +23,11 @@ NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)
 
 
+def every_minute(client, name):
+    """Return a schedule that makes up for missed ticks, so that a test need not wait for any."""
+    return client.every(name, seconds=60, skip_missed=False)
+
+
 @pytest.fixture
 def set_clock(monkeypatch):
     def set_to(moment):
@@ -52,7 +57,7 @@ async def test_each_missed_tick_goes_to_one_of_many_workers(endpoint_of_either, 
 
     async def work():
         async with Client([endpoint_of_either]) as client:
-            async for tick in client.every(name, seconds=60):
+            async for tick in every_minute(client, name):
                 ticks.append(tick)
                 if len(ticks) == 30:
                     workers.cancel_scope.cancel()
@@ -64,15 +69,15 @@ async def test_each_missed_tick_goes_to_one_of_many_workers(endpoint_of_either, 
     assert [tick.due for tick in ticks] == [NOON + number * MINUTE for number in range(1, 31)]
 
 
-async def test_missed_ticks_can_be_skipped(client, name, set_clock):
+async def test_missed_ticks_are_skipped_by_default(client, name, set_clock):
     set_clock(NOON + 30.5 * MINUTE)
-    tick = await anext(client.every(name, cron="* * * * *", skip_missed=True))
+    tick = await anext(client.every(name, cron="* * * * *"))
     assert tick.due == NOON + 30 * MINUTE
 
 
 async def test_a_later_tick_fences_an_earlier_one(client, name, set_clock):
     set_clock(NOON + 2 * MINUTE)
-    ticks = client.every(name, seconds=60)
+    ticks = every_minute(client, name)
     first = await anext(ticks)
     assert (await client.txn([first.held])).succeeded
     second = await anext(ticks)
@@ -93,7 +98,7 @@ async def test_no_tick_comes_before_it_is_due(client, name, set_clock, monkeypat
         set_clock(schedule.now() + timedelta(seconds=seconds))
 
     monkeypatch.setattr(schedule, "trio", type("Trio", (), {"sleep": staticmethod(sleep)}))
-    tick = await anext(client.every(name, seconds=60))
+    tick = await anext(every_minute(client, name))
     assert tick.due == schedule.now() == NOON + MINUTE
     assert max(waits) <= schedule.SCHEDULE_CHECK_S
 
@@ -108,11 +113,11 @@ async def test_a_claim_of_unknown_outcome_is_resolved(client, name, set_clock, m
         if fate.startswith("done"):
             await client.txn(*arguments)
         if " " in fate:
-            others.append((await anext(client.every(name, seconds=60))).due)
+            others.append((await anext(every_minute(client, name))).due)
         raise OutcomeUnknown(14, "connection lost")
 
     monkeypatch.setitem(vars(client), "txn", txn_without_answer)
-    tick = await anext(client.every(name, seconds=60))
+    tick = await anext(every_minute(client, name))
     assert sorted([tick.due, *others]) == [NOON + MINUTE, NOON + 2 * MINUTE][: 1 + len(others)]
 
 
@@ -127,11 +132,11 @@ async def test_a_key_that_holds_something_else_is_left_alone(client, name, value
 def test_the_blocking_and_the_asyncio_client_share_a_schedule(endpoint_of_either, name, set_clock):
     async def next_due():
         async with aio.Client([endpoint_of_either]) as client:
-            return (await anext(client.every(name, seconds=60))).due
+            return (await anext(every_minute(client, name))).due
 
     set_clock(NOON + 3 * MINUTE)
     with sync.Client([endpoint_of_either]) as client:
-        dues = [tick.due for tick in islice(client.every(name, seconds=60), 2)]
+        dues = [tick.due for tick in islice(every_minute(client, name), 2)]
     assert [*dues, asyncio.run(next_due())] == [NOON + number * MINUTE for number in (1, 2, 3)]
 
 
@@ -177,7 +182,7 @@ def test_an_asyncio_schedule_survives_a_timeout(endpoint_of_either, name, set_cl
     async def next_due():
         async with (
             aio.Client([endpoint_of_either]) as client,
-            aclosing(client.every(name, seconds=60)) as ticks,
+            aclosing(every_minute(client, name)) as ticks,
         ):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(anext(ticks), 0.01)
@@ -215,7 +220,7 @@ def stall_claim(monkeypatch):
 @pytest.mark.parametrize("is_done", [False, True])
 async def test_a_cancelled_claim_comes_at_the_next_wait(client, name, set_clock, stall_claim, is_done):
     set_clock(NOON + 5 * MINUTE)
-    ticks = client.every(name, seconds=60)
+    ticks = every_minute(client, name)
     with trio.CancelScope() as scope:
         stall_claim(client, is_done=is_done, then=scope.cancel)
         await anext(ticks)
@@ -226,7 +231,7 @@ async def test_a_claim_that_nobody_comes_for_is_logged(client, name, set_clock, 
     set_clock(NOON + MINUTE)
     with trio.CancelScope() as scope:
         stall_claim(client, is_done=True, then=scope.cancel)
-        await anext(client.every(name, seconds=60))
+        await anext(every_minute(client, name))
     await trio.lowlevel.checkpoint()  # Trio keeps the cancellation, and with it the schedule, until then
     gc.collect()
     assert f"may have claimed the tick {NOON + MINUTE}" in caplog.text
@@ -235,7 +240,7 @@ async def test_a_claim_that_nobody_comes_for_is_logged(client, name, set_clock, 
 def test_a_tick_that_arrives_with_the_cancellation_is_kept(endpoint_of_either, name, set_clock):
     async def dues():
         async with aio.Client([endpoint_of_either]) as client:
-            ticks = client.every(name, seconds=60)
+            ticks = every_minute(client, name)
             with sync.Client([endpoint_of_either]) as other, other.watch(name) as claims:
                 waiting = asyncio.ensure_future(anext(ticks))
                 await asyncio.sleep(0)
@@ -255,7 +260,7 @@ def test_ctrl_c_at_any_line_neither_loses_a_tick_nor_ends_the_schedule(endpoint_
 
     set_clock(NOON + 1000 * MINUTE)
     with sync.Client([endpoint_of_either]) as client:
-        ticks, dues, number = client.every(name, seconds=60), [], 1
+        ticks, dues, number = every_minute(client, name), [], 1
         while at_line(number, interrupt, lambda: dues.append(next(ticks).due)):
             dues.append(next(ticks).due)
             number += 1
@@ -334,7 +339,7 @@ def restore(client, name, monkeypatch):
 @pytest.mark.parametrize("is_own", [True, False], ids=["its own ticks", "those of another worker"])
 async def test_a_worker_repeats_no_tick_after_a_restore(client, name, set_clock, restore, is_own):
     set_clock(NOON + 5 * MINUTE)
-    ticks, others = client.every(name, seconds=60), client.every(name, seconds=60)
+    ticks, others = every_minute(client, name), every_minute(client, name)
     for worker in (ticks if is_own else others,) * 2 + (ticks,):
         await anext(worker)
     await restore(NOON.isoformat())
@@ -344,7 +349,7 @@ async def test_a_worker_repeats_no_tick_after_a_restore(client, name, set_clock,
 
 async def test_setting_the_key_back_repeats_ticks(client, name, set_clock):
     set_clock(NOON + 5 * MINUTE)
-    ticks = client.every(name, seconds=60)
+    ticks = every_minute(client, name)
     first = await anext(ticks)
     await client.put(name, NOON.isoformat())
     assert (await anext(ticks)).due == first.due
@@ -365,7 +370,7 @@ async def test_a_claim_in_flight_during_a_restore_waits_for_no_event(client, nam
         raise OutcomeUnknown(14, "connection lost")
 
     set_clock(NOON + 5 * MINUTE)
-    ticks = client.every(name, seconds=60)
+    ticks = every_minute(client, name)
     await anext(ticks)
     monkeypatch.setitem(vars(client), "get", read_before_the_restore)
     with trio.fail_after(BOUND_S):
@@ -380,7 +385,7 @@ async def test_waits_shorter_than_a_write_get_the_claimed_tick(client, name, set
 
     set_clock(NOON + 5 * MINUTE)
     monkeypatch.setitem(vars(client), "txn", txn_that_outlasts_the_wait)
-    ticks, dues = client.every(name, seconds=60), []
+    ticks, dues = every_minute(client, name), []
     for _ in range(4):
         with trio.CancelScope() as waiting:
             dues.append((await anext(ticks)).due)

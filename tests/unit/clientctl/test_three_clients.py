@@ -28,6 +28,8 @@ ONLY_ON_TRIO = {
     *("begin_reads", "begin_writes", "continue_session", "keep_lease", "report_backup_age", "watch_request"),
     *(
         "call_auth",
+        "job_dispatchers",
+        "marker_leases",
         "has_sessions",
         "reports_progress_early",
         "lease_with_txn",

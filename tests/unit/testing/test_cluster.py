@@ -71,6 +71,16 @@ def test_time_without_a_core_does_not_count_for_the_servers() -> None:
         assert etcd.thread.wait(stall) < ELECTION_TIMEOUT_MS / 1000 / 4
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_keys_have_expired_when_the_clock_has_been_moved(size):
+    with Cluster(size) as etcd:
+        client = etcd.client(timeout=BOUND_S)
+        for _ in range(20):
+            client.put("k", "v", ttl=3000)
+            etcd.advance_clock(6000)
+            assert not client.get("k")
+
+
 def test_the_clock_of_the_servers_loses_no_time_on_an_idle_machine() -> None:
     """epoll rounds each sleep up to a millisecond."""
     readings = itertools.count(0.0, 0.005)
@@ -178,7 +188,7 @@ def test_advancing_the_clock_fires_the_ticks_in_between(monkeypatch, is_waiting)
         Client(etcd.endpoint) as client,
     ):
         other.advance_clock(24 * 3600)
-        ticks = client.every("report", cron="@hourly")
+        ticks = client.every("report", cron="@hourly", skip_missed=False)
         if is_waiting:
             first = threads.submit(next, ticks)
             block_until(lambda: skipped_time._sleepers)

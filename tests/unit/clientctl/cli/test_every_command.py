@@ -185,7 +185,7 @@ def test_machines_are_not_changed_while_another_cluster_is_named(refusal, monkey
 
 
 @pytest.mark.parametrize(
-    "arguments", [["export", "a", "-wjson"], ["lease", "list", "--hex"], ["get", "k", "--password=x"]]
+    "arguments", [["export", "a", "-wjson"], ["user", "list", "--hex"], ["get", "k", "--password=x"]]
 )
 def test_other_flags_without_effect_are_refused(refusal, arguments):
     assert "has no effect" in refusal(*arguments)

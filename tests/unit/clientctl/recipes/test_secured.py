@@ -33,7 +33,20 @@ async def hold_a_permit(client, name):
         pass
 
 
+async def register(client, name):
+    async with client.register(f"{name}-service") as registration:
+        await registration.set_value("up")
+
+
+async def follow(client, name):
+    async with client.cache(f"{name}/") as cache:
+        await anext(cache.changes())
+
+
 USES = [
+    register,
+    follow,
+    lambda client, name: client.update(f"{name}-window", lambda _: "1", ttl=60),
     lambda client, name: client.get(name),
     lambda client, name: client.update(name, lambda _: "new"),
     hold_a_permit,

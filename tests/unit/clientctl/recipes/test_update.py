@@ -1,6 +1,6 @@
 """`Client.update` is applied exactly once, or says that it does not know."""
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 import trio
@@ -9,7 +9,8 @@ from clientctl import Client
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.recipes import update
 from tests.support.waiting import BOUND_S
-from tests.unit.clientctl.three_clients import done, each_client
+from tests.unit.clientctl.servers import Network, Node, Store
+from tests.unit.clientctl.three_clients import done, each_client, together
 
 
 def add_one(value):
@@ -107,3 +108,64 @@ async def test_a_lost_reply_never_applies_it_twice(
     with nullcontext() if is_resolved else pytest.raises(OutcomeUnknown):
         await on_trio.update("k", add_one)
     assert await on_trio.get_value("k") == final
+
+
+@each_client
+async def test_only_a_created_key_gets_a_lease_and_no_other_is_left(client, cluster):
+    def leases():
+        return {lease.ID for lease in cluster.other.leases().leases} - before
+
+    def lose_the_race(value):
+        if value is None:
+            cluster.other.put("raced", "10")
+        return add_one(value)
+
+    before = {lease.ID for lease in cluster.other.leases().leases}
+    assert await done(client.update("raced", lose_the_race, ttl=600)) == b"11"
+    assert (cluster.other.get("raced").kvs[0].lease, leases()) == (0, set())
+    for _ in range(2):  # two windows
+        assert [await done(client.update("k", add_one, ttl=600)) for _ in range(2)] == [b"1", b"2"]
+        lease = cluster.other.get("k").kvs[0].lease
+        assert leases() == {lease}
+        cluster.other.lease_revoke(lease)
+    with pytest.raises(ValueError, match="positive"):
+        await done(client.update("k", add_one, ttl=0))
+
+
+@each_client
+async def test_the_updates_of_one_client_take_turns(client, cluster, monkeypatch):
+    def counted(value):
+        seen.append(value)
+        if len(seen) % 7 == 0:
+            raise LookupError  # which must pass the turn on
+        return add_one(value)
+
+    async def update_several():
+        for _ in range(5):
+            with suppress(LookupError):
+                await done(client.update("k", counted))
+
+    monkeypatch.setattr(update, "UPDATE_STALL_S", BOUND_S)
+    seen = []
+    await together(client, *[update_several] * 8)
+    assert (len(seen), cluster.other.get_value("k")) == (40, b"35")
+
+
+@pytest.mark.parametrize(("timeout", "waited_s"), [(None, update.UPDATE_STALL_S), (1, 0.5)])
+async def test_an_update_does_not_wait_long_for_one_that_has_stalled(autojump_clock, timeout, waited_s):
+    async with client_in_memory() as client:
+        stalled = update.Update(client, client.update_turns, "k", None, None)
+        await stalled.read()
+        began = trio.current_time()
+        assert await client.update("k", add_one, timeout=timeout) == b"1"
+        assert trio.current_time() - began == pytest.approx(waited_s, abs=0.1)
+        with trio.move_on_after(0.1):
+            await client.update("k", add_one)
+        stalled.end()
+        assert not client.update_turns._queues
+        assert await client.get_value("k") == b"1"
+
+
+def client_in_memory():
+    network = Network({"n1:1": Node(Store())})
+    return Client(list(network.nodes), dial=network.dial)

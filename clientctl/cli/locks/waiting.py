@@ -1,0 +1,84 @@
+"""The wait of `lock` and `elect`: its limit, and the message that says who is ahead."""
+
+import json
+import os
+import socket
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from typing import Final
+
+import trio
+
+from clientctl.cli.output.quoting import quoted
+from clientctl.cli.output.streams import say
+from clientctl.cli.output.tables import printable
+from clientctl.client import Client
+from clientctl.errors import KeyValueError, WaitTimeout
+from raftd.shared.etcd import lock_recipe
+from raftd.shared.pb.kv_pb2 import KeyValue
+
+ANNOUNCE_AFTER_S: Final = 0.2
+"""A shorter wait is not worth a message, nor the call that finds the holder."""
+DESCRIPTION_BYTES_MAX: Final = 1024
+
+
+class WaitExpired(Exception):
+    """Somebody else was still ahead when --wait ran out."""
+
+
+def own_description(command: Sequence[str]) -> bytes:
+    """Return the value of this process's key in a lock. It leaves out the command's arguments, which may be
+    secrets."""
+    # A command that was quoted by mistake has its arguments in its first word.
+    words = command[0].split() if command else []
+    program = os.path.basename(words[0]) if words else "clientctl"
+    return json.dumps({"host": socket.gethostname(), "pid": os.getpid(), "program": program}).encode()
+
+
+@asynccontextmanager
+async def after_wait[Value](
+    block: AbstractAsyncContextManager[Value], client: Client, name: bytes, what: str, *, is_quiet: bool
+) -> AsyncIterator[Value]:
+    """Enter `block`, which waits for `what`. Unless `is_quiet`, say once who holds it. Raises `WaitExpired`
+    if the block's timeout passes."""
+    announcing = trio.CancelScope()
+    holder = ""
+
+    async def announce() -> None:
+        nonlocal holder
+        with announcing:
+            await trio.sleep(ANNOUNCE_AFTER_S)
+            if holder := await _holder_of(client, name):
+                say(f"Waiting for {what}, which is held by {holder}.")
+
+    async with AsyncExitStack() as stack:
+        try:
+            if not is_quiet:
+                client.queue_entries.nursery().start_soon(announce)
+            value = await stack.enter_async_context(block)
+        except WaitTimeout as timeout:
+            if timeout.cause is not None:  # the cluster has not answered, so nobody may be ahead
+                raise
+            announcing.cancel()
+            other = "" if holder else await _holder_of(client, name)
+            raise WaitExpired(f"--wait has expired: {what} is held by {other or 'another client'}") from None
+        finally:
+            announcing.cancel()
+        yield value
+
+
+async def _holder_of(client: Client, name: bytes) -> str:
+    """Describe the other client that is first in line; "" if there is none, or if that cannot be read."""
+    with suppress(KeyValueError):  # the wait itself reports it
+        for first in (await client.execute_range(lock_recipe.first(name))).kvs:
+            if first.key not in client.queue_entries.by_key:
+                return _described(first)
+    return ""
+
+
+def _described(holder: KeyValue) -> str:
+    with suppress(ValueError, LookupError, TypeError, RecursionError):  # another client's key has any value
+        fields = json.loads(holder.value[:DESCRIPTION_BYTES_MAX])
+        text = f"{fields['program']} (process {fields['pid']} on {fields['host']})"
+        return printable(text.encode(errors="replace"))
+    return quoted(holder.key)

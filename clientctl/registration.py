@@ -1,0 +1,166 @@
+"""Service registration: a key that exists for as long as its process runs.
+
+The key is attached to a lease, and checked like the key of a lock. Whenever the key or the lease is gone, a
+task writes it again. Only a new registration takes a key from another one, so two of them never take turns.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+import trio
+
+from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost
+from clientctl.handles.failures import Attempts, FailureLog
+from clientctl.leases import Lease
+from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.held_keys import HeldKey
+from clientctl.recipes.outages import is_loss, is_temporary
+from clientctl.requests import Data, compare, put_request, to_bytes
+from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.pb.kv_pb2 import KeyValue
+
+__all__ = ["Registration"]
+
+REGISTER_AGAIN_S: Final = 0.5
+"""The pause before a failed or lost registration is repeated."""
+
+
+class Registration:
+    """The value of a `client.register(…)` block. `key` and `value` are what it keeps in the cluster."""
+
+    lease: Lease
+    """The current lease.
+
+    :meta private:
+    """
+
+    def __init__(self, client: RecipeClient, key: bytes, value: bytes, ttl: int) -> None:
+        self.key = key
+        self.value = value
+        self._client = client
+        self._ttl = ttl
+        self._last_lease_id = 0
+        """The lease with which this registration has last written the key."""
+        self._checked: HeldKey | None = None
+        """The version of the key that was last seen, which may be another registration's."""
+        self._has_key = False
+        self._writing = trio.Lock()
+        self._wakeup = trio.Event()
+        """Set if the task must look at the key before its next check."""
+        self._running = trio.CancelScope()
+        self._has_ended = trio.Event()
+        name = f"the registration of {quoted(key)}"
+        self._attempts = Attempts(FailureLog(f"{name} is interrupted", f"{name} is restored"))
+
+    def __repr__(self) -> str:
+        return f"<Registration {quoted(self.key)}, {'' if self.is_registered else 'not '}registered>"
+
+    @property
+    def is_registered(self) -> bool:
+        """False while the key is known to be missing or to belong to a later registration, or may have
+        expired."""
+        checked = self._checked
+        return self._has_key and checked is not None and not (checked.is_deleted or checked.lease.has_ended)
+
+    async def set_value(self, value: Data) -> None:
+        """Change the key's value. If that is not possible now, as during an outage, the value is stored as
+        soon as it is. Raises `InvalidRequest` if the server rejects the value, and then keeps the old one."""
+        if self._running.cancel_called:
+            raise RuntimeError("this registration has ended with its block")
+        wanted = to_bytes(value)
+        async with self._writing:  # so that the task never tries a value that may still be rejected
+            previous, self.value = self.value, wanted
+            try:
+                if not self.lease.has_ended:
+                    await self._write(self.lease)
+            except KeyValueError as error:
+                if isinstance(error, InvalidRequest) and not (is_temporary(error) or is_loss(error)):
+                    self.value = previous
+                    raise
+            finally:
+                self._wakeup.set()
+
+    @asynccontextmanager
+    async def running(self, nursery: trio.Nursery) -> AsyncIterator[Registration]:
+        """Keep the key registered from a task in `nursery`, so that a lost lease does not cancel the block.
+
+        :meta private:
+        """
+        await nursery.start(self._run)
+        try:
+            yield self
+        finally:
+            self._running.cancel()
+            with trio.CancelScope(shield=True):  # revoking the lease has its own timeout
+                await self._has_ended.wait()
+
+    async def _run(self, task_status: trio.TaskStatus[None]) -> None:
+        try:
+            with self._running, suppress(trio.ClosedResourceError):
+                await self._client.outages.outlast(lambda: self._hold_first_lease(task_status))
+                while True:
+                    await trio.sleep(REGISTER_AGAIN_S)
+                    try:
+                        async with self._client.lease(self._ttl) as self.lease:
+                            await self._keep_key()
+                    except KeyValueError as error:
+                        self._attempts.failed(error.text)
+        finally:
+            self._has_key = False
+            self._has_ended.set()
+
+    async def _hold_first_lease(self, task_status: trio.TaskStatus[None]) -> None:
+        """Take the key, whoever has it: that is most likely a predecessor that has crashed. Raises only until
+        that has succeeded."""
+        try:
+            async with self._client.lease(self._ttl) as self.lease:
+                reply = await self._client.txn([], [put_request(self.key, self.value, lease=self.lease.id)])
+                self._last_lease_id = self.lease.id
+                self._note(self.lease, reply.header.revision, has_key=True)
+                task_status.started()
+                await self._until_changed()
+                await self._keep_key()
+        except KeyValueError as error:
+            if not self._last_lease_id:
+                raise
+            self._attempts.failed(error.text)
+
+    async def _keep_key(self) -> None:
+        """Write the key whenever it differs, until the lease is lost."""
+
+        async def write_in_turn() -> None:
+            async with self._writing:
+                await self._write(self.lease)
+
+        while True:
+            self._wakeup = trio.Event()
+            await self._client.outages.retry(write_in_turn)
+            await self._until_changed()
+
+    async def _until_changed(self) -> None:
+        assert self._checked is not None
+        with suppress(LeaseLost), self._client.held_keys.guard(self._checked):
+            await self._wakeup.wait()
+
+    async def _write(self, lease: Lease) -> None:
+        """Give the key this registration's value and lease, unless it belongs to another registration."""
+        reply = await self._client.get(self.key)
+        found = reply.kvs[0] if reply.kvs else KeyValue()
+        if found.lease not in (0, lease.id, self._last_lease_id):
+            self._note(lease, found.mod_revision, has_key=False)
+            self._attempts.failed("another registration has taken the key", is_lasting=True)
+        elif (found.lease, found.value) == (lease.id, self.value):
+            self._note(lease, found.mod_revision, has_key=True)
+        else:
+            unchanged = compare(self.key, "mod", "=", found.mod_revision)
+            put = await self._client.txn([unchanged], [put_request(self.key, self.value, lease=lease.id)])
+            # After a conflict, no version has this revision, so the next check starts over.
+            self._note(lease, put.header.revision if put else -1, has_key=put.succeeded)
+
+    def _note(self, lease: Lease, mod_revision: int, *, has_key: bool) -> None:
+        self._checked = HeldKey(compare(self.key, "mod", "=", mod_revision), lease)
+        self._has_key = has_key
+        if has_key:
+            self._last_lease_id = lease.id
+            self._attempts.succeeded()
