@@ -16,6 +16,8 @@ MAX_KEY_BYTES = 511
 ROWS_IN_COLUMNS: Final = 256
 COUNTED: Final = frozenset({"keys"})
 """Tables for which `Reader.count_between` does not have to visit each row."""
+DELETED_IN_BULK: Final = frozenset({"revisions"})
+"""Tables that lose most of their rows to compactions, and whose ranges are seldom counted."""
 
 
 class Reader(Protocol):

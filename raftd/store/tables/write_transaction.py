@@ -8,8 +8,7 @@ from itertools import compress, repeat
 from operator import is_, itemgetter
 from typing import Any, Final
 
-from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES
-from raftd.kv.schema.version_rows import REVISIONS
+from raftd.kv.schema.tables import COUNTED, DELETED_IN_BULK, MAX_KEY_BYTES
 from raftd.shared.bulk import give_way
 from raftd.store.errors import NeedsWorker, OverBudget
 from raftd.store.files.environment import Environment
@@ -232,7 +231,7 @@ class WriteTransaction(FlushedTables):
         memtable = self.memtables[table]
         index = memtable.index or memtable.start_index()
         # A scan skips deleted rows by itself, so what a compaction removes is never indexed.
-        if counts or table != REVISIONS:
+        if counts or table not in DELETED_IN_BULK:
             index.include_deletions()
         while count := index.sort_pending():
             self.has_sorted_keys = True

@@ -62,7 +62,7 @@ CLIENTCTL_LAYERS = (
     ("connection", "user", "watch"),
     (
         *("client", "keys", "leases", "history", "undelete", "folders", "mirror"),
-        *("recipes", "lock", "semaphore", "election", "job_queue", "cache", "schedule"),
+        *("recipes", "lock", "semaphore", "election", "job_queue", "cache", "schedule", "registration"),
         *("threads", "sync", "aio", "etcd3"),
     ),
     ("tools",),
