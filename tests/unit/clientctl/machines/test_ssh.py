@@ -24,7 +24,7 @@ from tests.support.waiting import BOUND_S
 @pytest.mark.parametrize(
     ("script", "words"),
     [
-        ("echo Connection refused >&2; exit 255", "^Connection refused; check that sshd runs"),
+        ("echo Connection refused >&2; exit 255", "^Connection refused; switch it on;.*sshd runs"),
         ("echo cause >&2; echo Disconnected >&2; exit 255", "^cause; Disconnected$"),
         ("echo sudo: unable to resolve host a >&2; echo cause; exit 1", "^cause$"),
         ("echo sh: exec: python3: not found >&2; exit 127", "install python3 there"),
