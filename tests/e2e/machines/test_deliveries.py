@@ -154,4 +154,6 @@ def test_a_package_is_copied_to_a_new_machine_and_rolled_back_by_dpkg(admin, fle
     assert admin.shell("clientctl deliver --rollback --yes").count("switched to release") == 3
     for machine in (new, fleet.machines["n1"]):
         assert machine.shell(versions) == f"{VERSION}-1 clientctl {VERSION}\n"
+    # The timer's own run fails if it falls into a delivery, which locks the directory.
+    admin.shell("systemctl start raftd-renewal")
     admin.wait_for("clientctl doctor", "All is well. 3 of 3")
