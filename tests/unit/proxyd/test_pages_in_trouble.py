@@ -10,7 +10,7 @@ import trio
 
 from bench.clusters.certificates import CLIENT, client_tls, make_certificates, node_flags, proxy_flags
 from clientctl import Client
-from clientctl.connection.link import METHOD_OF
+from clientctl.connection.link import MAINTENANCE
 from raftd.core.messages import AppendEntriesReply
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from raftd.shared.ports import PortGuard
@@ -190,9 +190,11 @@ async def test_the_outcome_of_a_resent_change_is_that_of_its_first_copy(tmp_path
             await browser.until_true("!document.querySelector('dialog')")
 
 
-@pytest.mark.parametrize("verb", PATHS)
-@pytest.mark.parametrize("is_undone", [False, True])
+@pytest.mark.parametrize(
+    ("verb", "is_undone"), [("Save", False), ("Delete", False), *((verb, True) for verb in PATHS)]
+)
 async def test_another_clients_equal_change_is_not_taken_for_ours(tmp_path, verb, is_undone):
+    """A restore is different: its own transaction succeeds even if the key to delete is gone already."""
     async with over_a_network(tmp_path) as (browser, _, client):
         await begin_to(verb, browser)
         await browser.until_true("!!document.querySelector('dialog')")
@@ -232,10 +234,10 @@ async def test_delete_is_offered_when_the_cluster_is_out_of_space(tmp_path):
     async with over_a_network(tmp_path) as (browser, _, client):
         member = (await client.member_list()).members[0].ID
         alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=NOSPACE)
-        await client.call_once(METHOD_OF[AlarmRequest], alarm)
+        await client.call_once(MAINTENANCE["Alarm"], alarm)
         await with_users(client)
         await browser.evaluate("show()")
-        await browser.until_true("!!document.querySelector('dialog')")
+        await browser.click("Sign in")
         await sign_in(browser, "root", "pw")
         await browser.until_true("!document.querySelector('dialog') && mayChange")
         await browser.click("Delete")
