@@ -13,6 +13,7 @@ import trio
 
 from raftd.serving.admission.eviction import Candidate, choose_victims
 from raftd.serving.admission.lanes import Lanes, Ticket, queue_is_full
+from raftd.serving.admission.operation_counts import durations_by_method
 from raftd.serving.admission.shares import has_share, limit_reached
 from raftd.serving.admission.unsent import Holder, UnsentBytes, too_many_unread
 from raftd.serving.tls.refusal_log import RefusalLog
@@ -44,6 +45,7 @@ class FairAdmission(Admission):
         self.lanes = Lanes()
         self.traffic = Traffic()
         """The client port's counters, which its gRPC server and its gateway must be given."""
+        self.durations_of = durations_by_method(self.traffic)
         self.accounts: dict[ClientAccount, None] = {}
         """The accounts of the open connections."""
         self.sweeps: dict[Callable[[float], None], None] = {}
@@ -227,7 +229,7 @@ class CallTicket(Ticket):
         super().__init__(client, default_lane, 1, 0 if call.request is None else len(call.request))
         self.account = account
         self.call = call
-        self.durations = account.admission.traffic.durations_of.get(call.method.name)
+        self.durations = account.admission.durations_of.get(call.method.name)
         """The histogram that the call enters if it succeeds."""
 
     def start(self) -> None:

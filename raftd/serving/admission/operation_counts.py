@@ -48,6 +48,12 @@ _UNKNOWN: Final = int(Outcome.UNKNOWN)
 _SESSION_EXPIRED: Final = int(Outcome.SESSION_EXPIRED)
 
 
+def durations_by_method(traffic: Traffic) -> dict[str, Histogram]:
+    """Return the histogram of each timed method. A read-only transaction belongs with the reads instead."""
+    writes = dict.fromkeys(("Put", "DeleteRange", "Txn"), traffic.write_durations)
+    return {"Range": traffic.read_durations, **writes}
+
+
 class _Group:
     """The operations of one method that arrived in one batch. They share the batch's latest deadline."""
 
@@ -73,6 +79,7 @@ class OperationCounts:
 
     def __init__(self, traffic: Traffic, call: Call) -> None:
         self._traffic = traffic
+        self._durations_of = durations_by_method(traffic)
         self._is_counted = PROXY_METADATA not in call.metadata
         self._ignored = MethodCalls()
         self._pending: dict[int, dict[int, _Group]] = {}
@@ -141,7 +148,7 @@ class OperationCounts:
 
     def _commands(self, kind: int, timeout_s: float) -> _Group:
         calls = self._calls_of(_METHOD_OF_KIND.get(kind))
-        return _Group(calls, self._traffic.durations_of.get(OF_KIND.get(kind, "")), current_time(), timeout_s)
+        return _Group(calls, self._durations_of.get(OF_KIND.get(kind, "")), current_time(), timeout_s)
 
     def _reads(self, name: str, timeout_s: float) -> _Group:
         return _Group(self._calls_of(_METHODS[name]), self._traffic.read_durations, current_time(), timeout_s)

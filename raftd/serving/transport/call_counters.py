@@ -59,9 +59,6 @@ class Traffic:
         self.read_durations = Histogram(CALL_BOUNDS_S)
         self.write_durations = Histogram(CALL_BOUNDS_S)
         """The time from the arrival of each successful read or write of keys to its result."""
-        self.durations_of = dict.fromkeys(("Put", "DeleteRange", "Txn"), self.write_durations)
-        """By the method's name. A read-only transaction belongs in `read_durations` instead."""
-        self.durations_of["Range"] = self.read_durations
 
     def count_version(self, method: Method, version: str) -> None:
         counts = self.stream_versions if method.is_stream else self.unary_versions
