@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.software import Software, read_software
+from clientctl.tools.machines.observe.versions import regressions
 from clientctl.tools.machines.system_python.inspection import Facts, Unit
 from clientctl.tools.machines.system_python.releases import Release, Upgrade
 from clientctl.tools.members.survey import Problem
@@ -67,8 +68,7 @@ class Servers:
     def last_upgrade(self) -> Upgrade | None:
         """None if there has been none, or if a release was installed by other means since."""
         last = max(self._records(), key=lambda record: record["number"], default=None)
-        in_use = {name for own in self.facts.values() for name in (own["release"], *running_on(own))}
-        return last if last and in_use <= {"", last["before"], last["after"]} else None
+        return last if last and self._in_use() <= {last["before"], last["after"]} else None
 
     def was_missed_by(self, client: Facts) -> bool:
         """True if a client machine has another release because it was off for an upgrade or a rollback."""
@@ -87,11 +87,16 @@ class Servers:
         if (last := self.last_upgrade) and last["before"]:
             return self._next_record(last["before"], last["after"])
         # The upgrade was made by apt, install.sh or an earlier `deliver`, which all keep one more release.
-        after = _commonest(own["release"] for own in self.facts.values())
-        spares = (
-            next((name for name in own["releases"] if name != after), "") for own in self.facts.values()
-        )
-        return self._next_record(self.prevailing(but=after) or _commonest(spares), after)
+        moves = Counter(filter(None, map(_last_upgrade_of, self.facts.values())))
+        in_use = self._in_use()
+        for (before, after), _ in moves.most_common():
+            # If the servers differ, the upgrade to undo is the one that only some of them have had.
+            if len(in_use) == 1 or before in in_use:
+                return self._next_record(before, after)
+        return self._next_record("", "")
+
+    def _in_use(self) -> set[str]:
+        return {name for own in self.facts.values() for name in (own["release"], *running_on(own))} - {""}
 
     def _records(self) -> list[Upgrade]:
         return [own["last_upgrade"] for own in self.facts.values() if own["last_upgrade"]]
@@ -143,6 +148,15 @@ def _previous_release(servers: Servers) -> Offer:
         return Offer(release, upgrade=record)
     previous = f"the previous release, {record['before']}" if record["before"] else "a previous release"
     return Offer(obstacle=f"no server has {previous}; {_NAME_IT}")
+
+
+def _last_upgrade_of(facts: Facts) -> tuple[str, str] | None:
+    """Return a machine's previous and installed release, unless it has none, or went to an older one."""
+    releases, after = facts["releases"], facts["release"]
+    before = next((name for name in (*running_on(facts), *releases) if name != after), "")
+    if before not in releases or after not in releases or regressions(releases[before], releases[after]):
+        return None
+    return before, after
 
 
 def _commonest(names: Iterable[str]) -> str:

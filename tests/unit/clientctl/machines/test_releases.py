@@ -133,6 +133,24 @@ def test_a_repeated_rollback_resumes_and_never_goes_forward(deliver):
     assert (lines(made), made.names_in(Phase.RESTART_NODES), made.refusal) == ({}, [], "")
 
 
+@pytest.mark.parametrize("spares", [{}, stored(OLD | {"name": "1.0.0-older"})])
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("upgraded", [["n2"], ["n1", "n2"], NODES])
+def test_a_rollback_undoes_a_partial_upgrade_by_other_means(deliver, upgraded, is_restarted, spares):
+    seen = observed()
+    for facts in seen.inspection.facts.values():
+        facts["releases"] |= spares
+    made = deliver(switch(seen, NEW, upgraded, restarts=upgraded * is_restarted, record=None), ROLLBACK)
+    assert sorted(lines(made)) == upgraded
+    assert all(line.startswith("! switch to its copy of release 1.1.0-old") for line in lines(made).values())
+
+
+def test_a_rollback_does_not_undo_one_by_other_means(deliver):
+    seen = switch(switch(observed(), NEW, record=None), OLD, ["n1", "n2", "p1"], record=None)
+    assert list(lines(deliver(seen, ROLLBACK))) == ["n3", "app"]
+    assert "no server has a previous release" in deliver(switch(seen, OLD, record=None), ROLLBACK).refusal
+
+
 def test_a_resumed_upgrade_remembers_where_it_began():
     servers = switch(observed(), NEW).servers
     assert servers.upgrade_to(NEW["name"]) == RECORD | {"number": 2}
