@@ -96,6 +96,7 @@ def changes(before: _Document, after: _Document) -> list[Change]:
 
 def failures(document: Any) -> Iterator[str]:
     """Yield what went wrong in a run, whatever its speed. Failing quickly must not pass for being fast."""
+    has_problems = bool(document.get("problems"))
     match document["kind"]:
         case "measure":
             errors = unexpected_errors(document)
@@ -103,13 +104,17 @@ def failures(document: Any) -> Iterator[str]:
             errors = errors_of([document])
         case "compare":
             errors = errors_of(run for run in document["runs"] if run["way"] != PEER)
+            ours = (
+                its for paths in document["failover"].values() for path, its in paths.items() if path != PEER
+            )
+            has_problems = any(its["problems"] for its in ours)
         case "kubernetes":
             errors = errors_of(document["operations"].values())
         case _:  # the errors of a failover are its fault's
             errors = errors_of([])
     if failure := failure_of(errors):
         yield failure
-    if document.get("problems"):
+    if has_problems:
         yield "writes were lost or applied twice"
 
 

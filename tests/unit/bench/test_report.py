@@ -13,10 +13,11 @@ from bench.main import main
 from bench.model.cluster import Cluster
 from bench.model.common import Kind
 from bench.report import _ROWS
+from bench.results.compare_tables import PEER
 from bench.results.document import heading, shown_afterwards
 from bench.results.measure_page import page
 from bench.results.measure_summary import caveats, key_figures, summary
-from bench.results.regressions import _FIGURES
+from bench.results.regressions import _FIGURES, failures
 from bench.results.sustainable import unexpected_errors
 from bench.statistics import summarize_ns
 from bench.trials.outages import failover_figures
@@ -294,6 +295,12 @@ def test_a_small_loss_a_gain_and_a_lower_peak_are_no_regression(tmp_path, change
 def test_runs_of_different_loads_are_not_judged(tmp_path, flag):
     status, complaint = judged(tmp_path, report(), report(flags=report()["flags"] | flag))
     assert (status, "not comparable" in complaint) == (2, True)
+
+
+@pytest.mark.parametrize(("path", "counts"), [("proxy", True), (PEER, False)])
+def test_lost_writes_in_a_failover_of_compare_are_a_regression(path, counts):
+    document = {"kind": "compare", "runs": [], "failover": {"kill": {path: {"problems": ["k is lost"]}}}}
+    assert list(failures(document)) == ["writes were lost or applied twice"] * counts
 
 
 def test_a_partial_run_is_not_judged(tmp_path):
