@@ -77,6 +77,8 @@ from raftd.shared.pb import kv_pb2
 ANCHOR_INTERVAL: Final = 8
 SEARCHED_ANCHORS_MAX: Final = 20_000
 """The most anchors that are searched for the deletes in a range."""
+BYTES_PER_LOOKUP: Final = 1024
+"""Reading this much of a large value counts as one more lookup."""
 DELETE_BATCH_KEYS: Final = 1024
 """Keys that an eager delete passes to the tables in one call; more would hold the GIL for too long."""
 LAZY_DELETIONS_MAX: Final = 8
@@ -349,7 +351,11 @@ class View:
             revision_key = head
             while revision_key >= start and revision_key != NO_REVISION_KEY and revision_key not in found:
                 found.add(revision_key)
-                revision_key = previous_of(self._version(revision_key))
+                version = self._version(revision_key)
+                lookups_max -= len(version) // BYTES_PER_LOOKUP
+                if lookups_max < 0:
+                    return None
+                revision_key = previous_of(version)
         return self._rows_one_by_one(sorted([revision_key for revision_key in found if revision_key < end]))
 
     def deletes_of(self, keys: KeyRange, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:

@@ -79,3 +79,23 @@ def test_a_recent_revision_does_not_cost_the_keys_that_were_deleted_before(monke
     for number in range(40):
         replica.call(rpc_pb2.PutRequest(key=b"other/%d" % number))
     assert rows_read(replica, monkeypatch, range_of(revision=revision)) < 100
+
+
+def test_the_first_event_of_a_replay_does_not_cost_all_later_values(monkeypatch):
+    """A replay starts over for each batch, and a batch may hold only one large value."""
+    replica = Replica()
+    for number in range(50):
+        replica.call(rpc_pb2.PutRequest(key=b"config/%d" % number, value=bytes(200_000)))
+    for number in range(600):
+        replica.call(rpc_pb2.PutRequest(key=b"other/%d" % number))
+    get, sizes = replica.transaction.get, []
+
+    def measured_get(table, key):
+        row = get(table, key)
+        sizes.append(len(row or b""))
+        return row
+
+    monkeypatch.setattr(replica.transaction, "get", measured_get)
+    wanted = EventFilter([KeyRange(b"config/", b"config0")], deletes=False)
+    assert next(read_changes(replica.transaction, 2, wanted=wanted)).key == b"config/0"
+    assert sum(sizes) < 1_000_000
