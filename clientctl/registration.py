@@ -16,7 +16,7 @@ from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.held_keys import HeldKey
 from clientctl.recipes.outages import is_loss, is_temporary
-from clientctl.requests import Data, compare, put_request, to_bytes
+from clientctl.requests import Data, compare, put_request, range_request, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 
@@ -115,7 +115,9 @@ class Registration:
         that has succeeded."""
         try:
             async with self._client.lease(self._ttl) as self.lease:
-                reply = await self._client.txn([], [put_request(self.key, self.value, lease=self.lease.id)])
+                put = put_request(self.key, self.value, lease=self.lease.id)
+                # The read refuses a user with only write permission now, instead of at the first repair.
+                reply = await self._client.txn([], [range_request(self.key, count_only=True), put])
                 self._last_lease_id = self.lease.id
                 self._note(self.lease, reply.header.revision, has_key=True)
                 task_status.started()

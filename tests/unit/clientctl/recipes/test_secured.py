@@ -12,11 +12,13 @@ from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import BOUND_S
 
 PERMISSION = auth.Permission(permType=auth.Permission.READWRITE, key=b"a/", range_end=b"a0")
+WRITE_ONLY = auth.Permission(permType=auth.Permission.WRITE, key=b"w/", range_end=b"w0")
 SET_UP = [
     ("UserAdd", auth.AuthUserAddRequest(name="root", options={"no_password": True})),
     ("UserAdd", auth.AuthUserAddRequest(name="ann", options={"no_password": True})),
     ("RoleAdd", auth.AuthRoleAddRequest(name="a")),
     ("RoleGrantPermission", auth.AuthRoleGrantPermissionRequest(name="a", perm=PERMISSION)),
+    ("RoleGrantPermission", auth.AuthRoleGrantPermissionRequest(name="a", perm=WRITE_ONLY)),
     ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="ann", role="a")),
     ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="root", role="root")),
     ("AuthEnable", auth.AuthEnableRequest()),
@@ -77,3 +79,6 @@ async def test_a_prefix_is_permission_enough_and_a_refusal_is_not_waited_out(tmp
                     with pytest.raises(InvalidRequest, match="permission denied"):
                         await use(client, name)
             assert await ann.get_value("a/result") == b"job"
+            with pytest.raises(InvalidRequest, match="permission denied"):
+                async with ann.register("w/service"):
+                    pytest.fail("a key that cannot be read cannot be kept registered")
