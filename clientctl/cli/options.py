@@ -51,7 +51,8 @@ class Quantity(click.ParamType[Any]):
         is_whole = not isinstance(self._bounds, click.FloatRange)
         with suppress(ValueError):  # unless it is a bare number
             number: Any = int(value) if is_whole else float(value)
-            return self._bounds.convert(number, param, ctx)
+            if is_whole or not math.isnan(number):  # nan is within every range
+                return self._bounds.convert(number, param, ctx)
         try:
             number = described(self._parse, value)
             return self._bounds.convert(math.ceil(number) if is_whole else number, param, ctx)

@@ -571,6 +571,12 @@ def test_an_empty_name_is_refused(clientctl, arguments):
     assert clientctl.node.dialled == 0
 
 
+@pytest.mark.parametrize("wait", ["nan", "-1", ""])
+def test_a_wait_that_is_no_duration_is_refused(clientctl, wait):
+    assert clientctl("lock", "job", "--wait", wait, "--", "true") == (2, b"")
+    assert clientctl.node.dialled == 0
+
+
 @pytest.mark.parametrize("space", ["\u3000", "\u00a0", "\u2003", "\x1f"])
 def test_a_transaction_keeps_a_space_that_ends_a_key(clientctl, space):
     clientctl("put", "ann", "real")
