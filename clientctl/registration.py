@@ -12,6 +12,7 @@ import trio
 
 from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost
 from clientctl.handles.failures import Attempts, FailureLog
+from clientctl.handles.program_code import log
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.held_keys import HeldKey
@@ -38,6 +39,8 @@ class Registration:
     def __init__(self, client: RecipeClient, key: bytes, value: bytes, ttl: int) -> None:
         self.key = key
         self.value = value
+        self._stored_value = value
+        """The last value that a server has accepted."""
         self._client = client
         self._ttl = ttl
         self._last_lease_id = 0
@@ -75,7 +78,7 @@ class Registration:
                 if not self.lease.has_ended:
                     await self._write(self.lease)
             except KeyValueError as error:
-                if isinstance(error, InvalidRequest) and not (is_temporary(error) or is_loss(error)):
+                if _is_rejection(error):
                     self.value = previous
                     raise
             finally:
@@ -133,7 +136,15 @@ class Registration:
 
         async def write_in_turn() -> None:
             async with self._writing:
-                await self._write(self.lease)
+                try:
+                    await self._write(self.lease)
+                except KeyValueError as error:
+                    if not _is_rejection(error) or self.value == self._stored_value:
+                        raise
+                    # It was set during an outage, so its caller has returned already.
+                    log("the registration of %s keeps its old value: %s", quoted(self.key), error.text)
+                    self.value = self._stored_value
+                    await self._write(self.lease)
 
         while True:
             self._wakeup = trio.Event()
@@ -164,5 +175,10 @@ class Registration:
         self._checked = HeldKey(compare(self.key, "mod", "=", mod_revision), lease)
         self._has_key = has_key
         if has_key:
-            self._last_lease_id = lease.id
+            self._last_lease_id, self._stored_value = lease.id, self.value
             self._attempts.succeeded()
+
+
+def _is_rejection(error: KeyValueError) -> bool:
+    """True if repeating the write cannot help, even with a new lease."""
+    return isinstance(error, InvalidRequest) and not (is_temporary(error) or is_loss(error))

@@ -6,8 +6,9 @@ from contextlib import ExitStack
 import pytest
 
 from clientctl import registration
-from clientctl.errors import InvalidRequest
+from clientctl.errors import InvalidRequest, NotDone
 from clientctl.recipes import held_keys
+from raftd.shared import errors
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S, block_until, until
 from tests.unit.clientctl.three_clients import block, done, each_client
@@ -115,3 +116,16 @@ def test_a_service_follows_its_model_through_faults(seed):
             while snapshot != expected:
                 previous, snapshot = snapshot, next(changes)
                 assert snapshot.revision > previous.revision
+
+
+async def test_a_value_that_is_rejected_after_an_outage_does_not_cost_the_key(on_trio, monkeypatch, caplog):
+    async def unavailable(*_):
+        monkeypatch.delattr(on_trio, "get")
+        raise NotDone(errors.UNAVAILABLE, "no leader")
+
+    async with on_trio.register("service", "first", ttl=TTL_S) as registered:
+        monkeypatch.setattr(on_trio, "get", unavailable)
+        await registered.set_value(b"x" * 2_000_000)
+        await until(lambda: "too large" in caplog.text)
+        assert await on_trio.get_value("service") == registered.value == b"first"
+        assert registered.is_registered
