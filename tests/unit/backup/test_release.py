@@ -38,6 +38,7 @@ def unpacked(tmp_path, release):
         "4172837c",
         "c6501ba4",
         "3ceb9a83",
+        "6f72f750",
     ],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
@@ -66,6 +67,7 @@ def test_it_is_restored(backup, revision):
         "4172837c",
         "c6501ba4",
         "3ceb9a83",
+        "6f72f750",
     ],
 )
 async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):

@@ -14,10 +14,13 @@ from raftd.backup.restore import restore as restore_store
 from raftd.kv import TABLES
 from raftd.lifecycle import former_cluster, offline_snapshot
 from raftd.store import Store
+from raftd.store.errors import StoreRefused
 from tests.integration.node.lifecycle.member_changes import CLUSTER
 from tests.integration.node.lifecycle.recoveries import crash, force, restore, save, start
+from tests.support.archives import unpack
 from tests.support.nodes.growing import add
 from tests.support.nodes.serving import serving
+from tests.support.programs import TESTS
 from tests.support.waiting import until
 
 
@@ -54,6 +57,15 @@ async def test_a_member_with_data_accepts_only_the_restore_that_made_them(tmp_pa
         (only.configuration.directory / "RESTORED-FROM").unlink()  # as after a restore by 0.3.0
         refusals = [await is_refused(members, only, restore=it) for it in (copy, absent, other)]
         assert refusals == [False, False, True]
+
+
+def test_a_node_that_0_4_0_has_restored_still_knows_its_snapshot(tmp_path):
+    unpack(TESTS / "releases/6f72f750-restored.tar.xz", tmp_path)
+    with Store.open(tmp_path / "restored", tables=TABLES) as store, capture_logs() as log:
+        restore_store(store, tmp_path / "backup.db")
+        assert "it was used at the first start" in log[-1]["event"]
+        with pytest.raises(StoreRefused, match="was not restored from"):
+            restore_store(store, tmp_path / "absent.db")
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -58,6 +58,7 @@ CONTENTS = {
             "4172837c",
             "c6501ba4",
             "3ceb9a83",
+            "6f72f750",
         ),
         Content({193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True),
     ),
@@ -77,7 +78,7 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
-@pytest.mark.sample("3ceb9a83", "899ffae")
+@pytest.mark.sample("6f72f750", "899ffae")
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)
