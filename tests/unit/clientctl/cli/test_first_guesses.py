@@ -54,8 +54,7 @@ def test_the_help_has_defaults_and_no_huge_ranges():
 
 @pytest.fixture
 def on_terminal(monkeypatch):
-    for module in ("keys.kv", "locks.lock"):
-        monkeypatch.setattr(f"clientctl.cli.{module}.is_read_by_person", lambda as_etcdctl: True)
+    monkeypatch.setattr("clientctl.cli.keys.kv.is_read_by_person", lambda as_etcdctl: True)
 
 
 @pytest.mark.usefixtures("on_terminal")
