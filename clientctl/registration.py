@@ -5,7 +5,7 @@ task writes it again. Only a new registration takes a key from another one, so t
 """
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
 import trio
@@ -101,7 +101,14 @@ class Registration:
     async def _run(self, task_status: trio.TaskStatus[None]) -> None:
         try:
             with self._running, suppress(trio.ClosedResourceError):
-                await self._client.outages.outlast(lambda: self._hold_first_lease(task_status))
+                first_lease = await self._client.outages.outlast(self._take_key)
+                try:
+                    async with first_lease:
+                        task_status.started()
+                        await self._until_changed()
+                        await self._keep_key()
+                except KeyValueError as error:
+                    self._attempts.failed(error.text)
                 while True:
                     await trio.sleep(REGISTER_AGAIN_S)
                     try:
@@ -113,23 +120,16 @@ class Registration:
             self._has_key = False
             self._has_ended.set()
 
-    async def _hold_first_lease(self, task_status: trio.TaskStatus[None]) -> None:
-        """Take the key, whoever has it: that is most likely a predecessor that has crashed. Raises only until
-        that has succeeded."""
-        try:
-            async with self._client.lease(self._ttl) as self.lease:
-                put = put_request(self.key, self.value, lease=self.lease.id)
-                # The read refuses a user with only write permission now, instead of at the first repair.
-                reply = await self._client.txn([], [range_request(self.key, count_only=True), put])
-                self._last_lease_id = self.lease.id
-                self._note(self.lease, reply.header.revision, has_key=True)
-                task_status.started()
-                await self._until_changed()
-                await self._keep_key()
-        except KeyValueError as error:
-            if not self._last_lease_id:
-                raise
-            self._attempts.failed(error.text)
+    async def _take_key(self) -> AsyncExitStack:
+        """Take the key, whoever has it: that is most likely a predecessor that has crashed. Returns the open
+        block of the key's lease."""
+        async with AsyncExitStack() as stack:
+            self.lease = await stack.enter_async_context(self._client.lease(self._ttl))
+            put = put_request(self.key, self.value, lease=self.lease.id)
+            # The read refuses a user with only write permission now, instead of at the first repair.
+            reply = await self._client.txn([], [range_request(self.key, count_only=True), put])
+            self._note(self.lease, reply.header.revision, has_key=True)
+            return stack.pop_all()
 
     async def _keep_key(self) -> None:
         """Write the key whenever it differs, until the lease is lost."""

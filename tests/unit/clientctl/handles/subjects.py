@@ -208,6 +208,9 @@ SUBJECTS = {
         count=keys("handle/"),
         blocked=blocked_leader,
     ),
+    "registration": Subject(
+        ("Client.register",), lambda client: client.register(KEY, ttl=TTL_S), count=keys(KEY)
+    ),
     "job": Subject(
         ("Client.queue", "Queue.take"),
         lambda client: client.queue("handle", ttl=TTL_S, retry_delay=0).take(),

@@ -88,6 +88,8 @@ TABLE = {
     "semaphore": LOCK | {"shared": "works", "entered_twice": "works"},
     "permit": LOCK,
     "leadership": BLOCK,
+    # A registration writes its key again instead of reporting it as lost.
+    "registration": BLOCK | {"key_deleted": NO_KEY, "closed_while_waiting": NO_WAIT},
     "job": BLOCK | {"closed_while_waiting": NO_WAIT},
     # As in python-etcd3, the events come from a generator, and outside a block only the program renews.
     "etcd3 watch": READER
@@ -142,7 +144,7 @@ def test_cell(subject, situation, kind, result, monkeypatch, caplog):
 NO_HANDLES = {
     *("Client.begin_reads", "Client.begin_writes", "Client.continue_session", "Client.has_sessions"),
     *("Semaphore.locked", "Client.lease_with_txn", "Queue.claim", "etcd3.Etcd3Client"),
-    *("Semaphore.cancel", "Election.cancel"),
+    *("Semaphore.cancel", "Election.cancel", "Client.job_dispatchers", "Client.marker_leases"),
 }
 """These return plain values, are internal, or have the row of the client."""
 
