@@ -22,6 +22,6 @@ def test_an_archive_is_built_again_only_if_it_is_damaged(tmp_path, monkeypatch, 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(release, "ROOT", checkout)
     monkeypatch.setattr(release, "_build", build)
-    release.archive_of(checkout, "x86_64", "").write_bytes(LOSSES[damage](whole))
+    release.archive_of("x86_64", "").write_bytes(LOSSES[damage](whole))
     for _ in range(2):
-        assert (release.archive_of(checkout, "x86_64", "").read_bytes(), len(builds)) == (whole, 2)
+        assert (release.archive_of("x86_64", "").read_bytes(), len(builds)) == (whole, 2)

@@ -37,7 +37,7 @@ from tests.unit.bench.commands import bench, refused
         (("put", "--clients", "0"), "0 is not in the range"),
         (("put", "--clients", "99999999"), "is not in the range"),
         (("put", "--seconds", "0"), "0.0 is not in the range"),
-        (("put", "--seconds", "nan"), "nan is not a finite number"),
+        (("put", "--seconds", "nan"), "'nan' is not a duration"),
         (("put", "--duration", "1", "--total", "1"), "--seconds and --total exclude each other"),
         (("failover", "--fault", "crash"), "'kill', 'stop', 'freeze', 'partition', 'all'"),
         (("failover", "--fault", "pause", "--cluster", "."), "no raftd-bench cluster serves in "),

@@ -219,7 +219,7 @@ def test_two_at_once_do_not_forget_each_others_serials(made: Certs) -> None:
     ("arguments", "status", "complaint"),
     [
         (("--client", "alice", "--days", "1e9"), 3, "days"),
-        (("--client", "alice", "--days", "nan"), 3, "days"),
+        (("--client", "alice", "--days", "nan"), 2, "days"),
         (("--client", "alice", "--days", "0"), 2, "days"),
         (("--client", "alice", "--authority-days", "1e7"), 3, "days"),
         (("--client", "alice", "--cluster", ""), 3, "cluster"),

@@ -66,7 +66,7 @@ async def test_a_tick_that_is_being_claimed_at_close_is_delivered_or_logged(
 async def test_a_tick_is_due_in_the_zone_of_its_schedule(client, cluster, other):
     zone = ZoneInfo("Europe/Berlin")
     other.put("ticks", "2024-01-01T12:00:00+00:00")
-    tick = await following(client.every("ticks", cron="@midnight", timezone=zone))
+    tick = await following(client.every("ticks", cron="@midnight", timezone=zone, skip_missed=False))
     assert tick.due.isoformat() == "2024-01-02T00:00:00+01:00"
     assert other.get_value("ticks").startswith(b"2024-01-01T23:00:00+00:00 ")
 
