@@ -97,6 +97,7 @@ class CompactionSteps:
                 await has_ended.wait()
                 await trio.sleep(COLD_PAUSE_S_MAX)
         await trio.sleep(COMPACTION_PAUSE_S)
+        # Polling keeps this off the path of each write, and ends after YIELD_TO_WRITES_S.
         while self._yields_to_writes and trio.current_time() < began + YIELD_TO_WRITES_S:  # noqa: ASYNC110
             await trio.sleep(COMPACTION_PAUSE_S)
 
