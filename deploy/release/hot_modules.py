@@ -1,5 +1,4 @@
-"""The modules that a release has compiled by mypyc: those that every call passes through, and the loops over
-all rows of a snapshot.
+"""The modules that a release has compiled by mypyc: those that every call passes through.
 
 They must follow extra rules (tests/repository/project/test_compiled_modules.py).
 """
@@ -15,8 +14,6 @@ COMPILED: Final = (
     "proxyd/routing",
     "proxyd/services",
     "proxyd/watch",
-    "raftd/backup/snapshot_reader.py",
-    "raftd/backup/snapshot_writer.py",
     "raftd/core",
     "raftd/kv",
     "raftd/node",
@@ -24,8 +21,6 @@ COMPILED: Final = (
     "raftd/services",
     "raftd/serving/usage",
     "raftd/serving/frontend",
-    "raftd/shared/bolt/reader.py",
-    "raftd/shared/bolt/writer.py",
     "raftd/shared/http2",
     "raftd/shared/session",
     "raftd/serving/admission",
