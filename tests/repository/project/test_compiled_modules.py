@@ -4,11 +4,13 @@ import ast
 import dataclasses
 import importlib
 import inspect
+import pkgutil
 import re
 import sys
 import threading
 import typing
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -126,6 +128,25 @@ def compiled_classes(base=object):
     ]
     assert len(classes) > 10
     return classes
+
+
+@pytest.mark.slow
+def test_no_interpreted_class_inherits_from_a_compiled_one():
+    """Creating such an object raises TypeError. Exceptions and protocols are exempt."""
+    compiled = compiled_names()
+    for program in ("raftd", "proxyd", "clientctl", "bench"):
+        for module in pkgutil.walk_packages([str(ROOT / program)], f"{program}."):
+            if not module.name.endswith("__main__"):
+                with suppress(ModuleNotFoundError):  # an optional dependency
+                    importlib.import_module(module.name)
+    found = [
+        f"{child.__module__}.{child.__name__}"
+        for parent in compiled_classes()
+        if not (issubclass(parent, BaseException) or typing.is_protocol(parent))
+        for child in type.__subclasses__(parent)
+        if child.__module__ not in compiled and not child.__module__.startswith("tests.")
+    ]
+    assert not found
 
 
 def test_no_compiled_exception_inherits_from_an_interpreted_one():
