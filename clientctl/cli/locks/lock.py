@@ -47,7 +47,8 @@ _NAME = click.argument("name", callback=_parse_name)
 _WAIT = click.option(
     "--wait",
     type=Quantity("s", click.FloatRange(min=0)),
-    help="Give up after this long, and exit with 75. 0 tries once. Default: no limit.",
+    help="Give up after this long, and exit with 75. 0 tries once. Default: a --timeout on the command line, "
+    "or else no limit.",
 )
 
 
@@ -66,7 +67,7 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wai
     it expires. If somebody else ends the lock, they get SIGTERM, and SIGKILL 5 seconds later.
     """
     refuse_formats(settings, "table")
-    _check_timeout(settings, wait)
+    wait = _wait_limit(settings, wait)
     status: int | None = None
 
     async def hold(client: Client) -> None:
@@ -127,7 +128,7 @@ def _elect(
     if listen and wait is not None:
         raise click.UsageError("--wait limits a campaign, but -l only listens")
     if not listen:
-        _check_timeout(settings, wait)
+        wait = _wait_limit(settings, wait)
 
     async def campaign(client: Client) -> int:
         won = False
@@ -154,11 +155,12 @@ def _elect(
     return _run(settings, observe if listen else campaign, writes=not listen)
 
 
-def _check_timeout(settings: Settings, wait: float | None) -> None:
+def _wait_limit(settings: Settings, wait: float | None) -> float | None:
+    """Return --wait, or else a typed --timeout, which whoever types it expects to limit the wait too. The
+    timeout of a file or a variable is meant for short commands, and so is etcdctl's."""
     if wait is None and not settings.as_etcdctl and "timeout" in typed_flags(click.get_current_context()):
-        raise click.UsageError(
-            "--timeout limits only each call to a server; to limit the wait, give --wait, or else --wait inf"
-        )
+        return settings.timeout
+    return wait
 
 
 def _run(settings: Settings, operate: Callable[[Client], Awaitable[int]], *, writes: bool = True) -> int:

@@ -274,11 +274,11 @@ def test_as_etcdctl_a_command_gets_all_descriptors_but_the_input(start, tmp_path
         assert holder.communicate(b"the script's input")[0] == b"passed on"
 
 
-@pytest.mark.parametrize("wait", ["0", "300ms"])
+@pytest.mark.parametrize("wait", ["--wait=0", "--wait=300ms", "--timeout=5s"])
 def test_a_limited_wait_names_the_holder_once_and_leaves_the_queue(client, start, wait):
     holder = start(*LOCK, "--", "sh", "-c", "echo started; cat", "secret")
     until_started(holder)
-    waiter = start(*LOCK, "--wait", wait, "--", "echo", "ran")
+    waiter = start(*LOCK, wait, "--", "echo", "ran")
     output, errors = waiter.communicate()
     assert (waiter.returncode, output) == (75, b"")
     assert errors.count(f"sh (process {holder.pid} on {socket.gethostname()})".encode()) == 1
@@ -297,13 +297,6 @@ def test_a_waiter_says_who_holds_the_lock_and_then_runs(start):
 
 def test_a_free_lock_is_taken_without_waiting(start):
     assert start(*LOCK, "--wait=0", "--timeout=5m", "--", "echo", "ran").communicate() == (b"ran\n", b"")
-
-
-@pytest.mark.parametrize("command", [(*LOCK, "true"), ("elect", "job", "me")])
-def test_a_timeout_without_a_limit_of_the_wait_is_refused(start, command):
-    refused = start("--timeout=2s", *command)
-    assert b"give --wait" in refused.communicate()[1]
-    assert refused.returncode == 2
 
 
 def test_a_lease_id_from_json_is_accepted_again(client, start):
