@@ -82,7 +82,6 @@ class StateMachine:
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
             results = applier.run(payloads)
-            self._policies.keep(applier.policy, state)
             lease_changes, bugs = applier.lease_changes, applier.bugs
             highest_numbers, new_versions = applier.highest_numbers, applier.new_versions
             policy, divergence, renewed_tokens = applier.policy, applier.divergence, applier.renewed_tokens

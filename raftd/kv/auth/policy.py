@@ -179,11 +179,6 @@ class Policies:
         policy = self._cached.get(changes)
         if policy is None:
             policy = Policy.of_row(reader.get(STATE, POLICY_KEY)) if changes else Policy()
-            self.keep(policy, state)
-        return policy
-
-    def keep(self, policy: Policy, state: State) -> None:
-        """Cache the policy of a state, which saves decoding a row that has just been written."""
-        if state.policy_changes not in self._cached:
             # Replaced as a whole: other threads may be reading it.
-            self._cached = dict([*self._cached.items(), (state.policy_changes, policy)][-POLICIES_CACHED:])
+            self._cached = dict([*self._cached.items(), (changes, policy)][-POLICIES_CACHED:])
+        return policy
