@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from importlib import metadata
 
-import trio
 from prometheus_client import Metric
 
 from proxyd.cluster.leader_table import NodeHealth
@@ -22,6 +21,7 @@ from raftd.serving.transport.local_calls import invoke, own_call
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.tasks.clock import current_time
 
 
 class ProxyMonitoring:
@@ -68,7 +68,7 @@ class ProxyMonitoring:
         table = self._proxy.table
         if table.leader is None and not (serializable and table.live_nodes()):
             return table.no_endpoint or errors.NO_LEADER.text
-        call = own_call(trio.current_time() + CHECK_TIMEOUT_S)
+        call = own_call(current_time() + CHECK_TIMEOUT_S)
         request = rpc_pb2.RangeRequest(key=b"health", keys_only=True, serializable=serializable)
         try:
             await invoke(self._proxy.anonymous.kv.range, request.SerializeToString(), call)
@@ -86,7 +86,7 @@ class ProxyMonitoring:
         yield from of_traffic(self._proxy.admission)
 
     def _cluster(self) -> Iterator[Metric]:
-        table, now = self._proxy.table, trio.current_time()
+        table, now = self._proxy.table, current_time()
         version = {metadata.version("raftd"): 1.0}
         yield gauges("proxyd_version", "1, for this program's version.", "version", version)
         yield gauge("proxyd_has_leader", "Whether a leader is known.", table.leader is not None)

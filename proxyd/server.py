@@ -32,6 +32,7 @@ from raftd.serving.transport.grpc_server import serve
 from raftd.serving.usage.registry import Clients
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.settings.hosts import join_address, split_address
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised
 
 SHUTDOWN_STREAMS_S: Final = 1.2
@@ -72,7 +73,7 @@ def _proxies(
     table = LeaderTable(read_from=configuration.read_from, endpoints=configuration.addresses)
     if successor is not None:  # or a stale node of the former cluster might be seen first
         address, update, previous = successor
-        table.start_from_successor(previous, address, update, trio.current_time())
+        table.start_from_successor(previous, address, update, current_time())
     security.clients.has_users = lambda: table.has_users
     clients = Clients(configuration.slow_request_s, configuration.audit_log)
     proxy = Proxy(

@@ -13,6 +13,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ServerReport, TableUpdate
 from raftd.shared.quorum import Reports
+from raftd.shared.tasks.clock import current_time
 
 _REPORT: Final = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 ASK_AGAIN_S: Final = INTERVAL_S
@@ -30,7 +31,7 @@ class MemberReports:
 
     async def update(self) -> None:
         """Ask the live members that have not been asked lately."""
-        live, now = {view.member_id: view for view in self._table.live_nodes()}, trio.current_time()
+        live, now = {view.member_id: view for view in self._table.live_nodes()}, current_time()
         # A member that returns may run another release.
         self._by_member = {member: it for member, it in self._by_member.items() if member in live}
         self._asked_at = {m: at for m, at in self._asked_at.items() if m in live and now - at < ASK_AGAIN_S}

@@ -18,6 +18,7 @@ from raftd.shared.histogram import Histogram
 from raftd.shared.pb.table_pb2 import ServerReport, TableMember
 from raftd.shared.quorum import Reports, how_to_get_a_leader, judge_quorum
 from raftd.shared.settings.installed_version import version_in
+from raftd.shared.tasks.clock import current_time
 
 
 class StatusPage:
@@ -46,7 +47,7 @@ class StatusPage:
         return {
             "proxy": self._proxy.id,
             "version": metadata.version("raftd"),
-            "clock_s": trio.current_time(),
+            "clock_s": current_time(),
             "cluster_id": f"{table.cluster_id:x}",
             "leader": None if table.leader is None else table.name_of(table.leader.member_id),
             "reason": table.no_endpoint,
@@ -74,7 +75,7 @@ class StatusPage:
         ]
 
     def _member(self, member: TableMember, reports: Reports) -> dict[str, Any]:
-        table, now = self._proxy.table, trio.current_time()
+        table, now = self._proxy.table, current_time()
         view = table.view_of(member.id)
         is_live = view is not None and view.live
         leads = table.leader is not None and table.leader.member_id == member.id

@@ -17,6 +17,7 @@ from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.failover import pause, with_failover
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tls.identity import forwarded
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import MessageStream
@@ -95,7 +96,7 @@ class Nodes:
         """Open a stream to a healthy node, waiting for one if necessary."""
         deadline = waiting_deadline(self._table, call.deadline)
         while not (links := self._links(self._selector.in_turn())):
-            if trio.current_time() >= deadline:
+            if current_time() >= deadline:
                 raise timeout_error(self._table).status()
             await pause(self._table)
         async with links[0].stream(method, request, metadata=self.on_behalf_of(call)) as stream:

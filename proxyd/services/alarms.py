@@ -2,7 +2,6 @@
 
 from typing import Final
 
-import trio
 from google.protobuf.message import DecodeError
 
 from proxyd.cluster.leader_table import LeaderTable
@@ -12,6 +11,7 @@ from raftd.serving.transport.local_calls import own_call
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.tasks.clock import current_time
 
 _ALARM: Final = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Alarm"]
 _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmType.items()}
@@ -37,17 +37,17 @@ class Alarms:
 
     async def _await_report(self) -> list[tuple[int, int]] | None:
         """A node that has just started reports its leader a moment before the alarms."""
-        deadline = trio.current_time() + ASK_LEADER_S
-        while self._table.has_leader and self._reported() is None and trio.current_time() < deadline:
+        deadline = current_time() + ASK_LEADER_S
+        while self._table.has_leader and self._reported() is None and current_time() < deadline:
             await pause(self._table, deadline)
         return self._reported()
 
     def _reported(self) -> list[tuple[int, int]] | None:
-        alarms = self._table.alarms(trio.current_time())
+        alarms = self._table.alarms(current_time())
         return None if alarms is None else [(alarm.member_id, alarm.alarm) for alarm in alarms.raised]
 
     async def _ask_leader(self) -> list[tuple[int, int]] | None:
-        call = own_call(trio.current_time() + ASK_LEADER_S)
+        call = own_call(current_time() + ASK_LEADER_S)
         try:
             reply = rpc_pb2.AlarmResponse.FromString(await self._nodes.ask_leader(_ALARM, b"", call))
         except Status, DecodeError:

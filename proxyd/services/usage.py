@@ -18,6 +18,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import auth_pb2, usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopRequest, TopResponse
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
@@ -81,7 +82,7 @@ class Reporter:
         """Run until cancelled."""
         while True:
             await trio.sleep(WINDOW_S)
-            report, now = self._admission.top(), trio.current_time()
+            report, now = self._admission.top(), current_time()
             report.listen_address = self._listen_address
             self._paused_until = {address: at for address, at in self._paused_until.items() if at > now}
             async with trio.open_nursery() as nursery:
@@ -90,7 +91,7 @@ class Reporter:
                         nursery.start_soon(self._send, link, report.SerializeToString())
 
     async def _send(self, link: NodeLink, report: bytes) -> None:
-        deadline = trio.current_time() + ATTEMPT_S
+        deadline = current_time() + ATTEMPT_S
         try:
             await link.unary(_USAGE.methods_by_name["Report"], report, deadline, None)
         except Status as status:
@@ -98,4 +99,4 @@ class Reporter:
                 errors.UNAVAILABLE,
                 errors.DEADLINE_EXCEEDED,
             ):  # a checkout before 0.1.0, say
-                self._paused_until[link.address] = trio.current_time() + UNSUPPORTED_PAUSE_S
+                self._paused_until[link.address] = current_time() + UNSUPPORTED_PAUSE_S

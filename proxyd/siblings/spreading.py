@@ -13,6 +13,7 @@ import trio
 
 from proxyd.siblings.directory import Siblings
 from raftd.serving.transport.balancer import Balancer
+from raftd.shared.tasks.clock import current_time
 
 ROUND_S: Final = 2.0
 QUIET_ROUNDS: Final = 15
@@ -36,7 +37,7 @@ async def keep_spread(siblings: Siblings, balancer: Balancer, on_moved: Callable
         await trio.sleep(ROUND_S)
         former, known = known, await siblings.present()
         if known.items() - former.items():
-            arrived_at, rounds_left = trio.current_time(), QUIET_ROUNDS
+            arrived_at, rounds_left = current_time(), QUIET_ROUNDS
         if not rounds_left:
             continue
         reports = (await siblings.reports()).values()

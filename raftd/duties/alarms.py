@@ -34,6 +34,7 @@ from raftd.shared.limits import ATTEMPT_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import awake_time
+from raftd.shared.tasks.clock import current_time
 from raftd.store import Space, Store, WriteTransaction
 
 log = get_logger()
@@ -129,7 +130,7 @@ class Alarms:
 
     def _has_first_reports(self) -> bool:
         """True if this node leads, and the voters that are running have reported, or have had the time."""
-        node, now = self._node, trio.current_time()
+        node, now = self._node, current_time()
         if not node.is_leader:
             self._reports_due_at = math.inf
             return False
@@ -172,7 +173,7 @@ class Alarms:
     async def _report(self, leader: int) -> None:
         own_id = self._node.node_id
         try:
-            reply = await self._links.alarm(leader, self._own_alarms(), trio.current_time() + ATTEMPT_S)
+            reply = await self._links.alarm(leader, self._own_alarms(), current_time() + ATTEMPT_S)
         except Status as failed:
             log.debug("could not report alarms to the leader", reason=failed.text)
             return
@@ -256,9 +257,7 @@ class Alarms:
     async def _flush_log(self) -> None:
         """Wait until the entries that are in the log now have been applied and flushed. They were evaluated
         before the divergence was known, so each would raise the alarm again."""
-        flushed = Read(
-            read_nothing, needs_flush=True, internal=True, deadline=trio.current_time() + ATTEMPT_S
-        )
+        flushed = Read(read_nothing, needs_flush=True, internal=True, deadline=current_time() + ATTEMPT_S)
         flushed.min_applied_index = self._node.last_index
         # An operator can clear the alarm without a quorum too. At worst, it is raised again.
         with suppress(Status):
@@ -281,7 +280,7 @@ class Alarms:
     async def clear_cluster_wide(self, others: Iterable[int]) -> None:
         """Clear the cluster-wide alarm, on this member and on all `others`."""
         self._drop_cluster_wide()
-        deadline = trio.current_time() + ATTEMPT_S
+        deadline = current_time() + ATTEMPT_S
         async with trio.open_nursery() as nursery:
             for member in others:
                 nursery.start_soon(self._clear_cluster_wide_at, member, deadline)
@@ -307,14 +306,14 @@ class Alarms:
 
     def write_refused(self, space: Space) -> None:
         """See `SpaceAlarm.write_refused`."""
-        self.own.write_refused(space, trio.current_time())
+        self.own.write_refused(space, current_time())
         self._check_space(space)
 
     def _check_space(self, space: Space) -> None:
         can_wait = not is_exhausted(space)  # for a slow member to catch up
         self.own.update(
             space,
-            trio.current_time(),
+            current_time(),
             can_compact=self.can_compact(space),
             is_dispensable=self._node.health.is_dispensable(self._node.node_id, counts_slow=can_wait),
         )

@@ -12,6 +12,7 @@ from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.shared import errors
 from raftd.shared.limits import HOUSEKEEPING_S
+from raftd.shared.tasks.clock import current_time
 
 COMPACTION_PAUSE_S: Final = 0.005
 """Pause between two steps of a compaction."""
@@ -87,7 +88,7 @@ class CompactionSteps:
 
     async def _pause_after(self, has_ended: trio.Event) -> None:
         """Wait until the step after the one that was just proposed is due."""
-        began, self._new_versions = trio.current_time(), 0
+        began, self._new_versions = current_time(), 0
         with trio.move_on_after(COMPACTION_STEP_S):
             await has_ended.wait()
         if not self._node.applier.is_in_memory:
@@ -98,7 +99,7 @@ class CompactionSteps:
                 await trio.sleep(COLD_PAUSE_S_MAX)
         await trio.sleep(COMPACTION_PAUSE_S)
         # Polling keeps this off the path of each write, and ends after YIELD_TO_WRITES_S.
-        while self._yields_to_writes and trio.current_time() < began + YIELD_TO_WRITES_S:  # noqa: ASYNC110
+        while self._yields_to_writes and current_time() < began + YIELD_TO_WRITES_S:  # noqa: ASYNC110
             await trio.sleep(COMPACTION_PAUSE_S)
 
     @property

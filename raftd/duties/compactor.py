@@ -17,6 +17,7 @@ from raftd.shared import errors
 from raftd.shared.limits import MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.store import Space, Store
 
 log = get_logger()
@@ -56,12 +57,12 @@ class Compactor:
         node, file = self._node, self._file
         if file is not None and isinstance(retention, KeepPeriod):
             ages = await trio.to_thread.run_sync(file.load, abandon_on_cancel=True)
-            retention.resume(trio.current_time(), ages)
+            retention.resume(current_time(), ages)
         while True:
             await trio.sleep(retention.interval_s)
-            revision = retention.target(trio.current_time(), node.revision)
+            revision = retention.target(current_time(), node.revision)
             if file is not None and isinstance(retention, KeepPeriod):
-                await trio.to_thread.run_sync(file.save, retention.ages(trio.current_time()))
+                await trio.to_thread.run_sync(file.save, retention.ages(current_time()))
             if not node.is_leader or node.reserve.is_in_use or revision <= node.tables.compacted_revision:
                 continue
             if await self._compact(revision):

@@ -35,6 +35,7 @@ from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED, Verdict
+from raftd.shared.tasks.clock import current_time
 from raftd.snapshots.compact_copy import check_disk_space
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import CorruptRecord, Store
@@ -90,14 +91,14 @@ class CorruptionCheck:
                 nursery.start_soon(self._compare_regularly)
 
     async def _compare_regularly(self) -> None:
-        compared_at, arrivals = trio.current_time(), 0
+        compared_at, arrivals = current_time(), 0
         while True:
             await trio.sleep(min(self._interval_s, HOUSEKEEPING_S))
             has_returned = self._links.arrivals > arrivals
             interval_s = min(self._interval_s, RECONNECT_COMPARE_INTERVAL_S if has_returned else math.inf)
-            is_due = trio.current_time() >= compared_at + interval_s
+            is_due = current_time() >= compared_at + interval_s
             if is_due:
-                compared_at = trio.current_time()
+                compared_at = current_time()
             arrived = self._links.arrivals
             if self._node.is_leader and (is_due or self._alarms.corrupt()) and await self.compare():
                 arrivals = arrived  # only now, since every member has answered
@@ -126,7 +127,7 @@ class CorruptionCheck:
         answers: dict[int, MemberHash | Status] = {}
 
         async def ask(member: int) -> None:
-            deadline = trio.current_time() + COMPARISON_TIMEOUT_S
+            deadline = current_time() + COMPARISON_TIMEOUT_S
             try:
                 if member == self._node.node_id:
                     found = await self.hash(revision, deadline)
@@ -149,7 +150,7 @@ class CorruptionCheck:
         for member, verdict in found.items():
             if verdict != AGREES or member in known:
                 try:
-                    await self._alarms.judge(member, verdict, trio.current_time() + ATTEMPT_S)
+                    await self._alarms.judge(member, verdict, current_time() + ATTEMPT_S)
                 except Status as failed:
                     log.warning("could not deliver a verdict to a member", reason=failed.text)
 
@@ -175,9 +176,9 @@ class CorruptionCheck:
             # The first read is linearizable, so it covers what the leader had when it asked.
             read = Read(step, cost=Cost.SCAN, needs_flush=True, internal=True, deadline=deadline)
             while not found:
-                began = trio.current_time()
+                began = current_time()
                 await run_read(self._node.read, read)
-                await trio.sleep(COMPARISON_PAUSES * (trio.current_time() - began))
+                await trio.sleep(COMPARISON_PAUSES * (current_time() - began))
                 read = Read(step, linearizable=False, cost=Cost.SCAN, internal=True, deadline=deadline)
         return found[0]
 

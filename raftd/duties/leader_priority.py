@@ -18,6 +18,7 @@ from raftd.peers.links import PeerLinks
 from raftd.serving.periods import next_period_at
 from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
+from raftd.shared.tasks.clock import current_time
 
 log = get_logger()
 
@@ -77,7 +78,7 @@ class LeaderPriority:
         while True:
             await trio.sleep_until(next_period_at(CHECK_S))
             ready = self._check_health()
-            now, priorities = trio.current_time(), self._links.priorities()
+            now, priorities = current_time(), self._links.priorities()
             preferred = [candidate for candidate in ready if priorities[candidate] > self._priority]
             for member in preferred:
                 self._log_if_flapping(member, now)
@@ -110,7 +111,7 @@ class LeaderPriority:
 
     def _check_health(self) -> list[int]:
         """Update every member's health, and return those that could take over from this node now."""
-        node, now, connected = self._node, trio.current_time(), self._links.connected()
+        node, now, connected = self._node, current_time(), self._links.connected()
         caught_up = self._caught_up()
         # Followers need a moment to catch up with a new leader.
         is_judging = node.is_leader and self._led_term == node.soft_state.term
@@ -155,4 +156,4 @@ class LeaderPriority:
                 await node.wait_change()
             return
         # Writes wait during an attempt, so failures count towards flapping.
-        self._health[member].note(trio.current_time(), is_healthy=False)
+        self._health[member].note(current_time(), is_healthy=False)

@@ -35,6 +35,7 @@ from raftd.shared.errors import OK, Status
 from raftd.shared.limits import COMMANDS_AT_ONCE, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import session_pb2
+from raftd.shared.tasks.clock import current_time
 
 log = get_logger()
 
@@ -116,7 +117,7 @@ class Leases:
                 dict.fromkeys(lease_id for lease_id in pending if lease_id not in self._recording)
             )
             self._notify()
-            with trio.move_on_at(trio.current_time() + CHECKPOINT_WAIT_S):
+            with trio.move_on_at(current_time() + CHECKPOINT_WAIT_S):
                 while pending and clock is self._clock_of(term):
                     await self._changed.wait()
                     pending = clock.unrecorded(pending, renewed_ms)

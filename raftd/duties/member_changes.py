@@ -27,6 +27,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, POLL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.future import Future
 from raftd.store import ClusterIdentity, MemberRole
 from raftd.store.meta.membership import encode_membership
@@ -75,7 +76,7 @@ class MemberChanges:
         if entry.kind is EntryKind.MEMBERSHIP and self._membership.cluster.declaration != self._declaration:
             self._declaration = self._membership.cluster.declaration
             is_new = self._declaration is not None and entry.index >= self._first_new_index
-            self._declared_at = trio.current_time() if is_new else -math.inf
+            self._declared_at = current_time() if is_new else -math.inf
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -92,7 +93,7 @@ class MemberChanges:
                 continue
             if self._with_format() == self._membership.cluster:
                 continue
-            deadline = trio.current_time() + REQUEST_TIMEOUT_S
+            deadline = current_time() + REQUEST_TIMEOUT_S
             with suppress(Status):  # the next check tries again
                 async with self._changing:
                     await self._wait_for_last_change(deadline)
@@ -123,7 +124,7 @@ class MemberChanges:
                 if member_id in self._caught_up():
                     promote = peer_pb2.MemberChange(action=peer_pb2.MemberChange.PROMOTE, id=member_id)
                     try:
-                        await self.execute(promote, trio.current_time() + REQUEST_TIMEOUT_S)
+                        await self.execute(promote, current_time() + REQUEST_TIMEOUT_S)
                     except Status as failed:
                         log.warning(
                             "a member is not promoted yet",
@@ -134,7 +135,7 @@ class MemberChanges:
 
     async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make the change, or reply `not_leader`. Raises Status with an outcome."""
-        began_at = trio.current_time() - change.age_ms / 1000
+        began_at = current_time() - change.age_ms / 1000
         if change.action == change.REMOVE:
             await self._wait_for_promotion(change, deadline)
         async with self._changing:
@@ -149,7 +150,7 @@ class MemberChanges:
                     self._asked_at = {
                         member: at for member, at in self._asked_at.items() if after.member(member)
                     }
-                    self._asked_at[member_id] = trio.current_time()
+                    self._asked_at[member_id] = current_time()
                 if after == before:
                     return self._reply(member_id)
                 if change.action == change.REMOVE and member_id == self._node.node_id:
@@ -174,7 +175,7 @@ class MemberChanges:
 
     async def _wait_for_promotion(self, removal: peer_pb2.MemberChange, deadline: float) -> None:
         """Wait while a removal would leave too few voters, and a running member is about to become one."""
-        with trio.move_on_after(WAIT_SHARE * max(0.0, deadline - trio.current_time())):
+        with trio.move_on_after(WAIT_SHARE * max(0.0, deadline - current_time())):
             while self._node.is_leader and self._awaits_promotion(removal.id):
                 with trio.move_on_after(PROMOTION_CHECK_S):
                     await self._membership.changed.wait()
@@ -190,7 +191,7 @@ class MemberChanges:
         )
 
     def _note_announcement(self, change: peer_pb2.MemberChange) -> None:
-        now = trio.current_time()
+        now = current_time()
         if change.action == change.UPDATE and change.client_urls:  # an operator's update has none
             self._announced[change.id] = now, change
         self._announced = {
@@ -207,7 +208,7 @@ class MemberChanges:
     ) -> None:
         """Append an entry, and wait until the voters of `after` have shown by it that they suffice. Raises
         Status if they do not. Also returns if this node stops leading."""
-        node, now = self._node, trio.current_time()
+        node, now = self._node, current_time()
         term, index = node.term, node.last_index + 1
         longest_s = TEST_WRITE_TIMEOUTS * self._election_timeout_ticks * config.TICK_MS / 1000
         deadline = now + min(longest_s, WAIT_SHARE * (deadline - now))
@@ -223,7 +224,7 @@ class MemberChanges:
                 refusal = removal_refusal(
                     self._membership.cluster, after, self._situation(), writers, is_declared=is_declared
                 )
-                if refusal is None or trio.current_time() >= deadline:
+                if refusal is None or current_time() >= deadline:
                     break
                 await trio.sleep(POLL_S)
             nursery.cancel_scope.cancel()
@@ -251,7 +252,7 @@ class MemberChanges:
         }
         for member_id, asked_at in self._asked_at.items():
             # It asks once per REQUEST_TIMEOUT_S, so its silence begins when the next request is due.
-            overdue_s = trio.current_time() - asked_at - REQUEST_TIMEOUT_S
+            overdue_s = current_time() - asked_at - REQUEST_TIMEOUT_S
             silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
         reachable = [self._node.node_id, *in_contact]
         return Situation(

@@ -17,6 +17,7 @@ from raftd.duties.space_alarm import SPACE_CHECK_MIN_S, WRITE_STALL_S
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared.errors import Status
+from raftd.shared.tasks.clock import current_time
 from raftd.store import Space, Store
 
 WRITE_OVERHEAD_BYTES: Final = 256
@@ -65,7 +66,7 @@ class Quota:
     async def admit(self, costs: Sequence[int]) -> list[bool]:
         """Return for each write whether it fits. One of cost 0 always does. Submit them without awaiting
         anything else, so that the next measurement counts them."""
-        total, deadline = sum(costs), trio.current_time() + WRITE_STALL_S
+        total, deadline = sum(costs), current_time() + WRITE_STALL_S
         if not total:
             return [True] * len(costs)
         async with self._measuring:
@@ -97,7 +98,7 @@ class Quota:
             may_fit = cost <= self.left_bytes or (
                 cost < alarm.quota_bytes and self._alarms.can_compact(space)
             )
-            if cost <= room_bytes or not may_fit or node.gates.lacks_space or trio.current_time() >= deadline:
+            if cost <= room_bytes or not may_fit or node.gates.lacks_space or current_time() >= deadline:
                 return space, room_bytes
             alarm.wanted_bytes = cost
             await trio.sleep(SPACE_CHECK_MIN_S)

@@ -21,6 +21,7 @@ from raftd.shared.limits import ATTEMPT_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimReply, ReclaimRequest
 from raftd.shared.tasks.awake_clock import awake_time
+from raftd.shared.tasks.clock import current_time
 from raftd.snapshots.defragmenter import Defragmenter
 from raftd.store import Space, Store
 
@@ -108,7 +109,7 @@ class SpaceReclamation:
         since = math.inf
         while True:
             await trio.sleep(min(SLOW_INTERVAL_S, self._defragment_after_s))
-            space, now = await trio.to_thread.run_sync(self._store.space), trio.current_time()
+            space, now = await trio.to_thread.run_sync(self._store.space), current_time()
             since = min(since, now) if is_fragmented(space) else math.inf
             if now >= since + self._defragment_after_s and await self._has_turn():
                 since = math.inf
@@ -136,7 +137,7 @@ class SpaceReclamation:
         if leader is None or self._node.is_leader:
             return await self.answer(request)
         try:
-            return await self._links.reclaim(leader, request, trio.current_time() + ASK_TIMEOUT_S)
+            return await self._links.reclaim(leader, request, current_time() + ASK_TIMEOUT_S)
         except Status as failed:
             log.debug("could not ask the leader for space", reason=failed.text)
             await trio.sleep(ASK_AGAIN_S)  # a leader of a checkout before 0.1.0 logs each attempt

@@ -14,6 +14,7 @@ from raftd.options import NodeConfiguration
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S, RETRY_S
 from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tls.options import is_local, is_secure
 
 
@@ -31,7 +32,7 @@ async def require_users(
     while not node.policy.enabled:
         with suppress(Status):
             had_quorum = not node.quorum.is_lost
-            policy = await latest_policy(trio.current_time() + REQUEST_TIMEOUT_S)
+            policy = await latest_policy(current_time() + REQUEST_TIMEOUT_S)
             # Without a quorum, that is this node's own policy, which may be out of date.
             if not policy.enabled and had_quorum and not node.quorum.is_lost:
                 raise ConfigurationError(

@@ -18,6 +18,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import auth_pb2
+from raftd.shared.tasks.clock import current_time
 
 log = get_logger()
 
@@ -29,7 +30,7 @@ Change = Callable[[str, Message, float], Awaitable[object]]
 
 async def enable_authentication(node: Node, change: Change, password: str) -> None:
     """Return once authentication is enabled on this node. If it is not yet, that needs a quorum."""
-    warn_at = trio.current_time() + REQUEST_TIMEOUT_S
+    warn_at = current_time() + REQUEST_TIMEOUT_S
     # Outside the calls' deadlines, which hashing alone can use up under a tight CPU limit.
     hashed = "" if node.policy.enabled else await Passwords().hashed(password)
     while not node.policy.enabled:
@@ -37,9 +38,9 @@ async def enable_authentication(node: Node, change: Change, password: str) -> No
             await _enable(node, change, hashed)
             log.always("authentication is enabled, with the given password for root")
         except Status as failed:
-            if trio.current_time() >= warn_at:
+            if current_time() >= warn_at:
                 log.warning(WAITING, reason=failed.text)
-                warn_at = trio.current_time() + REQUEST_TIMEOUT_S
+                warn_at = current_time() + REQUEST_TIMEOUT_S
         await trio.sleep(RETRY_S)
     if not await trio.to_thread.run_sync(matches, password.encode(), node.policy.users[ROOT].password):
         reason = "root already has another password; change it with `clientctl user passwd root`"
@@ -48,7 +49,7 @@ async def enable_authentication(node: Node, change: Change, password: str) -> No
 
 async def _enable(node: Node, change: Change, hashed: str) -> None:
     async def call(method: str, request: Message) -> None:
-        await change(method, request, trio.current_time() + REQUEST_TIMEOUT_S)
+        await change(method, request, current_time() + REQUEST_TIMEOUT_S)
 
     add_root = auth_pb2.AuthUserAddRequest(name=ROOT, hashedPassword=hashed)
     try:

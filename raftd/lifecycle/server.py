@@ -30,6 +30,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import start_supervised, task_owner
 from raftd.store import Recovered, Store, is_fatal_store_error
 
@@ -155,7 +156,7 @@ class Server:
             ):
                 return
             try:
-                await self.services.members.change(change, trio.current_time() + REQUEST_TIMEOUT_S)
+                await self.services.members.change(change, current_time() + REQUEST_TIMEOUT_S)
                 log.info("the cluster knows this member's new addresses")
                 return
             except Status as failed:

@@ -6,9 +6,8 @@ Only a hung disk or a stalled event loop fails it. A node without a leader or a 
 import time
 from typing import Final
 
-import trio
-
 from raftd.node.node import Node
+from raftd.shared.tasks.clock import current_time
 from raftd.store import Store
 
 SYNC_OVERDUE_S: Final = 10.0
@@ -22,10 +21,6 @@ def why_not_alive(store: Store, node: Node | None) -> str:
     began = store.commit_began_s
     if began is not None and (took_s := time.monotonic() - began) > SYNC_OVERDUE_S:
         return f"the disk hangs: a sync has been running for {took_s:.0f} s"
-    if (
-        node is not None
-        and node.is_running
-        and (idle_s := trio.current_time() - node.turned_at) > TURN_OVERDUE_S
-    ):
+    if node is not None and node.is_running and (idle_s := current_time() - node.turned_at) > TURN_OVERDUE_S:
         return f"the node has made no turn for {idle_s:.0f} s"
     return ""

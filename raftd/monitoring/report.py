@@ -19,6 +19,7 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import budgets
 from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.pb.table_pb2 import NodeReport
+from raftd.shared.tasks.clock import current_time
 from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import MemberRole, Store
 
@@ -59,7 +60,7 @@ class Reporter:
         while True:
             await trio.sleep(HOUSEKEEPING_S)
             space = await trio.to_thread.run_sync(self._store.space)
-            self._usage.append((trio.current_time(), space.used_bytes))
+            self._usage.append((current_time(), space.used_bytes))
             self._sync_counts.append(self._count_syncs())
 
     async def report(self, revisions: Sequence[int] = ()) -> NodeReport:

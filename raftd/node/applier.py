@@ -42,6 +42,7 @@ from raftd.node.slow_work import SlowWork
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.tasks.clock import current_time
+from raftd.shared.tasks.waiters import Waiters
 from raftd.store import AppliedState, AppliedView, FlushJob, NeedsWorker, Store, WriteTransaction
 
 log = get_logger()
@@ -114,7 +115,7 @@ class Applier:
         self._has_flush_ended = False
         self._worker_job: Callable[[], None] | None = None
         """The job for which the state is lent, or is about to be lent."""
-        self._job_ready = trio.lowlevel.ParkingLot()
+        self._job_ready = Waiters()
         self._lending = trio.Lock()
         """Held while the state is lent. It is fair, so a waiting `view` is served before the next loan."""
         self._in_use = threading.Lock()

@@ -18,6 +18,7 @@ import trio
 from raftd.node.clocks import ClusterClock
 from raftd.shared.limits import INTERVAL_S
 from raftd.shared.tasks.clock import current_time
+from raftd.shared.tasks.waiters import Waiters
 
 PAUSE_SHARE: Final = 0.25
 """The pause between two rationed writes, as a share of the time on the reserve so far."""
@@ -30,7 +31,7 @@ class Reserve:
         self.is_in_use = False
         self._clock = clock
         self._since = self._next_write_at = -math.inf
-        self._waiters = trio.lowlevel.ParkingLot()
+        self._waiters = Waiters()
 
     def set_in_use(self, is_in_use: bool) -> None:
         if is_in_use != self.is_in_use:

@@ -23,6 +23,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.reasons import Reason
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
@@ -234,7 +235,7 @@ class Introductions:
             log.info("waiting for a member to form the cluster", peer=name, address=address)
         previous: dict[str, int] = {}
         awaited: list[str] = []
-        warn_at = trio.current_time() + SLOW_INTERVAL_S
+        warn_at = current_time() + SLOW_INTERVAL_S
         while True:
             replies = await self._ask_all(others)
             if founded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
@@ -247,7 +248,7 @@ class Introductions:
             previous = ids
             if missing and missing != awaited:
                 on_waiting(awaited := missing)
-            if missing and trio.current_time() >= warn_at:
+            if missing and current_time() >= warn_at:
                 warn_at = math.inf
                 reasons = [self._reasons[name] for name in missing if name in self._reasons]
                 event = "a new cluster needs all its members"
@@ -358,7 +359,7 @@ class Introductions:
             except FormationRefused as refusal:
                 refusals.append(refusal)
                 # The others may still name a cluster to adopt, but a dead one must not hold up the refusal.
-                nursery.cancel_scope.deadline = trio.current_time() + INTERVAL_S
+                nursery.cancel_scope.deadline = current_time() + INTERVAL_S
 
         async with trio.open_nursery() as nursery:
             for name in names:

@@ -6,8 +6,6 @@ is served.
 
 from typing import NamedTuple
 
-import trio
-
 from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
@@ -21,6 +19,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 from raftd.snapshots.sender import CopySender
 
@@ -85,7 +84,7 @@ class PeerService:
         """As the leader, renew leases or report their remaining TTL; otherwise reply `not_leader`. Raises
         Status."""
         parts = self._for_member(call)
-        deadline = trio.current_time() + request.remaining_ms / 1000
+        deadline = current_time() + request.remaining_ms / 1000
         ttls = await parts.leases.times(request.ids, renew=request.renew, deadline=deadline)
         return peer_pb2.LeasesReply(not_leader=ttls is None, ttls=ttls or ())
 
@@ -111,7 +110,7 @@ class PeerService:
         """As the leader, change the membership; otherwise reply `not_leader`. A node that wants to join may
         call any member, which forwards the request. Raises Status."""
         parts = self._joined()
-        deadline = trio.current_time() + request.remaining_ms / 1000
+        deadline = current_time() + request.remaining_ms / 1000
         if request.action in _NON_MEMBER_ACTIONS and request.cluster_token:
             if call.identity is not None and call.identity.name != request.name:
                 text = f"the certificate is of {call.identity.name}, not of {request.name}"

@@ -58,6 +58,7 @@ from raftd.shared.session.fast_codec import NodeFields, header_only, named
 from raftd.shared.session.messages import Batch, Kind, Outcome, ReadResult, Result, failure_fields
 from raftd.shared.session.messages import Read as ReadRequest
 from raftd.shared.tasks.clock import current_time
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
@@ -564,7 +565,7 @@ class MemberStream(SessionStream):
         """By session, of the current message's batches that change users."""
         self._held_answers: list[tuple[Callable[[], None], float]] = []
         """Answers to changes of users, and their deadlines. The member's pipeline bounds their number."""
-        self._answer_held = trio.lowlevel.ParkingLot()
+        self._answer_held = Waiters()
 
     def _start_tasks(self, nursery: trio.Nursery) -> None:
         super()._start_tasks(nursery)

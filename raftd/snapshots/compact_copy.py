@@ -16,6 +16,7 @@ from raftd.node.node import Node
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import POLL_S
+from raftd.shared.tasks.clock import current_time
 from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import DiskFull, Store
 from raftd.store.files.directory import sync_data
@@ -72,9 +73,9 @@ async def empty_change_buffer(node: Node, store: Store) -> AsyncIterator[None]:
     meanwhile. Raises Status."""
     await trio.to_thread.run_sync(check_disk_space, store)  # on a full disk, no flush would end
     with store.change_buffer.suspended():
-        earlier_flush, deadline = node.applier.flush, trio.current_time() + MERGE_WAIT_S
+        earlier_flush, deadline = node.applier.flush, current_time() + MERGE_WAIT_S
         while (earlier_flush and earlier_flush is node.applier.flush) or not store.change_buffer.is_empty:
-            if trio.current_time() >= deadline:
+            if current_time() >= deadline:
                 raise Status(errors.UNAVAILABLE, "raftd: the tables are still being flushed: ask again")
             await trio.sleep(POLL_S)
         yield

@@ -16,6 +16,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, POLL_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimRequest
+from raftd.shared.tasks.clock import current_time
 from raftd.snapshots.compact_copy import Copy, copy_into, empty_change_buffer, refused_if_full
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store
@@ -117,11 +118,11 @@ class Defragmenter:
         """Wait until no other member is away or about to restart, so that defragmenting them one by one never
         stops two at once. A member that does not say that it stays must remain connected for longer than a
         restart takes to begin. Raises Status."""
-        stable_since = trio.current_time()
+        stable_since = current_time()
         with trio.move_on_after(PEERS_WAIT_S):
-            while trio.current_time() < stable_since + config.PEERS_STABLE_S:
+            while current_time() < stable_since + config.PEERS_STABLE_S:
                 if not all(self._links.connected().values()):
-                    stable_since = trio.current_time()
+                    stable_since = current_time()
                 elif await self._are_peers_staying():
                     break
                 await trio.sleep(RETRY_S)
@@ -129,7 +130,7 @@ class Defragmenter:
         raise _AWAY.not_done()
 
     async def _are_peers_staying(self) -> bool:
-        request, deadline = ReclaimRequest(sender=self._node.node_id), trio.current_time() + ATTEMPT_S
+        request, deadline = ReclaimRequest(sender=self._node.node_id), current_time() + ATTEMPT_S
         try:
             for member in self._links.connected():
                 if not (await self._links.reclaim(member, request, deadline)).is_staying:

@@ -14,6 +14,7 @@ from raftd.shared.limits import INTERVAL_S, MIB, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.stream import StreamEnded
 from raftd.snapshots.compact_copy import write_all
@@ -106,14 +107,14 @@ class SnapshotFetcher:
             await self._check_space()
             async with await trio.open_file(self._part, "ab", buffering=0) as file:
                 await file.truncate(self.received_bytes)
-                logged_at = trio.current_time()
+                logged_at = current_time()
                 while self.received_bytes < self.size_bytes:
                     data = b"".join(part.data for part in parts or await _received_parts(stream))
                     parts = []
                     await trio.to_thread.run_sync(write_all, cast(BinaryIO, file.wrapped), data)
                     await self._received(len(data), file.fileno())
-                    if trio.current_time() >= logged_at + SLOW_INTERVAL_S:
-                        logged_at = trio.current_time()
+                    if current_time() >= logged_at + SLOW_INTERVAL_S:
+                        logged_at = current_time()
                         percent = 100 * self.received_bytes // self.size_bytes
                         log.info("fetching a snapshot", percent=percent)
 

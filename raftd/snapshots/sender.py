@@ -19,6 +19,7 @@ from raftd.shared.limits import MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import awake_time
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 from raftd.snapshots.compact_copy import Copy, empty_change_buffer, make_copy
 from raftd.store import Store
@@ -116,7 +117,7 @@ class CopySender:
         )
         log.info("sending a snapshot", size_bytes=copy.size_bytes, offset=offset, index=copy.last_index)
         await call.send(head)
-        due_at = trio.current_time()
+        due_at = current_time()
         read = partial(os.pread, copy.file.fileno(), config.SNAPSHOT_MESSAGE_BYTES)
         while data := await trio.to_thread.run_sync(read, offset):
             await call.send(peer_pb2.SnapshotPart(data=data))

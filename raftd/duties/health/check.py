@@ -20,7 +20,9 @@ from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import has_broken_task
+from raftd.shared.tasks.waiters import Waiters
 
 log = get_logger()
 
@@ -48,7 +50,7 @@ class HealthCheck:
         self._is_sick = False
         self._reached: dict[int, bool] = {}
         self._probing: trio.CancelScope | None = None
-        self._news = trio.lowlevel.ParkingLot()
+        self._news = Waiters()
         links.on_vitals = self._on_vitals
 
     async def run(self) -> None:
@@ -56,7 +58,7 @@ class HealthCheck:
         self._term, self._probing = 0, None
         async with trio.open_nursery() as tasks:
             while True:
-                sample_at = trio.current_time() + SAMPLE_S
+                sample_at = current_time() + SAMPLE_S
                 while await self._has_news_before(sample_at):
                     self._react()
                 self._sample(tasks)

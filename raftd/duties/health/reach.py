@@ -8,6 +8,7 @@ import trio
 from raftd.duties.health.waits import MEMORY_S
 from raftd.peers.links import PeerLinks
 from raftd.shared.limits import INTERVAL_S
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.client.path_probe import PROBE_S
 
 
@@ -20,6 +21,6 @@ async def keep_probing(links: PeerLinks, member: int, on_result: Callable[[bool]
     failed_at = -math.inf
     while True:
         if await links.probe(member, PROBE_S):
-            failed_at = trio.current_time()
-        on_result(trio.current_time() > failed_at + MEMORY_S)
+            failed_at = current_time()
+        on_result(current_time() > failed_at + MEMORY_S)
         await trio.sleep(INTERVAL_S)

@@ -19,6 +19,7 @@ from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tls.options import is_secure
 from raftd.shared.transport.call import Call
 from raftd.store import ClusterIdentity, Member, MemberRole
@@ -156,14 +157,14 @@ class Cluster:
 
     async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make a change through the current leader. Raises Status."""
-        began_at = trio.current_time() - change.age_ms / 1000
-        while trio.current_time() < deadline:
-            change.age_ms = min(int((trio.current_time() - began_at) * 1000), AGE_MAX_MS)
+        began_at = current_time() - change.age_ms / 1000
+        while current_time() < deadline:
+            change.age_ms = min(int((current_time() - began_at) * 1000), AGE_MAX_MS)
             leader = self._node.soft_state.leader
             if self._node.is_leader:
                 reply = await self._changes.execute(change, deadline)
             elif leader is not None:
-                remaining_s = deadline - trio.current_time() - limits.DEADLINE_MARGIN_S
+                remaining_s = deadline - current_time() - limits.DEADLINE_MARGIN_S
                 change.remaining_ms = max(1, int(remaining_s * 1000))
                 reply = await self._forward(leader, change, deadline)
             else:

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-import trio
-
 from raftd.kv import StateMachine
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
@@ -17,6 +15,7 @@ from raftd.serving.usage.registry import WINDOW_S
 from raftd.shared import errors
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, SizesRequest, TopRequest, TopResponse
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.call import Call
 
 MAX_PROXIES: Final = 128
@@ -62,11 +61,11 @@ class Usage:
         sender = client_of(call).name, host_of(address_of(call.peer)), request.listen_address
         has_place = sender in self._reports or len(self._reports) < MAX_PROXIES
         if has_place and request.ByteSize() <= REPORT_BYTES:
-            self._reports[sender] = trio.current_time(), request
+            self._reports[sender] = current_time(), request
         return ReportResponse()
 
     def _drop_stale_reports(self) -> None:
-        oldest = trio.current_time() - REPORT_LASTS_S
+        oldest = current_time() - REPORT_LASTS_S
         self._reports = {name: report for name, report in self._reports.items() if report[0] >= oldest}
 
     async def sizes(self, request: bytes, call: Call) -> bytes:

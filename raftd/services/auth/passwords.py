@@ -22,6 +22,7 @@ import trio
 from raftd.kv.auth.policy import PASSWORD_BYTES_MAX
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.tasks.clock import current_time
 
 HASH_ROUNDS: Final = 10
 """etcd's default cost: the logarithm of the number of rounds."""
@@ -86,7 +87,7 @@ class Passwords:
         digest = hmac.digest(self._secret, hashed + password, "sha256")
         if hmac.compare_digest(self._verified.get(hashed, b""), digest):
             return True
-        missed_at = trio.current_time()
+        missed_at = current_time()
         try:
             async with self._turn("host", host):
                 if not await trio.to_thread.run_sync(matches, password, hashed, limiter=self._limiter):

@@ -19,6 +19,7 @@ from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.limits import MIB
 from raftd.shared.tasks.containment import Contained, supervise
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.tasks.waiters import Waiters
 
 PRESSED_STALL_S: Final = 1.0
 """Replaces `STALL_S` while the budget is used up and somebody else needs it."""
@@ -97,7 +98,7 @@ class UnsentBytes(Admission):
         self._holders: dict[Holder, None] = {}
         """The holders that have unsent bytes."""
         self._has_holders = trio.Event()
-        self._builders = trio.lowlevel.ParkingLot()
+        self._builders = Waiters()
         self._will_restart = False
 
     def open(self, connection: Connection) -> Account:

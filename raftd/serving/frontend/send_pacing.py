@@ -11,6 +11,7 @@ import trio
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import WATCH_SENDS_AT_ONCE
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -23,7 +24,7 @@ class SendPacing:
         self._caught_up = caught_up
         self._permits = sends_per_turn
         self._direct_permits = WATCH_SENDS_AT_ONCE
-        self._waiting = trio.lowlevel.ParkingLot()
+        self._waiting = Waiters()
         self._exhausted = trio.Event()
 
     def may_send_at_once(self) -> bool:
@@ -52,8 +53,9 @@ class SendPacing:
             await self._exhausted.wait()
             self._exhausted = trio.Event()
             await self._caught_up()
-            woken = self._waiting.unpark(count=self._sends_per_turn)
-            self._permits = self._sends_per_turn - len(woken)
+            woken = min(len(self._waiting), self._sends_per_turn)
+            self._waiting.unpark(woken)
+            self._permits = self._sends_per_turn - woken
             self._direct_permits = WATCH_SENDS_AT_ONCE
             if self._waiting:
                 self._exhausted.set()

@@ -26,6 +26,7 @@ from raftd.shared import budgets, errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
 
 REQUESTS_PER_STEP: Final = 16
@@ -65,7 +66,7 @@ class WatchFrontend(ABC):
         self._is_advancing = False
         self._served: Outbox | None = None
         """The outbox, while the stream is served."""
-        self._outbox_shrank = trio.lowlevel.ParkingLot()
+        self._outbox_shrank = Waiters()
         self._nursery: trio.Nursery
 
     async def _serve(self, outbox: Outbox, ids: Collection[int]) -> None:

@@ -36,6 +36,7 @@ from raftd.shared.settings.installed_version import installed_runtime, installed
 from raftd.shared.standard_error import replace_standard_error
 from raftd.shared.systems import pip_install
 from raftd.shared.tasks import event_loop
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import Contained, name_of, start_supervised, supervise
 
 EXIT_OK: Final = 0
@@ -230,12 +231,12 @@ async def _handle_stop_signals(
         if not daemon.shutdown_requested.is_set():
             structlog.get_logger().info("stopping", signal=name)
             daemon.stopping()
-            scope.deadline = trio.current_time() + SHUTDOWN_S
+            scope.deadline = current_time() + SHUTDOWN_S
             daemon.shutdown_requested.set()
         elif not daemon.shutdown_forced:
             structlog.get_logger().warning("second stop signal", signal=name, bound_s=FORCED_SHUTDOWN_S)
             daemon.shutdown_forced = True
-            scope.deadline = min(scope.deadline, trio.current_time() + FORCED_SHUTDOWN_S)
+            scope.deadline = min(scope.deadline, current_time() + FORCED_SHUTDOWN_S)
         else:
             structlog.get_logger().error("killed by a third signal", signal=name, status=EXIT_FAILURE)
             output.drain()

@@ -10,6 +10,7 @@ from raftd.serving.transport.descriptors import Priority
 from raftd.serving.transport.http1 import Http1Connection
 from raftd.serving.transport.listener import listen, serve_connections
 from raftd.shared.budgets import STALL_S
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.transport.sockets import Socket, detach_socket
 
@@ -61,4 +62,4 @@ async def serve_http(
             accepting.cancel_scope.cancel()
         for connection in connections:
             connection.stop()
-        answering.cancel_scope.deadline = trio.current_time() + grace_s
+        answering.cancel_scope.deadline = current_time() + grace_s

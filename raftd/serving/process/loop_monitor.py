@@ -12,6 +12,7 @@ import trio
 
 from raftd.serving.tls.refusal_log import RefusalLog
 from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 
 STEP_MAX_S: Final = 0.1
@@ -61,8 +62,8 @@ class LoopMonitor(trio.abc.Instrument):
         try:
             interval_s = SAMPLE_S
             while True:
-                window_ends_at = trio.current_time() + WINDOW_S
-                while trio.current_time() < window_ends_at:
+                window_ends_at = current_time() + WINDOW_S
+                while current_time() < window_ends_at:
                     is_idle = await self._sample(interval_s) < IDLE_SHARE * interval_s
                     interval_s = min(2 * interval_s, IDLE_SAMPLE_S) if is_idle else SAMPLE_S
                 self._longest_s.append(0.0)

@@ -29,6 +29,7 @@ from raftd.shared.histogram import Histogram
 from raftd.shared.limits import CHECK_S
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import supervise
 lazy from raftd.serving.tls.access_control import Guard  # plaintext needs no certificate library
 
@@ -125,7 +126,7 @@ class Monitoring:
         while True:
             due = next_period_at(CHECK_S)
             await trio.sleep_until(due)
-            self._lag.observe(trio.current_time() - due)
+            self._lag.observe(current_time() - due)
 
     async def health(self, query: bytes) -> tuple[int, str]:
         """Return the HTTP status and body for /health, on any port of a node or proxy. As in etcd, an alarm

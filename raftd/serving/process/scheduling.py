@@ -21,6 +21,7 @@ import trio
 
 from raftd.serving.periods import next_period_at
 from raftd.shared.limits import CHECK_S
+from raftd.shared.tasks.clock import current_time
 
 SHORT_SLICE_NS: Final = 500_000
 """About the longest step of a put. The default is 1.4 to 3 ms, depending on the number of cores."""
@@ -39,9 +40,9 @@ async def adapt_time_slices() -> None:
     """Keep the time slices of all threads suited to the load, until cancelled."""
     slice_ns = DEFAULT_SLICE
     while True:
-        used_s, began = time.process_time(), trio.current_time()
+        used_s, began = time.process_time(), current_time()
         await trio.sleep_until(next_period_at(CHECK_S))
-        is_busy = time.process_time() - used_s > BUSY_CORES * (trio.current_time() - began)
+        is_busy = time.process_time() - used_s > BUSY_CORES * (current_time() - began)
         if (wanted_ns := DEFAULT_SLICE if is_busy else SHORT_SLICE_NS) != slice_ns:
             set_time_slices(slice_ns := wanted_ns)
 

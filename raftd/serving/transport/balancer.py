@@ -4,11 +4,10 @@ A connection's source decides whether it has a PROXY header: NGINX connects from
 one. So a proxyd serves both configurations during an upgrade, and never takes a client's header for NGINX's.
 """
 
-import trio
-
 from raftd.serving.transport.connection import ServedConnection
 from raftd.serving.transport.http1 import Http1Connection
 from raftd.shared.settings.networks import Networks, contains
+from raftd.shared.tasks.clock import current_time
 
 
 class Balancer:
@@ -28,7 +27,7 @@ class Balancer:
         return bool(self.networks) and contains(self.networks, host)
 
     def on_opened(self, connection: ServedConnection | Http1Connection) -> None:
-        self._opened_at[connection] = trio.current_time()
+        self._opened_at[connection] = current_time()
 
     def on_closed(self, connection: ServedConnection | Http1Connection) -> None:
         self._opened_at.pop(connection, None)

@@ -18,6 +18,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.settings.hosts import checked_address, split_address
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tasks.awake_clock import AwakeClock
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import Contained, name_of, supervise
 
 ACCEPTS_PER_ROUND: Final = 16
@@ -57,8 +58,8 @@ class Listener:
             except OSError as error:
                 if error.errno not in _OUT_OF_RESOURCES:
                     raise
-                if trio.current_time() >= self._next_warning_at:
-                    self._next_warning_at = trio.current_time() + SLOW_INTERVAL_S
+                if current_time() >= self._next_warning_at:
+                    self._next_warning_at = current_time() + SLOW_INTERVAL_S
                     get_logger().warning("connections cannot be accepted", reason=error.strerror)
                 await trio.sleep(RETRY_S)
                 continue
@@ -71,10 +72,10 @@ class Listener:
 
     def _below(self, accepted: trio.socket.SocketType, limit: float) -> trio.socket.SocketType | None:
         """Evict other connections, and return a duplicate of this one with one of their descriptors."""
-        if trio.current_time() < self._next_eviction_at:
+        if current_time() < self._next_eviction_at:
             return None
         if not self._evict():
-            self._next_eviction_at = trio.current_time() + RETRY_S
+            self._next_eviction_at = current_time() + RETRY_S
             return None
         with suppress(OSError):
             moved = accepted.dup()
@@ -84,7 +85,7 @@ class Listener:
         return None
 
     def _warn_of_refusal(self, refused: trio.socket.SocketType, limit: float) -> None:
-        if trio.current_time() >= self._next_warning_at:
+        if current_time() >= self._next_warning_at:
             with suppress(OSError):  # already reset; the next one is logged
                 get_logger().warning(
                     "connections refused: too many open files",
@@ -92,7 +93,7 @@ class Listener:
                     open_files=int(limit),
                     advice="look for a client that leaks connections, or raise LimitNOFILE (ulimit -Hn)",
                 )
-                self._next_warning_at = trio.current_time() + SLOW_INTERVAL_S
+                self._next_warning_at = current_time() + SLOW_INTERVAL_S
 
     async def _accept_any(self) -> trio.SocketStream:
         if self._in_this_round < ACCEPTS_PER_ROUND:

@@ -9,6 +9,7 @@ import trio
 
 from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, POLL_S, RETRY_S
+from raftd.shared.tasks.clock import current_time
 
 PINGS_KEPT: Final = 300
 """Servers measure the round trip of a link as the minimum of this many pings."""
@@ -38,9 +39,9 @@ async def measure_round_trips(
     slow_since, is_in_doubt = 0.0, False
     with suppress(Status):  # the connection's other users notice it too
         while True:
-            sent_at = trio.current_time()
+            sent_at = current_time()
             await ping()
-            now = trio.current_time()
+            now = current_time()
             sample_s = now - sent_at
             if not is_in_doubt:  # at that faster pace, the window would cover too short a time
                 samples.append(sample_s)

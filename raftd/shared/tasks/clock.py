@@ -1,4 +1,8 @@
-"""Reads Trio's clock without leaving compiled code. A request reads it a dozen times."""
+"""How the servers read Trio's clock.
+
+A request reads it a dozen times, and `trio.current_time` would leave compiled code each time. Threads have no
+Trio clock, so code that runs on them, or shares timestamps with them, uses `time.monotonic`.
+"""
 
 import threading
 from collections.abc import Callable
@@ -16,5 +20,5 @@ def current_time() -> float:
 
 
 def read_by(read: Callable[[], float] | None) -> None:
-    """Name the function behind the clock of this thread's Trio run, or None once that has ended."""
+    """Register the clock function of this thread's Trio run. Pass None when the run ends."""
     _thread.read = read

@@ -15,6 +15,7 @@ import trio
 
 from raftd.shared.errors import without_groups
 from raftd.shared.limits import HOUSEKEEPING_S, RETRY_S, SLOW_INTERVAL_S
+from raftd.shared.tasks.clock import current_time
 lazy from raftd.shared.log import get_logger
 
 Piece = Literal["handler", "connection", "page", "watch", "callback", "reload", "task"]
@@ -105,7 +106,7 @@ async def supervise(run: Run, is_fatal: Callable[[Exception], bool] | None = Non
     failures, backoff_s = _Failures(name_of(run)), FIRST_BACKOFF_S
     try:
         while True:
-            began_at = trio.current_time()
+            began_at = current_time()
             try:
                 await run()
                 return
@@ -117,7 +118,7 @@ async def supervise(run: Run, is_fatal: Callable[[Exception], bool] | None = Non
                 if others is not None:
                     raise others from None
                 failures.add(error)
-            if trio.current_time() - began_at >= STABLE_S:
+            if current_time() - began_at >= STABLE_S:
                 backoff_s = FIRST_BACKOFF_S
             await trio.sleep(backoff_s)
             backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)
@@ -135,7 +136,7 @@ class _Failures:
         self._times: deque[float] = deque(maxlen=REPEATED_FAILURES)
 
     def add(self, error: Exception) -> None:
-        self._times.append(trio.current_time())
+        self._times.append(current_time())
         # Only the type: any client may read the report, and the message may contain another one's data.
         self.last_error = type(without_groups(error)).__name__
         _failing[self] = None
@@ -144,13 +145,13 @@ class _Failures:
         """True if the task has failed repeatedly, and its next failure is not overdue."""
         first, last = self._times[0], self._times[-1]
         is_repeated = len(self._times) == REPEATED_FAILURES and last - first <= REPEATED_WITHIN_S
-        return is_repeated and trio.current_time() - last <= max(STABLE_S, last - first)
+        return is_repeated and current_time() - last <= max(STABLE_S, last - first)
 
     def is_broken(self) -> bool:
         """True if the task has failed repeatedly without recovering in between, and has only just done so."""
         first, last = self._times[0], self._times[-1]
         is_repeated = len(self._times) == REPEATED_FAILURES and last - first <= STABLE_S
-        return is_repeated and trio.current_time() - last <= 2 * BACKOFF_MAX_S
+        return is_repeated and current_time() - last <= 2 * BACKOFF_MAX_S
 
 
 def failing_tasks() -> dict[str, str]:

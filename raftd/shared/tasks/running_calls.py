@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
-import trio
+from raftd.shared.tasks.waiters import Waiters
 
 
 class RunningCalls:
@@ -11,14 +11,14 @@ class RunningCalls:
 
     def __init__(self) -> None:
         self._count = 0
-        self._waiters = trio.lowlevel.ParkingLot()
+        self._waiters = Waiters()
 
     def __enter__(self) -> None:
         self._count += 1
 
     def __exit__(self, *_: object) -> None:
         self._count -= 1
-        if not self._count and self._waiters:
+        if not self._count:
             self._waiters.unpark_all()
 
     @asynccontextmanager

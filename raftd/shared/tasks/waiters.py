@@ -1,16 +1,27 @@
-"""Lets tasks wait for a condition that changes with every request, and is hardly ever waited for."""
+"""How a server's tasks wait until another task or a callback wakes them."""
 
 import trio
 
 
 class Waiters:
-    """A `trio.lowlevel.ParkingLot` whose `unpark` stays in compiled code while nobody is parked."""
+    """A queue of sleeping tasks, like `trio.lowlevel.ParkingLot`.
+
+    Most requests find nobody to wake. This class notices that without leaving compiled code.
+    """
 
     def __init__(self) -> None:
         self._lot = trio.lowlevel.ParkingLot()
         self._may_have_any = False
+        """Stays True after a waiter is cancelled, until the next `unpark`."""
+
+    def __len__(self) -> int:
+        return len(self._lot) if self._may_have_any else 0
+
+    def __bool__(self) -> bool:
+        return self._may_have_any and bool(self._lot)
 
     async def park(self) -> None:
+        """Sleep until woken."""
         self._may_have_any = True
         await self._lot.park()
 

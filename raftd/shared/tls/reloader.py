@@ -16,6 +16,7 @@ import trio
 from raftd.shared.limits import REMINDER_S
 from raftd.shared.log import get_logger
 from raftd.shared.reasons import WarningKind
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import report
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.files import CertificateRefused, stamps_of
@@ -201,8 +202,8 @@ class Certificates:
             log.warning("TLS handshakes may fail", reason=flaw)
 
     def _warn(self) -> None:
-        if (warning := self.warning) and trio.current_time() - self._warned_at_s >= REMINDER_S:
-            self._warned_at_s = trio.current_time()
+        if (warning := self.warning) and current_time() - self._warned_at_s >= REMINDER_S:
+            self._warned_at_s = current_time()
             log.warning("certificates need renewal", reason=warning)
 
     def _load(self) -> Material:

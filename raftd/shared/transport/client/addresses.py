@@ -14,6 +14,7 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.reasons import Reason
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.options import CONNECT_S_MAX
 lazy from raftd.shared.log import get_logger
 
@@ -28,7 +29,7 @@ _logged: Final[set[str]] = set()
 async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
     """Return the IP addresses for "host:port". Raises Status."""
     host, port = split_address(address)
-    reason, began_at = f"no DNS answer within {CONNECT_S_MAX:g} s", trio.current_time()
+    reason, began_at = f"no DNS answer within {CONNECT_S_MAX:g} s", current_time()
     with Timeout(CONNECT_S_MAX):
         try:
             found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -37,7 +38,7 @@ async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
         except RuntimeError as error:  # a lookup needs a thread, and the process may be at its limit
             reason = str(error)
         else:
-            if logs_slow_dns and (took_s := trio.current_time() - began_at) >= SLOW_DNS_S:
+            if logs_slow_dns and (took_s := current_time() - began_at) >= SLOW_DNS_S:
                 _log_slow_lookup(host, took_s)
             return list(dict.fromkeys([_host_of(sockaddr) for _, _, _, _, sockaddr in found]))
     text = f"errors resolving {address}: {reason}"

@@ -19,6 +19,7 @@ from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
 from raftd.shared.tasks.awake_clock import Timeout, awake_time, sleep_awake
+from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
@@ -459,7 +460,7 @@ async def _expire(stream: DialedStream, deadline: float, timer: trio.CancelScope
 
 
 def _deadline(timeout: float | None) -> float:
-    return math.inf if timeout is None else trio.current_time() + timeout
+    return math.inf if timeout is None else current_time() + timeout
 
 
 def not_connected(

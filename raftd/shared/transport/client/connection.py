@@ -32,6 +32,7 @@ from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import awake_time, sleep_awake
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.interrupts import uninterrupted
+from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, on_complaint, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
@@ -119,7 +120,7 @@ class DialedConnection:
         self.greeted = trio.Event()
         """Set when the server has sent its settings, or the connection has ended."""
         self.takes_calls = True
-        self._slots = trio.lowlevel.ParkingLot()
+        self._slots = Waiters()
         self._pings: deque[trio.Event] = deque()
         """One event for each unacknowledged ping, in order."""
         self._broken: Status | None = None
@@ -282,8 +283,7 @@ class DialedConnection:
         elif owner is not None:
             owner.finish(failure, text_metadata(metadata))
         stream.call = None
-        if self._slots:
-            self._slots.unpark()
+        self._slots.unpark()
 
     def _stop_new_calls(self) -> None:
         if self.takes_calls:
@@ -345,8 +345,7 @@ class DialedConnection:
         if stream.id in self._http2.streams:
             self._http2.reset(stream, ErrorCode.CANCEL)
             self._send_soon()
-            if self._slots:
-                self._slots.unpark()
+            self._slots.unpark()
 
     def on_writable(self) -> None:
         """Called when the socket accepts more data."""
