@@ -3,11 +3,9 @@
 import sys
 
 from raftd.shared.systems import refuse_on_windows
-from raftd.shared.tasks.interrupts import declare_server
 
 # ruff: noqa: E402
 refuse_on_windows("proxyd", SystemExit)  # before the imports that would fail there
-declare_server()
 
 from proxyd import server
 from proxyd.options import ProxyConfiguration

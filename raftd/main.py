@@ -4,12 +4,10 @@ import os
 import sys
 
 from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
-from raftd.shared.tasks.interrupts import declare_server
 
 # ruff: noqa: E402
 refuse_on_windows("raftd", SystemExit)  # before the imports that would fail there
 refuse_without_lmdb("raftd", SystemExit)
-declare_server()
 
 from raftd.kv.schema.log_entry import NewerFormat
 from raftd.lifecycle import preflight, startup

@@ -5,25 +5,18 @@ from typing import Any, cast
 
 from trio.lowlevel import enable_ki_protection
 
-_is_server = False
-
-
-def declare_server() -> None:
-    """Say, before anything that is `uninterrupted` is imported, that this process handles SIGINT itself."""
-    global _is_server
-    _is_server = True
+from raftd.shared.tasks.containment import name_of
 
 
 def uninterrupted[F: Callable[..., Any]](function: F) -> F:
     """Defer KeyboardInterrupt until this function has returned."""
     if hasattr(function, "__code__"):
         return enable_ki_protection(function)
-    if _is_server:
-        return function
 
     # Trio recognises the function by its bytecode, which a compiled one lacks.
     @enable_ki_protection
     def call(*args: Any, **named: Any) -> Any:
         return function(*args, **named)
 
+    call.__qualname__ = name_of(function)
     return cast(F, call)

@@ -4,7 +4,7 @@ import functools
 
 from trio.lowlevel import currently_ki_protected
 
-from raftd.shared.tasks import interrupts
+from raftd.shared.tasks.containment import name_of
 from raftd.shared.tasks.interrupts import uninterrupted
 
 
@@ -14,12 +14,10 @@ async def test_ctrl_c_waits_for_a_function() -> None:
 
     assert not function()
     assert uninterrupted(function)()
-    interrupts.declare_server()
-    assert uninterrupted(function) is function
 
 
-async def test_ctrl_c_waits_for_a_function_without_bytecode(monkeypatch) -> None:
-    monkeypatch.setattr(interrupts, "_is_server", False)
+async def test_ctrl_c_waits_for_a_function_without_bytecode() -> None:
     function = functools.partial(currently_ki_protected)
     assert not function()
     assert uninterrupted(function)()
+    assert name_of(uninterrupted(function)) == "currently_ki_protected"
