@@ -23,7 +23,7 @@ class TurnClock:
     def __init__(self, config: RaftConfig, turn: Callable[[], None]) -> None:
         self._config = config
         self._turn = turn
-        self.timer = Timer(self._fire)
+        self.timer = Timer(self._fire, "replicating and applying entries")
         self.ticked_at = self._due_at = 0.0
         self._is_woken = False
 

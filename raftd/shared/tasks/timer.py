@@ -1,13 +1,15 @@
-"""A timer that calls a function, for a time that moves with every request."""
+"""A timer whose deadline is cheap to move, because every request moves it."""
 
 import math
 from collections.abc import Callable
+from time import perf_counter
 from typing import NoReturn
 
 import trio
 
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.tasks.steps import NOTED_S, long_steps
 
 
 class Timer:
@@ -17,8 +19,10 @@ class Timer:
     deadline is moved only when it is too late or has passed, and an idle event loop calls `_check` itself.
     """
 
-    def __init__(self, fire: Callable[[], None]) -> None:
+    def __init__(self, fire: Callable[[], None], name: str) -> None:
+        """`name` says in the log what has blocked the event loop, if `fire` takes long."""
         self._fire = fire
+        self._name = name
         self._at = math.inf
         self._sleeping = trio.CancelScope()
         self._checked_at = math.inf
@@ -44,5 +48,8 @@ class Timer:
             return
         if now >= self._at:
             self._at = math.inf
+            began = perf_counter()
             self._fire()
+            if (took_s := perf_counter() - began) > NOTED_S:
+                long_steps.note(self._name, took_s)
         self._checked_at = self._sleeping.deadline = self._at

@@ -121,7 +121,7 @@ async def test_a_timer_fires_at_its_last_time_and_without_a_task(has_fast_path):
         in_task.append(is_in_task())
         fired.set()
 
-    timer = Timer(fire)
+    timer = Timer(fire, "test")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(timer.run)
         for earlier_choice in (math.inf, -math.inf, current_time() + 2 * BOUND_S) * 20:
@@ -142,7 +142,7 @@ async def test_a_timer_that_is_always_due_takes_turns_with_sockets_and_tasks():
         steps.append("timer")
         timer.set(-math.inf)
 
-    timer = Timer(fire)
+    timer = Timer(fire, "test")
     with watched(lambda _: steps.append("socket")) as writer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(timer.run)
@@ -157,7 +157,7 @@ async def test_a_timer_that_is_always_due_takes_turns_with_sockets_and_tasks():
 @on_event_loop
 async def test_a_timer_fires_while_a_task_never_sleeps_but_not_after_its_run():
     fired = []
-    timer = Timer(partial(fired.append, None))
+    timer = Timer(partial(fired.append, None), "test")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(timer.run)
         timer.set(current_time() + 0.001)

@@ -7,7 +7,7 @@ import structlog
 import trio
 
 from raftd.serving.process import loop_monitor
-from raftd.shared.tasks import polling
+from raftd.shared.tasks import polling, timer
 from raftd.shared.tasks.steps import long_steps
 
 
@@ -20,13 +20,20 @@ def clocks(monkeypatch):
     )
     monkeypatch.setattr(loop_monitor, "time", faked)
     monkeypatch.setattr(polling, "perf_counter", faked.perf_counter)
+    monkeypatch.setattr(timer, "perf_counter", faked.perf_counter)
     long_steps.take()
     return now
 
 
 @pytest.mark.parametrize(
     ("blocker", "cause"),
-    [("task", "the culprit"), ("callback", "compute"), ("thread", "another thread"), ("pause", "")],
+    [
+        ("task", "the culprit"),
+        ("callback", "compute"),
+        ("timer", "its work"),
+        ("thread", "another thread"),
+        ("pause", ""),
+    ],
 )
 async def test_a_long_step_is_logged_with_its_cause(autojump_clock, clocks, nursery, blocker, cause):
     def compute():
@@ -45,6 +52,10 @@ async def test_a_long_step_is_logged_with_its_cause(autojump_clock, clocks, nurs
             nursery.start_soon(task, name=cause)
         elif blocker == "callback":
             polling.Poller.get().call_soon(compute)
+        elif blocker == "timer":
+            due = timer.Timer(compute, cause)
+            due.set(trio.current_time())
+            nursery.start_soon(due.run)
         else:
             clocks.wall += 0.3
             clocks.process += 0.3 * (blocker == "thread")
