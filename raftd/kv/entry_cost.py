@@ -4,9 +4,9 @@ can bound the rows itself."""
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from raftd.core.messages import Entry, EntryKind
+from raftd.core.messages import Entry
+from raftd.kv.decoded_entry import DecodedEntry
 from raftd.kv.schema.log_entry import Kind, Payload
-from raftd.kv.schema.payload_codec import decode_payload
 from raftd.shared.budgets import SMALL_BYTES
 
 _SLOW_KINDS: Final = frozenset({Kind.AUTH, Kind.RENEW_TOKENS})
@@ -28,23 +28,23 @@ class EntryCost(NamedTuple):
     """The command that begins a compaction takes its first step."""
 
 
-def leading_batch(entries: Iterable[Entry]) -> tuple[list[Entry], list[Payload]]:
-    """Return the entries to apply next, and their payloads if they have commands: the first entry, or as many
-    with only write sets as fit into one batch. Raises NewerFormat."""
-    batch: list[Entry] = []
-    payloads: list[Payload] = []
+def leading_batch(entries: Iterable[Entry]) -> list[DecodedEntry]:
+    """Return the entries to apply next. Consecutive entries that hold only write sets share a batch, up to
+    its size limits; any other entry is applied alone. Raises NewerFormat."""
+    batch: list[DecodedEntry] = []
     keys = size_bytes = 0
     for entry in entries:
         size_bytes += len(entry.payload)
-        if entry.kind is not EntryKind.COMMANDS or (batch and size_bytes > BATCH_BYTES_MAX):
-            return batch or [entry], payloads
-        payload = decode_payload(entry.payload)
-        keys += sum([len(write_set.keys) for write_set in payload.write_sets])
-        if payload.groups or keys > BATCH_KEYS_MAX:
-            return batch or [entry], payloads or [payload]
-        batch.append(entry)
-        payloads.append(payload)
-    return batch, payloads
+        if batch and size_bytes > BATCH_BYTES_MAX:
+            break
+        decoded = DecodedEntry(entry)
+        payload = decoded.payload
+        if payload is not None:
+            keys += sum([len(write_set.keys) for write_set in payload.write_sets])
+        if payload is None or payload.groups or keys > BATCH_KEYS_MAX:
+            return batch or [decoded]
+        batch.append(decoded)
+    return batch
 
 
 def cost_of(payload: Payload) -> EntryCost:

@@ -16,6 +16,7 @@ from raftd.kv.applied import Applied
 from raftd.kv.apply import EntryApplier
 from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Access, Policies, Policy
+from raftd.kv.decoded_entry import DecodedEntry
 from raftd.kv.evaluate.on_apply import execute_read_txn
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.compaction import compaction_pending
@@ -30,9 +31,8 @@ from raftd.kv.requests.sizes import measure
 from raftd.kv.requests.split_points import find_split_points
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
-from raftd.kv.schema.log_entry import GroupResults, Payload
+from raftd.kv.schema.log_entry import GroupResults
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
-from raftd.kv.schema.payload_codec import decode_payload
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
@@ -59,12 +59,14 @@ class StateMachine:
         self._versions = VersionCache()
         self._policies = Policies()
 
-    def apply(
-        self, transaction: Transaction, entry: Entry, *following: Entry, payloads: Sequence[Payload] = ()
-    ) -> Applied:
-        """Apply an entry, or a batch of entries that have only write sets. A batch leaves the same tables as
-        its entries would one by one. Pass their `payloads` if they are decoded already. After NewerFormat,
-        the transaction must be discarded."""
+    def apply(self, transaction: Transaction, entry: Entry) -> Applied:
+        """Apply one entry. After NewerFormat, the transaction must be discarded."""
+        return self.apply_batch(transaction, [DecodedEntry(entry)])
+
+    def apply_batch(self, transaction: Transaction, batch: list[DecodedEntry]) -> Applied:
+        """Apply what `leading_batch` has returned. The tables end up as if each entry had been applied on its
+        own."""
+        entry = batch[0].entry
         state = State.load(transaction)
         first_revision = state.revision + 1
         results: list[GroupResults] = []
@@ -77,7 +79,7 @@ class StateMachine:
         policy = None
         divergence = None
         if entry.kind is EntryKind.COMMANDS:
-            payloads = payloads or [decode_payload(each.payload) for each in (entry, *following)]
+            payloads = [each.payload for each in batch if each.payload is not None]
             applier = EntryApplier(
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )

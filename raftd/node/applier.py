@@ -33,8 +33,8 @@ import trio
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
+from raftd.kv.decoded_entry import DecodedEntry
 from raftd.kv.entry_cost import cost_of, leading_batch
-from raftd.kv.schema.log_entry import Payload
 from raftd.kv.schema.payload_codec import compacts
 from raftd.kv.schema.tables import Reader
 from raftd.node.page_cache import PageCache
@@ -246,19 +246,18 @@ class Applier:
         return True
 
     def _apply_within_budget(self) -> tuple[Entry, Applied]:
-        entries, payloads = leading_batch(self._entries)
+        batch = leading_batch(self._entries)
         rows_max = ENTRY_ROWS_MAX
-        if payloads and payloads[0].groups:
-            cost = cost_of(payloads[0])
+        payload = batch[0].payload
+        if payload is not None and payload.groups:
+            cost = cost_of(payload)
             if cost.is_slow:
                 raise NeedsWorker
             rows_max += cost.compaction_steps * COMPACTION_STEP_ROWS
-        return self._apply_next(
-            entries, partial(self.tables.attempt, rows_max, partial(self._attempt, entries, payloads))
-        )
+        return self._apply_next(batch, partial(self.tables.attempt, rows_max, partial(self._attempt, batch)))
 
-    def _attempt(self, entries: list[Entry], payloads: list[Payload]) -> Applied:
-        applied = self._apply(entries, payloads)
+    def _attempt(self, batch: list[DecodedEntry]) -> Applied:
+        applied = self._apply(batch)
         # A divergence raises an alarm, which is synced to disk before anything can read the entry's effects.
         if applied.divergence is not None:
             raise NeedsWorker
@@ -302,20 +301,22 @@ class Applier:
 
     # On either thread.
 
-    def _apply(self, entries: list[Entry], payloads: list[Payload]) -> Applied:
-        if compacts(entries[0].payload):
+    def _apply(self, batch: list[DecodedEntry]) -> Applied:
+        first = batch[0].entry
+        if compacts(first.payload):
             for prepare in self.before_compaction:
-                prepare(self.tables, entries[0])
-        return self._state_machine.apply(self.tables, *entries, payloads=payloads)
+                prepare(self.tables, first)
+        return self._state_machine.apply_batch(self.tables, batch)
 
-    def _apply_next(self, entries: list[Entry], apply: Callable[[], Applied]) -> tuple[Entry, Applied]:
-        """Call `apply`, which applies these leading entries of the queue."""
+    def _apply_next(self, batch: list[DecodedEntry], apply: Callable[[], Applied]) -> tuple[Entry, Applied]:
+        """Call `apply`, which applies this batch from the front of the queue."""
+        last = batch[-1].entry
         try:
             with self._store.storage_errors:
                 began = time.monotonic()
                 applied = apply()
-                self._slow_work.note(entries[-1], time.monotonic() - began)
-                for _ in entries:
+                self._slow_work.note(last, time.monotonic() - began)
+                for _ in batch:
                     self._state.note_applied(self._entries.popleft())
                 for follow in self.after_apply:
                     follow(self.tables, applied)
@@ -324,7 +325,7 @@ class Applier:
         except BaseException:
             self._has_failed = True
             raise
-        return entries[-1], applied
+        return last, applied
 
     # On a worker thread.
 
@@ -344,10 +345,11 @@ class Applier:
                 raise
 
     def _apply_unbounded(self) -> tuple[Entry, Applied]:
-        entries, payloads = leading_batch([self._entries[0]])
+        batch = [DecodedEntry(self._entries[0])]
         began = time.monotonic()
-        result = self._apply_next(entries, partial(self._apply, entries, payloads))
-        if payloads and cost_of(payloads[0]).compaction_steps:
+        result = self._apply_next(batch, partial(self._apply, batch))
+        payload = batch[0].payload
+        if payload is not None and cost_of(payload).compaction_steps:
             self.compaction_step_s = time.monotonic() - began
         return result
 

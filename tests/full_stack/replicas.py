@@ -13,6 +13,7 @@ from typing import NamedTuple
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
+from raftd.kv.decoded_entry import DecodedEntry
 from raftd.kv.fork import read_lineage
 from raftd.kv.mvcc.events import changes_of, read_changes
 from raftd.kv.schema.payload_codec import decode_payload
@@ -67,22 +68,22 @@ class Replicas:
         """By index, the entries that a forced member is applying before it starts."""
         self._forced: dict[int, list[_Effect]] = {}
         """Those with which each forced history began."""
-        apply, random = StateMachine.apply, cluster.world.random("caches")
+        apply, random = StateMachine.apply_batch, cluster.world.random("caches")
         rates = dict(zip(NODE_NAMES, cycle(random.sample(FLUSH_RATES, len(FLUSH_RATES)))))
 
         def apply_and_compare(
-            machine: StateMachine, transaction: Transaction, *entries: Entry, **decoded
+            machine: StateMachine, transaction: Transaction, batch: list[DecodedEntry]
         ) -> Applied:
             name = name_of(cluster.world.running.host)
             if cluster.servers[name].is_stray:
-                return apply(machine, transaction, *entries, **decoded)
+                return apply(machine, transaction, batch)
             if random.random() < rates[name]:
                 machine.__init__(machine.limits)
             membership = cluster.servers[name].membership
             if membership is not None and membership.cluster_id not in self.timelines:
                 self._begin(membership.cluster_id, machine, transaction)
-            applied = apply(machine, transaction, *entries, **decoded)
-            for effect in _effects_of(transaction, entries, applied):
+            applied = apply(machine, transaction, batch)
+            for effect in _effects_of(transaction, [decoded.entry for decoded in batch], applied):
                 if membership is None:
                     self._replay(effect)
                     continue
@@ -91,7 +92,7 @@ class Replicas:
                     self._story.fail("replicas differ", f"{effect} here, {first} before")
             return applied
 
-        StateMachine.apply = apply_and_compare
+        StateMachine.apply_batch = apply_and_compare
         _shrink_budgets(cluster.world.random("budgets"))
 
     def events(self) -> list[Event]:

@@ -14,7 +14,7 @@ from tests.full_stack.addresses import STAGING, STRANGER, endpoint_of, host_of, 
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.system.process import Process
 
-_UNOBSERVED_APPLY = StateMachine.apply
+_UNOBSERVED_APPLY = StateMachine.apply_batch
 
 
 @contextmanager
@@ -57,13 +57,13 @@ def _start_alone(cluster: Cluster, name: str, life: int, **more: object) -> Proc
         initial_cluster=((name, peer_url_of(name)),),
         **more,
     )
-    observed, host = StateMachine.apply, host_of(name)
+    observed, host = StateMachine.apply_batch, host_of(name)
 
-    def apply(*arguments, **decoded):
-        return (_UNOBSERVED_APPLY if cluster.world.running.host == host else observed)(*arguments, **decoded)
+    def apply(*arguments):
+        return (_UNOBSERVED_APPLY if cluster.world.running.host == host else observed)(*arguments)
 
     def ended(result):
         cluster.story.fail(f"the {name} cluster has ended", getattr(result, "error", "by itself"))
 
-    StateMachine.apply = apply
+    StateMachine.apply_batch = apply
     return Process(cluster.world, host, life, lambda: raftd.run(options, Daemon({})), ended)

@@ -314,11 +314,11 @@ def test_a_batch_leaves_the_same_rows_as_its_entries_one_by_one(seed):
     batched, singly = Replica(LIMITS), Replica(LIMITS)
     log, shared = leader.log.entries, 0
     while log:
-        batch, _ = leading_batch(log)
+        batch = leading_batch(log)
         del log[: len(batch)]
         shared += len(batch) - 1
-        applied = batched.machine.apply(batched.transaction, *batch)
-        each = [singly.machine.apply(singly.transaction, entry) for entry in batch]
+        applied = batched.machine.apply_batch(batched.transaction, batch)
+        each = [singly.machine.apply(singly.transaction, decoded.entry) for decoded in batch]
         assert applied.divergence is None
         assert applied.results == [results for one in each for results in one.results]
         assert batched.tables() == singly.tables()

@@ -10,6 +10,7 @@ import trio
 
 from clientctl.client import Client
 from raftd.core.messages import EntryKind
+from raftd.kv.decoded_entry import DecodedEntry
 from raftd.node.read import run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -36,16 +37,16 @@ def quick_repairs(monkeypatch):
 def skip_entries_with(member, text):
     """Give a member a bug: it does not apply entries that contain `text`."""
     machine = member.node.state_machine
-    apply = machine.apply
+    apply = machine.apply_batch
 
-    def buggy(transaction, entry, *following, payloads):
-        if following:
+    def buggy(transaction, batch):
+        if len(batch) > 1:
             raise NeedsWorker  # which applies them one by one
-        if text in entry.payload:
-            entry = entry._replace(kind=EntryKind.NOOP)
-        return apply(transaction, entry)
+        if text in batch[0].entry.payload:
+            batch = [DecodedEntry(batch[0].entry._replace(kind=EntryKind.NOOP))]
+        return apply(transaction, batch)
 
-    machine.apply = buggy
+    machine.apply_batch = buggy
 
 
 def is_diverged(member):
@@ -177,15 +178,15 @@ async def test_disarming_covers_the_entries_that_are_not_applied_yet(tmp_path, m
         await lose_a_write(members)
         all_are_logged, may_finish = threading.Event(), threading.Event()
 
-        apply = leader.node.state_machine.apply
+        apply = leader.node.state_machine.apply_batch
 
-        def hold_back(transaction, entry, payloads):
-            if b"late" in entry.payload:
+        def hold_back(transaction, batch):
+            if b"late" in batch[0].entry.payload:
                 (may_finish if is_diverged(leader) else all_are_logged).wait(BOUND_S)
-            return apply(transaction, entry, payloads=payloads)
+            return apply(transaction, batch)
 
         monkeypatch.setattr("raftd.node.applier.Applier._apply_slice", lambda applier: False)
-        leader.node.state_machine.apply = hold_back
+        leader.node.state_machine.apply_batch = hold_back
         for _ in range(2):
             await leader.put(b"late", b"v")
         all_are_logged.set()
