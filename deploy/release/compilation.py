@@ -12,7 +12,6 @@ from typing import Final
 from mypyc.build import mypycify
 
 from deploy.release import say
-from deploy.release.constructors import with_constructors
 from deploy.release.hot_modules import hot_modules
 from deploy.release.interpreter import GLIBC_MINOR, VERSION
 
@@ -29,9 +28,7 @@ def compile_modules(tree: Path, release: Path, site: Path, processor: str, level
     """Add the extension modules to `site`. `level` is that of the C compiler's optimization."""
     generated = tree / "generated"
     with chdir(tree), redirect_stdout(sys.stderr):
-        modules = list(hot_modules())
-        for path in map(Path, modules):
-            path.write_text(with_constructors(path.read_text()))
+        modules = hot_modules()
         # One file for each module lets all cores work.
         extensions = mypycify(
             ["--platform=linux", *modules],

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Proposed:
     """The entry is in the leader's log. It takes effect only if this index is committed *with this term*."""
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from raftd.core.messages import ReadIndex
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class ReadRequest:
     """`follower` is None for a read of this node; `token` is the node's token or the follower's nonce."""
 

@@ -37,7 +37,7 @@ class SoftState(NamedTuple):
     leader: int | None
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class ReadState:
     """A read that is safe once `index` is applied. If `index` is None, the request failed and must be
     retried."""

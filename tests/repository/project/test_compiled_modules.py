@@ -1,7 +1,6 @@
 """Rules that make the modules that a release compiles behave the same when compiled."""
 
 import ast
-import dataclasses
 import importlib
 import inspect
 import pkgutil
@@ -17,7 +16,6 @@ import pytest
 
 from clientctl.requests import put_request, range_request
 from deploy.release import hot_modules
-from deploy.release.constructors import with_constructors
 from raftd.shared.transport.client.channel import connect
 from tests.support.methods import KV
 from tests.support.nodes.serving import proxy_of, serving
@@ -247,37 +245,3 @@ def test_lazy_expressions_are_found():
 def test_no_import_is_lazy():
     """mypyc would make it eager in silence, and so load what a command or a plaintext server does without."""
     assert [path for path in compiled_modules() if re.search(r"(?m)^lazy ", path.read_text())] == []
-
-
-def test_a_written_constructor_does_what_the_generated_one_does():
-    def types_and_values(instance):
-        values = [getattr(instance, it.name) for it in dataclasses.fields(instance)]
-        return [(type(it), it if isinstance(it, int | float | bytes | tuple) else None) for it in values]
-
-    compared = set()
-    for name in compiled_names():
-        module = importlib.import_module(name)
-        source = inspect.getsource(module)
-        for old, new in zip(ast.parse(source).body, ast.parse(with_constructors(source)).body, strict=True):
-            assert old.lineno == new.lineno
-            if ast.dump(old) == ast.dump(new):
-                continue
-            kind, scope = getattr(module, old.name), dict(vars(module))
-            exec(ast.unparse(new.body[-1]), scope)
-            fields = dataclasses.fields(kind)
-            required = [it for it in fields if it.default is it.default_factory is dataclasses.MISSING]
-            for arguments in (range(len(required)), range(len(fields))):
-                built = object.__new__(kind)
-                scope["__init__"](built, *arguments)
-                assert types_and_values(built) == types_and_values(kind(*arguments))
-            compared.add(old.name)
-    assert {"Ready", "State", "Submission", "_Proposed"} <= compared
-
-
-@pytest.mark.parametrize(
-    "default", ["field(default_factory=count().__next__)", "object()", "field(init=False)"]
-)
-def test_a_default_with_a_state_of_its_own_is_left_to_the_decorator(default):
-    source = f"@dataclass\nclass Numbered:\n    number: int = {default}\n"
-    assert "__init__" not in with_constructors(source)
-    assert "__init__" in with_constructors(source.replace(default, "field(default_factory=int)"))
