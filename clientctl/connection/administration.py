@@ -16,14 +16,14 @@ from google.protobuf.message import Message
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.arguments.endpoints import listed, parse_endpoint
 from clientctl.arguments.key_ranges import to_bytes
-from clientctl.config import LEADER_SEARCH_S, ROUND_PAUSE_S, TIMEOUT_S
+from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.cluster_calls import ClusterCalls
 from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.fork_detection import first_table
 from clientctl.connection.last_resort import Deflections, LastResort
-from clientctl.connection.leader_check import find_leader, leader_known_at, with_leader_check
+from clientctl.connection.leader_check import find_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import (
     InvalidRequest,
@@ -409,12 +409,7 @@ async def _checked_call(
 ) -> Any:
     """Like `call_on`, but a timeout says if the server knows no leader. If the caller `has_choice` of other
     endpoints, a call that needs a leader does not wait for one."""
-    deadline, wants_leader = trio.current_time() + remaining_s, has_choice and links.needs_leader(request)
-    if wants_leader:  # a node of a checkout before 0.1.0 holds an administrative call even then
-        with trio.move_on_after(min(LEADER_SEARCH_S, remaining_s / 2)):
-            if await leader_known_at(link) == 0:
-                raise errors.NO_LEADER.not_done()
-        remaining_s = max(0.0, deadline - trio.current_time())
+    wants_leader = has_choice and links.needs_leader(request)
     call = partial(call_on, method, request, link, remaining_s, wants_leader=wants_leader)
     return await with_leader_check(link, call, gives_up=wants_leader and is_repeatable)
 

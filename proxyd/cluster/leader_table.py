@@ -62,7 +62,7 @@ class LeaderTable:
 
     cluster_id: int = 0
     lineage: Lineage | None = None
-    """None until a node has reported it, which checkouts before 0.1.0 do not."""
+    """None until a node has reported it."""
     members: tuple[TableMember, ...] = ()
     leader: Leader | None = None
     election_timeout_ms: int = DEFAULT_ELECTION_TIMEOUT_MS

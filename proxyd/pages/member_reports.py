@@ -58,7 +58,7 @@ class MemberReports:
     async def _ask(self, view: NodeView) -> None:
         if (link := self._nodes.links.get(view.address)) is None:
             return
-        # The page shows the member's trouble in its state, and a very old release cannot report.
+        # A failure needs no report: the page already shows it as the member's state.
         with trio.move_on_after(ANSWER_S) as waiting, suppress(Status, DecodeError):
             reply = ReportReply.FromString(await link.unary(_REPORT, b"", waiting.deadline, None))
             self._by_member.update((view.member_id, report) for report in reply.servers)

@@ -1,5 +1,6 @@
 """The Usage service of a proxy, and its reports to the nodes."""
 
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -13,7 +14,6 @@ from raftd.serving.frontend.backup_age import BackupAge
 from raftd.serving.transport.service import Service
 from raftd.serving.usage.registry import WINDOW_S
 from raftd.serving.usage.top import added_up
-from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import auth_pb2, usage_pb2
@@ -23,8 +23,6 @@ from raftd.shared.transport.call import Call
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
-UNSUPPORTED_PAUSE_S: Final = 300.0
-"""The pause in the reports to a node that has rejected one."""
 
 
 class UsageService:
@@ -76,27 +74,18 @@ class Reporter:
         self._listen_address = listen_address
         self._admission = admission
         self._endpoints = endpoints
-        self._paused_until: dict[str, float] = {}
 
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
             await trio.sleep(WINDOW_S)
-            report, now = self._admission.top(), current_time()
+            report = self._admission.top()
             report.listen_address = self._listen_address
-            self._paused_until = {address: at for address, at in self._paused_until.items() if at > now}
             async with trio.open_nursery() as nursery:
                 for link in self._endpoints.links.values():
-                    if report.clients and link.is_connected and link.address not in self._paused_until:
+                    if report.clients and link.is_connected:
                         nursery.start_soon(self._send, link, report.SerializeToString())
 
     async def _send(self, link: NodeLink, report: bytes) -> None:
-        deadline = current_time() + ATTEMPT_S
-        try:
-            await link.unary(_USAGE.methods_by_name["Report"], report, deadline, None)
-        except Status as status:
-            if status.code not in (
-                errors.UNAVAILABLE,
-                errors.DEADLINE_EXCEEDED,
-            ):  # a checkout before 0.1.0, say
-                self._paused_until[link.address] = current_time() + UNSUPPORTED_PAUSE_S
+        with suppress(Status):  # the next report replaces a lost one
+            await link.unary(_USAGE.methods_by_name["Report"], report, current_time() + ATTEMPT_S, None)

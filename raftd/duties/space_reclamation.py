@@ -30,8 +30,6 @@ RENEW_TURN_S: Final = config.DEFRAGMENT_TURN_S / 4
 """How often a member that defragments renews its turn."""
 ASK_TIMEOUT_S: Final = 2 * ATTEMPT_S
 """The timeout of a request to the leader."""
-ASK_AGAIN_S: Final = 2.0
-"""The pause after such a request has failed."""
 
 
 def is_fragmented(space: Space) -> bool:
@@ -140,5 +138,4 @@ class SpaceReclamation:
             return await self._links.reclaim(leader, request, current_time() + ASK_TIMEOUT_S)
         except Status as failed:
             log.debug("could not ask the leader for space", reason=failed.text)
-            await trio.sleep(ASK_AGAIN_S)  # a leader of a checkout before 0.1.0 logs each attempt
             return ReclaimReply()

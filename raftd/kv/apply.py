@@ -196,8 +196,8 @@ class EntryApplier:
             sessions.acknowledge(session, group.first_outstanding)
             has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
             if has_keys and sessions.are_new(session, group.sequences):
-                # Checkouts before 0.1.0 store such a group as one result, and the tables of all members must
-                # be equal.
+                # Such a group is stored as one result. Every release must do so, or members that apply the
+                # same log would have different tables.
                 puts = WriteSet(session_id, 0, group.sequences, group.keys, group.requests)
                 written = self._apply_write_set(puts)
                 self.highest_numbers.append(session.highest)

@@ -38,10 +38,6 @@ _KINDS: Final = (
 )
 """A kind's number is its position here, so add new ones at the end."""
 
-_NEWER_KINDS: Final = (raft.LogEnds,)
-"""Kinds that are sent in a separate field, because checkouts before 0.1.0 drop a whole batch if it contains
-an unknown kind."""
-
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 _TAG: Final = b"\x0a"
 """The protobuf tag of `Batch.messages`."""
@@ -67,18 +63,9 @@ _messages: Final = _decoder(_KINDS_BY_SHAPE)
 
 
 def encode(messages: Sequence[raft.Message]) -> bytes:
-    """Serialize messages for one receiver as a `Batch`. Order is preserved, except that newer kinds come
-    last."""
-    newer = [message for message in messages if isinstance(message, _NEWER_KINDS)]
-    if newer:
-        messages = [message for message in messages if not isinstance(message, _NEWER_KINDS)]
-    rows = _packed(messages)
-    encoded = b"".join((_TAG, varint(len(rows)), rows))
-    return encoded + Batch(newer_messages=_packed(newer)).SerializeToString() if newer else encoded
-
-
-def _packed(messages: Sequence[raft.Message]) -> bytes:
-    return _pack([(_NUMBERS[type(message)], *message) for message in messages])
+    """Serialize messages for one receiver as a `Batch`."""
+    rows = _pack([(_NUMBERS[type(message)], *message) for message in messages])
+    return b"".join((_TAG, varint(len(rows)), rows))
 
 
 def decode(batch: bytes) -> list[raft.Message]:
@@ -105,4 +92,5 @@ def _fields_of(batch: bytes) -> Sequence[bytes | memoryview]:
         if start + size == len(batch):  # protobuf's parser would copy it twice
             return (memoryview(batch)[start:],)
     fields = Batch.FromString(batch)
+    # 0.4.0 sends `LogEnds` in a field of its own.
     return (fields.messages, fields.newer_messages) if fields.newer_messages else (fields.messages,)

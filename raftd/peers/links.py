@@ -62,11 +62,8 @@ snapshot, and needs the address to fetch it."""
 _PAYLOAD_KEY = "raftd-payload"
 """The newest entry format that the sender can read. If absent, it is `COMMANDS_FORMAT`."""
 
-_CAPABILITIES: Final = {"raftd-commands": "all", "raftd-forks": "true", "raftd-vitals": "true"}
-"""Members of 0.1.0 and 0.2.0 treat a peer without these as an earlier one, and call methods that it lacks."""
-
 OLDEST_LEVEL: Final = PRUNING_FORMAT
-"""The format level of 0.1.0. A peer that reads only older entries is refused."""
+"""The format in which entries are written. A peer that can read only older ones is refused."""
 
 FORKS_LEVEL: Final = 8
 """A cluster whose stored format level is lower may have been forced by a release that kept the cluster id, so
@@ -476,7 +473,6 @@ class PeerLinks:
             "raftd-format": str(config.PEER_FORMAT),
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
-            **_CAPABILITIES,
             _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,

@@ -131,9 +131,7 @@ class KeepAliveForwarder:
             leader = node.soft_state.leader
             if leader is None or leader == node.node_id:
                 return None
-            request = peer_pb2.LeasesRequest(
-                ids=ids, renew=self._renew, remaining_ms=int(ATTEMPT_S * 1000), takes_pending=True
-            )
+            request = peer_pb2.LeasesRequest(ids=ids, renew=self._renew, remaining_ms=int(ATTEMPT_S * 1000))
             reply = await self._links.leases(leader, request, deadline)
         except Status:
             return None

@@ -247,7 +247,7 @@ TOO_MUCH_TO_READ: Final = Error(
 REPLY_TOO_LARGE: Final = reply_too_large("512 MiB")
 FETCH_SEPARATELY: Final = OwnError(*REPLY_TOO_LARGE, Reason.FETCH_SEPARATELY)
 """From a node to a proxy, which repeats the read as a call of its own: it would hold up a stream that many
-clients share. No client sees it. Earlier proxies know it only by this text."""
+clients share. No client sees it."""
 DUPLICATE_KEY: Final = Error(INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
 INVALID_SORT_OPTION: Final = Error(INVALID_ARGUMENT, "etcdserver: invalid sort option")
 REQUEST_TOO_LARGE: Final = Error(INVALID_ARGUMENT, "etcdserver: request is too large")

@@ -12,8 +12,7 @@ SMALL_REPLIES: Final = "raftd-small-replies"
 stream, where they would block other replies, and are retried as unary calls."""
 RELAY_COMMANDS: Final = "raftd-relay"
 """Metadata key on a session stream, set to "true" by a caller that cannot reach the leader, or has only one
-write. A follower then passes the commands on, instead of replying `not_leader`. Checkouts before 0.1.0
-ignore it."""
+write. A follower then passes the commands on, instead of replying `not_leader`."""
 PROXY_METADATA: Final = "raftd-proxy"
 """Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
 already scheduled. A proxy's certificate says the same. With LeaderTable.Watch the value is the proxy's random

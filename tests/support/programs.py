@@ -8,8 +8,9 @@ import pytest
 
 TESTS = Path(__file__).parents[1]
 RELEASES = "4172837c", "c6501ba4", "3ceb9a83", "6f72f750"
-"""The commits of the releases that this one works beside."""
+"""The commits of all releases so far."""
 LAST = RELEASES[-1]
+"""The release whose servers can run beside this one's."""
 PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")
 INSTALLABLE = (*PROGRAMS, "bench", "deploy", "LICENSE", "README.md", "pyproject.toml", "setup.cfg")
 NO_HISTORY = "needs a git clone with the whole history; in a shallow one, run: git fetch --unshallow"

@@ -207,8 +207,7 @@ class _Applier:
         return f"still {step}; run `clientctl doctor`"
 
     def _is_recorded(self, present: rpc_pb2.MemberDeclaration) -> bool:
-        """False until this call has declared its members, and after a leader of a checkout before 0.1.0 has
-        dropped them. Raises Superseded."""
+        """True if the cluster has the members that this call has declared. Raises Superseded."""
         if self._generation and dict(present.members) == self.declared:
             self._generation = present.generation
         elif 0 < self._generation < present.generation:

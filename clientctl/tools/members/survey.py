@@ -154,19 +154,12 @@ async def _ask_all(
 
 async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
     try:
-        try:
-            method = LEADER_TABLE["Report"]
-            reply = await client.call_once(method, found.request, endpoint=endpoint, timeout=REPORT_TIMEOUT_S)
-            found.add(endpoint, reply.servers)
-        except KeyValueError as error:
-            if error.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):
-                raise
-            # A checkout before 0.1.0, or an etcd.
-            if table := await client.leader_table(endpoint, timeout=REPORT_TIMEOUT_S):
-                found.add(endpoint, [ServerReport(table=table)])
-            else:
-                found.failures[endpoint] = NotDone(errors.UNIMPLEMENTED, "it is not a raftd or a proxyd")
+        method = LEADER_TABLE["Report"]
+        reply = await client.call_once(method, found.request, endpoint=endpoint, timeout=REPORT_TIMEOUT_S)
+        found.add(endpoint, reply.servers)
     except KeyValueError as error:
+        if error.code == errors.UNIMPLEMENTED:
+            error = NotDone(errors.UNIMPLEMENTED, "it is not a raftd or a proxyd")
         found.failures[endpoint] = error
         if isinstance(error, ForeignServer):
             found.foreign_urls.add(endpoint)

@@ -21,7 +21,7 @@ async def change_password(
         if errors.USER_WITHOUT_PASSWORD.matches(error):
             return None
         raise
-    # etcd and raftd 0.3.0 ignore that field. They can tell only while authentication is enabled.
+    # etcd ignores `must_take_effect`, so try the password. That works only while authentication is enabled.
     with suppress(KeyValueError):
         if not await signs_in(client, name, password):
             return None

@@ -47,7 +47,7 @@ CHECKPOINTS_FORMAT: Final = 9
 PRUNING_FORMAT: Final = 10
 """The same shape, with a command of kind ENABLE_PRUNING."""
 PAYLOAD_FORMAT: Final = PRUNING_FORMAT
-"""The newest format."""
+"""The newest format, in which all entries are written. The older ones still occur in stored logs."""
 FINGERPRINT_DIGITS: Final = 16
 """After a NUL, a user may have the fingerprint of a password, and then that of a token key."""
 

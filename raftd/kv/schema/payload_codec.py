@@ -10,7 +10,6 @@ from raftd.kv.schema.log_entry import (
     CHECKPOINTS_FORMAT,
     COMMANDS_FORMAT,
     DECODERS,
-    FINGERPRINT_DIGITS,
     PAYLOAD_FORMAT,
     PRUNING_FORMAT,
     RENEWALS_FORMAT,
@@ -56,24 +55,7 @@ def encode_payload(
     count = len(kinds) + sum([len(write_set.sequences) for write_set in write_sets])
     assert count <= MAX_COMMANDS_PER_ENTRY, count
     assert cluster_time_ms >= 0, cluster_time_ms
-    fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
-    # Use the oldest format that suffices, which members of checkouts before 0.1.0 can read.
-    if Kind.ENABLE_PRUNING in kinds:
-        return pack((PRUNING_FORMAT, *fields))
-    if Kind.LEASE_CHECKPOINT in kinds:
-        return pack((CHECKPOINTS_FORMAT, *fields))
-    if any(map(_names_token_key, users)):
-        return pack((TOKEN_KEYS_FORMAT, *fields))
-    if Kind.RENEW_TOKENS in kinds:
-        return pack((RENEWALS_FORMAT, *fields))
-    if any(users) or Kind.AUTH in kinds:
-        return pack((USERS_FORMAT, *fields))
-    return pack((WRITE_SETS_FORMAT, *fields[:5]) if write_sets else (COMMANDS_FORMAT, *fields[:3]))
-
-
-def _names_token_key(user: str) -> bool:
-    _, separator, fingerprints = user.rpartition("\0")
-    return bool(separator) and len(fingerprints) > FINGERPRINT_DIGITS
+    return pack((PRUNING_FORMAT, Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users))
 
 
 def compacts(payload: bytes) -> bool:
@@ -82,8 +64,7 @@ def compacts(payload: bytes) -> bool:
 
 def changes_policy(payload: bytes) -> bool:
     """True if a payload has a command that may change users or roles. Raises NewerFormat."""
-    is_new_enough = payload[_FORMAT_AT] >= USERS_FORMAT
-    return is_new_enough and any(Kind.AUTH in group.kinds for group in decode_payload(payload).groups)
+    return any(Kind.AUTH in group.kinds for group in decode_payload(payload).groups)
 
 
 def decode_payload(payload: bytes) -> Payload:

@@ -55,7 +55,7 @@ class Batch(_message.Message):
     more than handling it.
     """
     newer_messages: _builtins.bytes
-    """The same, for message kinds that checkouts before 0.1.0 do not know and must ignore."""
+    """More messages, which only members up to 0.4.0 send."""
     @_builtins.property
     def vitals(self) -> Global___Vitals:
         """Alone in its batch, on the control stream."""
@@ -301,12 +301,9 @@ class LeasesRequest(_message.Message):
     IDS_FIELD_NUMBER: _builtins.int
     RENEW_FIELD_NUMBER: _builtins.int
     REMAINING_MS_FIELD_NUMBER: _builtins.int
-    TAKES_PENDING_FIELD_NUMBER: _builtins.int
     renew: _builtins.bool
     """True for a keepalive, which resets each lease to its full TTL."""
     remaining_ms: _builtins.int
-    takes_pending: _builtins.bool
-    """Always set: without it, a leader of 0.1.0 or 0.2.0 lets the whole reply wait instead of sending the TTL -2."""
     @_builtins.property
     def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
@@ -315,11 +312,10 @@ class LeasesRequest(_message.Message):
         ids: _abc.Iterable[_builtins.int] | None = ...,
         renew: _builtins.bool = ...,
         remaining_ms: _builtins.int = ...,
-        takes_pending: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "remaining_ms", b"remaining_ms", "renew", b"renew", "takes_pending", b"takes_pending"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "remaining_ms", b"remaining_ms", "renew", b"renew"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -372,7 +368,7 @@ class MemberChange(_message.Message):
         REPLACE: MemberChange._Action.ValueType  # 5
         """Sent by the node of a member that lost its log. That member is removed, and a new one is added instead."""
         DECLARE: MemberChange._Action.ValueType  # 6
-        """Records `declared`. Checkouts before 0.1.0 answer that there is no such member."""
+        """Records `declared`."""
 
     class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
     ADD: MemberChange.Action.ValueType  # 0
@@ -384,7 +380,7 @@ class MemberChange(_message.Message):
     REPLACE: MemberChange.Action.ValueType  # 5
     """Sent by the node of a member that lost its log. That member is removed, and a new one is added instead."""
     DECLARE: MemberChange.Action.ValueType  # 6
-    """Records `declared`. Checkouts before 0.1.0 answer that there is no such member."""
+    """Records `declared`."""
 
     @_typing.final
     class DeclaredEntry(_message.Message):
@@ -654,7 +650,7 @@ class ReclaimReply(_message.Message):
     IS_STAYING_FIELD_NUMBER: _builtins.int
     may_defragment: _builtins.bool
     is_staying: _builtins.bool
-    """The responder is neither stopping nor about to restart with new data. Checkouts before 0.1.0 never say so."""
+    """The responder is neither stopping nor about to restart with new data."""
     def __init__(
         self,
         *,
@@ -731,7 +727,7 @@ class IdentifyRequest(_message.Message):
     """The sender's --initial-cluster in canonical form, so that a mismatch is reported before any election."""
     format: _builtins.int
     is_enquiry: _builtins.bool
-    """The sender founds nothing, and only asks which cluster the responder belongs to. Checkouts before 0.1.0 refuse."""
+    """The sender founds nothing, and only asks which cluster the responder belongs to."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property

@@ -77,7 +77,7 @@ class Reply(_message.Message):
     """
     commit_index: _builtins.int
     """Between members only: a committed entry that is no earlier than those of these results. The follower passes them on
-    once it has that entry, so that it can serve what it has acknowledged. 0 from checkouts before 0.1.0.
+    once it has that entry, so that it can serve what it has acknowledged.
     """
     commit_term: _builtins.int
     @_builtins.property

@@ -226,7 +226,7 @@ class TableUpdate(_message.Message):
     """0 while authentication is disabled. Otherwise it increases with each change to users or roles."""
     quorum_round_trip_us: _builtins.int
     """The network's share of a read index on this node: its round trip to the leader or, on the leader, to a majority.
-    0 if unknown, from a proxy, and from checkouts before 0.1.0.
+    0 if unknown, and from a proxy.
     """
     pause_ms: _builtins.int
     """The next heartbeat may come this much later than usual. A change is still sent at once."""
@@ -236,11 +236,11 @@ class TableUpdate(_message.Message):
 
     @_builtins.property
     def history(self) -> Global___TableHistory:
-        """Sent with `members`. Absent from checkouts before 0.1.0, in which a forced cluster keeps its id."""
+        """Sent with `members`."""
 
     @_builtins.property
     def alarms(self) -> Global___TableAlarms:
-        """The alarms that this server knows of. Absent if they are unknown, and from checkouts before 0.1.0."""
+        """The alarms that this server knows of. Absent if they are unknown."""
 
     def __init__(
         self,
@@ -437,7 +437,7 @@ class ServerReport(_message.Message):
     untested_trio: _builtins.str
     """The server's version of Trio if the fast event loop is off because of it, and otherwise empty."""
     name: _builtins.str
-    """The name in a proxy's certificate. Empty without one, and from earlier releases."""
+    """The name in a proxy's certificate. Empty without one."""
     listen_address: _builtins.str
     """A proxy's --listen-addr, which tells it from its siblings."""
     balanced_connections: _builtins.int
@@ -448,7 +448,7 @@ class ServerReport(_message.Message):
 
     @_builtins.property
     def warning_kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The kind of each warning: "not-reloaded", "authority-expires" or "renewal-due". None from checkouts before 0.1.0."""
+        """The kind of each warning: "not-reloaded", "authority-expires" or "renewal-due"."""
 
     @_builtins.property
     def backup_space(self) -> Global___BackupSpace: ...
@@ -462,7 +462,7 @@ class ServerReport(_message.Message):
 
     @_builtins.property
     def revocation_lists(self) -> _containers.RepeatedCompositeFieldContainer[Global___RevocationList]:
-        """The revocation lists in use. None from checkouts before 0.1.0."""
+        """The revocation lists in use."""
 
     @_builtins.property
     def failing_tasks(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -477,9 +477,7 @@ class ServerReport(_message.Message):
         """The value of --plaintext-networks."""
 
     @_builtins.property
-    def resources(self) -> Global___ServerResources:
-        """Absent from checkouts before 0.1.0."""
-
+    def resources(self) -> Global___ServerResources: ...
     @_builtins.property
     def siblings(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServerReport]:
         """With --siblings-dir: the reports of the machine's other proxyd, and the addresses of those that do not answer."""
@@ -771,7 +769,7 @@ class NodeReport(_message.Message):
     compacts_when_short: _builtins.bool
     """No retention is configured, so history is compacted when space runs short."""
     last_term: _builtins.int
-    """The last entry of the log, applied or not. 0 from checkouts before 0.1.0."""
+    """The last entry of the log, applied or not."""
     last_index: _builtins.int
     syncing_ms: _builtins.int
     """For how long the log's current sync has been running."""

@@ -29,13 +29,11 @@ class BackupAgeReport(_message.Message):
     SPACE_FIELD_NUMBER: _builtins.int
     age_ms: _builtins.int
     oldest_ms: _builtins.int
-    """The oldest moment that can be restored, since 1970; 0 if unknown, and from checkouts before 0.1.0."""
+    """The oldest moment that can be restored, since 1970; 0 if unknown."""
     missing_bytes: _builtins.int
     """The free space that the backup's volume lacks to leave room for a restore."""
     @_builtins.property
-    def space(self) -> _table_pb2.BackupSpace:
-        """Absent from checkouts before 0.1.0."""
-
+    def space(self) -> _table_pb2.BackupSpace: ...
     def __init__(
         self,
         *,

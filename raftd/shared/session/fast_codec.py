@@ -76,11 +76,8 @@ def has_leading_write(txn: bytes) -> bool:
 
 def header_end(reply: bytes) -> int:
     """Return the offset of the first field after the header of a serialized etcd reply."""
-    end = 0
-    # Nodes up to 0.3.0 send the header in two parts. Each is too short for a length of two bytes.
-    while end + 1 < len(reply) and reply[end] == _HEADER_TAG:
-        end += 2 + reply[end + 1]
-    return end
+    # A header is so short that its length always takes one byte.
+    return 2 + reply[1] if len(reply) > 1 and reply[0] == _HEADER_TAG else 0
 
 
 def revision_of(reply: bytes) -> int:

@@ -1,4 +1,4 @@
-"""Nodes, proxies and clients of an earlier release and of this one in one cluster, as during an upgrade."""
+"""Nodes, proxies and clients of the last release and of this one in one cluster, as during an upgrade."""
 
 import shutil
 import subprocess
@@ -21,7 +21,7 @@ from proto.rpc_pb2_grpc import KVStub
 from raftd.config import LARGE_REPLY_BYTES
 from raftd.shared.ports import PortGuard
 from tests.support.processes.commands import patient_environment
-from tests.support.programs import RELEASES, unpack_release
+from tests.support.programs import LAST, unpack_release
 from tests.support.retries import overwrite_and_retry
 from tests.support.waiting import BOUND_S, block_until
 
@@ -122,7 +122,7 @@ def of(release: Path) -> dict[str, str]:
     return {**patient_environment(), "PYTHONPATH": str(release)}
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(params=[LAST])
 def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]:
     earlier = unpack_release(request.param, tmp_path)
     with ExitStack() as stack:
@@ -155,8 +155,8 @@ def test_an_early_checkout_is_refused_and_upgrades_with_all_members_stopped(mixt
     mixture.command(mixture.earlier, "p1", "put", "kept", "early")
     mixture.stop("n3")
     mixture.start(mixture.present, "n3")
-    for name in ("n1", "n3"):
-        block_until(lambda: "stop all members, upgrade them" in (tmp_path / f"{name}.log").read_text())  # noqa: B023
+    logs = [tmp_path / "n1.log", tmp_path / "n3.log"]
+    block_until(lambda: all("stop all members, upgrade them" in log.read_text() for log in logs))
     mixture.stop_all()
     for name in mixture.addresses:
         mixture.start(mixture.present, name)

@@ -54,12 +54,12 @@ def test_messages_survive_the_wire(messages: list[raft.Message]) -> None:
 
 
 @given(st.lists(message, max_size=5), st.lists(log_ends, min_size=1, max_size=3))
-def test_earlier_releases_leave_newer_kinds_out(known: list[raft.Message], newer: list[raft.LogEnds]) -> None:
-    """They read one field only, and drop a batch that holds there what they do not know."""
-    encoded = encode([*newer, *known])
-    assert decode(encoded) == [*known, *newer]
-    earlier = peer_pb2.Batch(messages=peer_pb2.Batch.FromString(encoded).messages)
-    assert decode(earlier.SerializeToString()) == known
+def test_both_fields_of_a_batch_from_0_4_0_are_read(
+    first: list[raft.Message], second: list[raft.LogEnds]
+) -> None:
+    batch = peer_pb2.Batch.FromString(encode(first))
+    batch.newer_messages = peer_pb2.Batch.FromString(encode(second)).messages
+    assert decode(batch.SerializeToString()) == [*first, *second]
 
 
 @pytest.mark.parametrize("size", [0, 127, 128, 1 << 14, 1 << 21])

@@ -22,6 +22,7 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnResponse,
 )
 from raftd.shared.session.batching import _PAUSE_MIN_S
+from raftd.shared.session.fast_codec import node_fields_of
 from raftd.shared.session.limits import READ_BATCH_MIN
 from raftd.shared.transport.method import Method
 from tests.support.waiting import until
@@ -307,13 +308,14 @@ async def test_a_malformed_range_is_refused(autojump_clock: MockClock, setting: 
 
 
 def test_what_a_connection_saw_is_the_highest_revision_of_all_replies() -> None:
-    """Hazard 40. Nodes send headers in two parts, which protobuf merges; all but the revision is the same."""
-    node = ResponseHeader(cluster_id=(1 << 64) - 1, member_id=(1 << 64) - 1, raft_term=(1 << 64) - 1)
-    first = RangeResponse(header=node).SerializeToString()
+    """Hazard 40."""
+    node = node_fields_of(cluster_id=(1 << 64) - 1, member_id=(1 << 64) - 1, raft_term=(1 << 64) - 1)
     connection = ConnectionState()
     for revisions in ([7], [300, 299, 300], [(1 << 63) - 2, (1 << 63) - 1, 5]):
         connection.on_replies(
-            first + RangeResponse(header=ResponseHeader(revision=revision), count=1).SerializeToString()
+            node.added_to(
+                RangeResponse(header=ResponseHeader(revision=revision), count=1).SerializeToString()
+            )
             for revision in revisions
         )
         assert connection.revision == max(revisions)

@@ -107,7 +107,7 @@ def check_backup(
 
 async def until_backup_is_reported(client: Administration, wait_s: float = BACKUP_REPORTED_S) -> None:
     """Wait until the servers know of a current backup, because `doctor` asks them and not the uploader. That
-    takes a few seconds. It is no failure if they never do: earlier releases cannot tell."""
+    takes a few seconds. A timeout is not a failure, since the backup itself has been verified."""
     deadline = trio.current_time() + wait_s
     while trio.current_time() < deadline:
         reports = (report for _, report in (await survey(client)).servers())

@@ -62,39 +62,17 @@ def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
     }
 
 
-@pytest.mark.parametrize(
-    ("kind", "version"),
-    [
-        (Kind.PUT, 4),
-        (Kind.AUTH, 6),
-        (Kind.RENEW_TOKENS, 7),
-        (Kind.LEASE_CHECKPOINT, 9),
-        (Kind.ENABLE_PRUNING, 10),
-    ],
-)
-def test_an_entry_has_the_oldest_format_that_can_hold_it(kind: Kind, version: int) -> None:
-    """Members of earlier releases read no other, and must not skip what they do not know."""
-    groups = [Group.of(0, 0, [Command(kind, 0, b"")])]
-    payload = encode_payload(0, groups)
-    assert payload[1] == version
-    assert decode_payload(payload).groups == groups
-
-
-@pytest.mark.parametrize(
-    ("user", "version"),
-    [("a" * 40, 6), ("a\0" + "f" * 16, 6), ("a\0" + "f" * 32, 8), ("a\0" + "b" * 32 + "\0", 6)],
-)
-def test_only_a_user_with_a_token_key_needs_format_8(user, version):
-    payload = encode_payload(0, [Group.of(0, 0, [Command(Kind.PUT, 0, b"")])], users=[user])
-    assert payload[1] == version
+@pytest.mark.parametrize("user", ["a" * 40, "a\0" + "f" * 32])
+def test_users_survive_their_encoding(user):
+    payload = encode_payload(0, [single(Kind.PUT, b"")], users=[user])
     assert list(decode_payload(payload).users) == [user]
 
 
 @pytest.mark.parametrize("number", [0, 1, 1 << 32, U64])
 def test_a_payload_survives_its_encoding(number: int) -> None:
-    commands = [Command(kind, number, bytes(range(256))) for kind in Kind if kind < Kind.AUTH]
+    commands = [Command(kind, number, bytes(range(256))) for kind in Kind]
     groups = [Group.of(number, number, commands), Group.of(0, 0, ())]
-    assert decode_payload(encode_payload(number, groups)) == (number, groups, 0, (), ())
+    assert decode_payload(encode_payload(number, groups)) == (number, groups, 0, [], [])
 
 
 def test_evaluated_groups_survive_their_encoding() -> None:
@@ -106,7 +84,7 @@ def test_evaluated_groups_survive_their_encoding() -> None:
         ),
     ]
     payload = encode_payload(5, groups, 12, evaluated)
-    assert decode_payload(payload) == (5, groups, 12, evaluated, ())
+    assert decode_payload(payload) == (5, groups, 12, evaluated, [])
     assert compacts(payload)
     assert not compacts(encode_payload(5, (), 12, evaluated))
 
@@ -114,16 +92,21 @@ def test_evaluated_groups_survive_their_encoding() -> None:
 def test_the_bytes_on_disk_are_fixed() -> None:
     """Another program version reads what this one wrote: a change of these bytes is a new format."""
     commands = [Command(Kind.PUT, 301, b"v", b"k"), Command(Kind.TXN, 302, b"r")]
-    payload = encode_payload(5, [Group.of(7, 300, commands)])
+    groups = [Group.of(7, 300, commands)]
     numbers, kinds, keys, requests = "92cd012dcd012e", "c4020103", "92c4016bc400", "92c40176c40172"
-    assert payload.hex() == "9404c205" + "91" + "9607cd012c" + numbers + kinds + keys + requests
+    group = "9607cd012c" + numbers + kinds + keys + requests
+    payload = encode_payload(5, groups)
+    assert payload.hex() == "970ac205" + "91" + group + "00" + "90" + "90"
     assert not compacts(payload)
     assert compacts(encode_payload(5, [single(Kind.COMPACT, b"")]))
-    evaluated = WriteSet(7, 300, (301,), (b"k",), (b"v",))
+    evaluated = [WriteSet(7, 300, (301,), (b"k",), (b"v",))]
     rest = "909090"  # neither leases nor counts nor replies
-    assert encode_payload(5, (), 12, [evaluated]).hex() == "9605c205" + "90" + "0c" + "91" + (
-        "9807cd012c" + "91cd012d" + "91c4016b" + "91c40176" + rest
-    )
+    write_set = "9807cd012c" + "91cd012d" + "91c4016b" + "91c40176" + rest
+    assert encode_payload(5, (), 12, evaluated).hex() == "970ac205" + "90" + "0c" + "91" + write_set + "90"
+
+    # Releases up to 0.4.0 stored the same entries in formats 4 and 5.
+    assert decode_payload(bytes.fromhex("9404c205" + "91" + group)) == (5, groups, 0, (), ())
+    assert decode_payload(bytes.fromhex("9605c205" + "900c91" + write_set)) == (5, [], 12, evaluated, ())
 
 
 @pytest.mark.parametrize(
@@ -270,8 +253,7 @@ def test_the_answering_node_adds_its_fields_to_the_one_header(first: int) -> Non
         header = rpc_pb2.ResponseHeader(cluster_id=U64, member_id=1 << 63, revision=revision, raft_term=24)
         assert rpc_pb2.PutResponse.FromString(body) == rpc_pb2.PutResponse(header=header)
         assert (body, len(body)) == (fields.added_to(header_only(revision)), 2 + body[1])
-        of_0_3_0 = fields.serialized + header_only(revision)
-        for reply in body, of_0_3_0, rpc_pb2.PutResponse(header=header).SerializeToString():
+        for reply in body, rpc_pb2.PutResponse(header=header).SerializeToString():
             assert revision_of(reply + b"\x12\x00") == revision
     assert fields.added_to(b"\x10\x01") == fields.serialized + b"\x10\x01"
 
