@@ -21,9 +21,9 @@ from clientctl.arguments.durations import Duration, seconds_of
 from clientctl.arguments.key_ranges import Data, key_range
 from clientctl.client import Client
 from clientctl.config import HISTORY_CHANGES, REVERT_KEYS_MAX, TIMEOUT_S, TXN_OPERATIONS
-from clientctl.connection.pagination import Pages
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.keys import Keys
+from clientctl.recipes.comparison import Difference, Differences, Parts, Scope, Selection
 from clientctl.requests import (
     Operation,
     WatchFilter,
@@ -35,7 +35,7 @@ from clientctl.requests import (
 )
 from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare
+from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest
 
 __all__ = [
     "Change",
@@ -50,8 +50,6 @@ __all__ = [
 
 REVERT_BYTES_MAX: Final = 64 << 20
 """The total size of the reverted keys' past and current values, which are held in memory."""
-HISTORY_KEYS_PER_READ: Final = 16
-"""Keys per call when reading past and current values."""
 
 _COMPACTIONS_MAX = 10
 """How many times a read may be overtaken by a compaction before it fails."""
@@ -232,43 +230,6 @@ def _deleted(event: Event) -> Change:
     return Change(event.kv.mod_revision, event.kv.key, None)
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
-    """A key whose value differs between two revisions. None means that the key does not exist. `is_leased` is
-    true if it has a lease at either revision."""
-
-    key: bytes
-    past: bytes | None
-    present: bytes | None
-    is_leased: bool = False
-
-    @classmethod
-    def of(cls, key: bytes, then: KeyValue | None, now: KeyValue | None) -> Difference:
-        """:meta private:"""
-        is_leased = any(pair.lease for pair in (then, now) if pair is not None)
-        return cls(key, None if then is None else then.value, None if now is None else now.value, is_leased)
-
-
-@dataclass(frozen=True, slots=True)
-class Differences:
-    """What has changed in a range of keys between two revisions. The keys in `leased` were left out of
-    `keys` because they have a lease."""
-
-    key: bytes
-    range_end: bytes
-    past_revision: int
-    revision: int
-    keys: Sequence[Difference]
-    leased: Sequence[Difference] = ()
-
-    def deleted(self) -> Differences:
-        """Return only the keys that no longer exist."""
-        return self._only(lambda each: each.present is None)
-
-    def _only(self, is_wanted: Callable[[Difference], bool]) -> Differences:
-        return replace(self, keys=[*filter(is_wanted, self.keys)], leased=[*filter(is_wanted, self.leased)])
-
-
 async def differences(
     client: Keys,
     key: Data,
@@ -285,25 +246,8 @@ async def differences(
     for the latest). Keys with a lease are left out, unless `with_leased`. Raises `NotDone`, or ValueError if
     the differences exceed `REVERT_KEYS_MAX` keys or `REVERT_BYTES_MAX` bytes."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
-    timeout = seconds_of(timeout)
-    present_revision = present_revision or await _revision(client, start, end, timeout)
-    revisions = (revision, present_revision)
-    changed = await _changed_keys(client, (start, end), revisions, timeout)
-    found: list[Difference] = []
-    size_bytes = 0
-    for at in range(0, len(changed), HISTORY_KEYS_PER_READ):
-        names = changed[at : at + HISTORY_KEYS_PER_READ]
-        reads = [range_request(name, revision=then) for name in names for then in revisions]
-        reply = await client.execute_txn(txn_request((), reads), timeout=timeout)
-        size_bytes += reply.ByteSize()
-        if size_bytes > REVERT_BYTES_MAX:
-            raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: use a smaller range")
-        pairs = [next(iter(response.response_range.kvs), None) for response in reply.responses]
-        compared = map(Difference.of, names, pairs[::2], pairs[1::2], strict=True)
-        found += [each for each in compared if each.past != each.present]
-    leased = [each for each in found if each.is_leased and not with_leased]
-    found = [each for each in found if with_leased or not each.is_leased]
-    return Differences(start, end, revision, present_revision, found, leased)
+    selection = Selection(start, end, revision, Scope.EXACT, with_leased, present_revision)
+    return await _all_differences(client, selection, timeout)
 
 
 async def deletion(
@@ -320,90 +264,53 @@ async def deletion(
 ) -> Differences:
     """Return the keys that were deleted at `revision` and have not been recreated, to pass to `take_back`.
     Arguments and errors are as for `differences`."""
-    lost = await differences(
-        client,
-        key,
-        range_end,
-        revision=revision - 1,
-        present_revision=revision,
-        prefix=prefix,
-        from_key=from_key,
-        with_leased=with_leased,
-        timeout=timeout,
-    )
-    lost = lost.deleted()
-    present_revision = present_revision or await _revision(
-        client, lost.key, lost.range_end, seconds_of(timeout)
-    )
-    gone = {each.key for each in (*lost.keys, *lost.leased)}
-    if gone:
-        first, end = min(gone), max(gone) + b"\0"
-        pages = client.get_pages(first, end, revision=present_revision, keys_only=True, timeout=timeout)
-        async for page in pages:
-            for pair in page.kvs:
-                gone.discard(pair.key)
-    return replace(lost._only(lambda each: each.key in gone), revision=present_revision)
+    start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
+    selection = Selection(start, end, revision - 1, Scope.DELETION, with_leased, present_revision)
+    return await _all_differences(client, selection, timeout)
 
 
-async def _revision(client: Keys, key: bytes, range_end: bytes, timeout: float) -> int:
-    """Return the current revision. Needs only read permission for these keys."""
-    count = range_request(key, range_end, count_only=True)
-    return (await client.execute_range(count, timeout=timeout)).header.revision
-
-
-async def _changed_keys(
-    client: Keys, keys: tuple[bytes, bytes], revisions: tuple[int, int], timeout: float
-) -> list[bytes]:
-    """Return the keys whose versions differ between two revisions. Raises ValueError if there are too
-    many."""
-    then, now = (
-        PairReader(client.get_pages(*keys, revision=at, keys_only=True, timeout=timeout)) for at in revisions
-    )
-    found: list[bytes] = []
-    past, present = await then.next(), await now.next()
-    while past is not None or present is not None:
-        name = min(pair.key for pair in (past, present) if pair is not None)
-        was = past if past is not None and past.key == name else None
-        is_now = present if present is not None and present.key == name else None
-        if was is None or is_now is None or was.mod_revision != is_now.mod_revision:
-            found.append(name)
-        if len(found) > REVERT_KEYS_MAX:
+async def _all_differences(client: Keys, selection: Selection, timeout: Duration) -> Differences:
+    """Join all parts of a selection. Raises ValueError if the result is too large."""
+    # `Parts` only counts the leased keys that it leaves out, and we have to list them.
+    parts = Parts(client, replace(selection, with_leased=True), timeout=seconds_of(timeout))
+    keys: list[Difference] = []
+    leased: list[Difference] = []
+    size_bytes = 0
+    async for part in parts:
+        for each in part.keys:
+            if each.is_leased and not selection.with_leased:
+                leased.append(each)
+            else:
+                keys.append(each)
+            size_bytes += len(each.past or b"") + len(each.present or b"")
+        if len(keys) + len(leased) > REVERT_KEYS_MAX:
             raise ValueError(f"more than {REVERT_KEYS_MAX} keys have changed: use a smaller range")
-        if was is not None:
-            past = await then.next()
-        if is_now is not None:
-            present = await now.next()
-    return found
-
-
-class PairReader:
-    """Reads the key-value pairs of a paginated range one by one."""
-
-    def __init__(self, pages: Pages) -> None:
-        self._pages = pages
-        self._read = deque[KeyValue]()
-
-    async def next(self) -> KeyValue | None:
-        """Return the next pair, or None at the end. Raises `NotDone`."""
-        while not self._read:
-            page = await anext(self._pages, None)
-            if page is None:
-                return None
-            self._read.extend(page.kvs)
-        return self._read.popleft()
+        if size_bytes > REVERT_BYTES_MAX:
+            raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: use a smaller range")
+    return Differences(
+        selection.key, selection.range_end, selection.past_revision, parts.revision, keys, leased
+    )
 
 
 async def take_back(client: Keys, changes: Differences, *, timeout: Duration | None = None) -> bool:
     """Revert these keys to their past values in one transaction, without leases. If any of them was written
     or deleted after `changes.revision`, change nothing and return False. With more than 64 keys, a deletion
     during this call may go unnoticed. Raises the same errors as `Client.txn`."""
-    # A deleted key has the mod revision 0, and so passes for unchanged.
+    request = await reverting_txn(client, changes, timeout)
+    return request is not None and (await client.execute_txn(request, timeout=timeout)).succeeded
+
+
+async def reverting_txn(
+    client: Keys, changes: Differences, timeout: Duration | None = None
+) -> TxnRequest | None:
+    """Return the transaction that `take_back` sends, or None if it is already known to fail."""
+    # A deleted key has mod revision 0, so comparing revisions alone would not notice a deletion.
     replaced = [each.key for each in changes.keys if each.past is not None and each.present is not None]
     conditions = [*_unchanged_conditions(changes)]
     if len(changes.keys) <= _NESTED_OPERATIONS:
         conditions += [compare(key, "version", ">", 0) for key in replaced]
     elif not await _all_exist(client, replaced, timeout):
-        return False
+        return None
     operations: list[Operation] = [
         delete_request(each.key) if each.past is None else put_request(each.key, each.past)
         for each in changes.keys
@@ -411,8 +318,7 @@ async def take_back(client: Keys, changes: Differences, *, timeout: Duration | N
     if len(operations) > TXN_OPERATIONS:
         size = _NESTED_OPERATIONS
         operations = [txn_request((), operations[at : at + size]) for at in range(0, len(operations), size)]
-    request = txn_request(conditions, operations)
-    return (await client.execute_txn(request, timeout=timeout)).succeeded
+    return txn_request(conditions, operations)
 
 
 async def _all_exist(client: Keys, keys: Sequence[bytes], timeout: Duration | None) -> bool:

@@ -62,14 +62,15 @@ class KeysServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Changed(self, request, context):
-        """Lists the keys of a range that have changed since an earlier revision.
+        """Lists the keys of a range that have changed since an earlier revision, one part at a time.
+        A part has as many keys as fit into a transaction.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TakeBack(self, request, context):
-        """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set.
+        """Reverts the keys of one such part to their earlier values.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -36,9 +36,11 @@ class KeysStub:
     Folders: _grpc.UnaryUnaryMultiCallable[_keys_pb2.FoldersRequest, _keys_pb2.FoldersResponse]
     """Lists the folders and keys directly under a prefix, in key order."""
     Changed: _grpc.UnaryUnaryMultiCallable[_keys_pb2.ChangedRequest, _keys_pb2.ChangedResponse]
-    """Lists the keys of a range that have changed since an earlier revision."""
+    """Lists the keys of a range that have changed since an earlier revision, one part at a time.
+    A part has as many keys as fit into a transaction.
+    """
     TakeBack: _grpc.UnaryUnaryMultiCallable[_keys_pb2.TakeBackRequest, _keys_pb2.TakeBackResponse]
-    """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set."""
+    """Reverts the keys of one such part to their earlier values."""
 
 @_typing.type_check_only
 class KeysAsyncStub(KeysStub):
@@ -46,9 +48,11 @@ class KeysAsyncStub(KeysStub):
     Folders: _aio.UnaryUnaryMultiCallable[_keys_pb2.FoldersRequest, _keys_pb2.FoldersResponse]  # type: ignore[assignment]
     """Lists the folders and keys directly under a prefix, in key order."""
     Changed: _aio.UnaryUnaryMultiCallable[_keys_pb2.ChangedRequest, _keys_pb2.ChangedResponse]  # type: ignore[assignment]
-    """Lists the keys of a range that have changed since an earlier revision."""
+    """Lists the keys of a range that have changed since an earlier revision, one part at a time.
+    A part has as many keys as fit into a transaction.
+    """
     TakeBack: _aio.UnaryUnaryMultiCallable[_keys_pb2.TakeBackRequest, _keys_pb2.TakeBackResponse]  # type: ignore[assignment]
-    """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set."""
+    """Reverts the keys of one such part to their earlier values."""
 
 class KeysServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -65,7 +69,9 @@ class KeysServicer(metaclass=_abc_1.ABCMeta):
         request: _keys_pb2.ChangedRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_keys_pb2.ChangedResponse, _abc.Awaitable[_keys_pb2.ChangedResponse]]:
-        """Lists the keys of a range that have changed since an earlier revision."""
+        """Lists the keys of a range that have changed since an earlier revision, one part at a time.
+        A part has as many keys as fit into a transaction.
+        """
 
     @_abc_1.abstractmethod
     def TakeBack(
@@ -73,6 +79,6 @@ class KeysServicer(metaclass=_abc_1.ABCMeta):
         request: _keys_pb2.TakeBackRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_keys_pb2.TakeBackResponse, _abc.Awaitable[_keys_pb2.TakeBackResponse]]:
-        """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set."""
+        """Reverts the keys of one such part to their earlier values."""
 
 def add_KeysServicer_to_server(servicer: KeysServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -4,17 +4,23 @@ It uses etcd's API with the caller's credentials, so it can read and change only
 """
 
 from clientctl.folders import folders
-from clientctl.history import Differences, deletion, differences, take_back
+from clientctl.history import Differences
 from clientctl.keys import Duration, Keys
 from clientctl.undelete import Parts, Scope, Selection, take_back_part
 from raftd.serving.frontend.kv import KV
 from raftd.serving.transport.local_calls import invoke
 from raftd.serving.transport.service import Service
-from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import keys_pb2
-from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from raftd.shared.pb.rpc_pb2 import (
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+)
 from raftd.shared.transport.call import Call
 
 _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]
@@ -33,6 +39,11 @@ class _CallersKeys(Keys):
     ) -> RangeResponse:
         reply = await invoke(self._kv.range, request.SerializeToString(), self._call)
         return RangeResponse.FromString(bytes(reply))
+
+    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = None) -> PutResponse:
+        reply = await invoke(self._kv.put, request.SerializeToString(), self._call)
+        self.has_written = True
+        return PutResponse.FromString(bytes(reply))
 
     async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
         reply = TxnResponse.FromString(
@@ -68,11 +79,6 @@ class KeysService:
         return keys_pb2.FoldersResponse(entries=entries, next=page.next or b"")
 
     async def changed(self, request: keys_pb2.ChangedRequest, call: Call) -> keys_pb2.ChangedResponse:
-        if not request.in_parts:
-            found = await self._differences(request, 0, call)
-            return keys_pb2.ChangedResponse(
-                revision=found.revision, keys=_changed_keys(found), leased=len(found.leased)
-            )
         parts = self._parts(request, call)
         part = await anext(parts, None)
         return keys_pb2.ChangedResponse(
@@ -84,9 +90,6 @@ class KeysService:
 
     async def take_back(self, request: keys_pb2.TakeBackRequest, call: Call) -> keys_pb2.TakeBackResponse:
         keys = _CallersKeys(self._kv, call)
-        if not request.in_parts:
-            found = await self._differences(request, request.revision, call)
-            return keys_pb2.TakeBackResponse(succeeded=await take_back(keys, found))
         parts = self._parts(request, call)
         if (part := await anext(parts, None)) is None:
             return keys_pb2.TakeBackResponse(succeeded=True)
@@ -112,23 +115,6 @@ class KeysService:
             request.revision,
         )
         return Parts(_CallersKeys(self._kv, call), selection)
-
-    async def _differences(
-        self, request: keys_pb2.ChangedRequest | keys_pb2.TakeBackRequest, revision: int, call: Call
-    ) -> Differences:
-        """Return the keys that differ between the request's past revision and `revision`. Raises Status."""
-        keys, where = _CallersKeys(self._kv, call), (request.key, request.range_end or None)
-        past, with_leased = request.past_revision, request.with_leased
-        try:
-            if request.only_deleted:
-                return await deletion(
-                    keys, *where, revision=past + 1, present_revision=revision, with_leased=with_leased
-                )
-            return await differences(
-                keys, *where, revision=past, present_revision=revision, with_leased=with_leased
-            )
-        except ValueError as error:
-            raise Status(errors.OUT_OF_RANGE, str(error), Outcome.NOT_DONE) from None
 
 
 def _changed_keys(found: Differences) -> list[keys_pb2.ChangedKey]:

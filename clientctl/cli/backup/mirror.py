@@ -16,7 +16,8 @@ from clientctl.config import MirrorLimits
 lazy from clientctl.cli.connecting import CommandClient
 lazy from clientctl.client import Client
 lazy from clientctl.errors import Compacted, InvalidRequest
-lazy from clientctl.mirror import Mirror, OtherKeys, OwnSource
+lazy from clientctl.mirror import Mirror
+lazy from clientctl.recipes.mirror.checks import OtherKeys, OwnSource
 lazy from raftd.shared import errors
 lazy from raftd.shared.settings.sources import Given, respelled
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
 from clientctl.client import Client
+from clientctl.recipes.comparison import Pairs
 from clientctl.tools.backup.catalog import Timeline, is_by
 from clientctl.tools.backup.errors import BackupError, Damaged, Diverged, StorageError
 from clientctl.tools.backup.lineage import check_history, read_cluster
@@ -15,7 +16,7 @@ from clientctl.tools.backup.replay import Replay, replayed
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import is_tombstone
 from clientctl.tools.backup.verification import trusted
-from clientctl.undelete import DeletionLog, Pairs
+from clientctl.undelete import DeletionLog
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 

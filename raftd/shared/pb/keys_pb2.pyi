@@ -111,7 +111,6 @@ class ChangedRequest(_message.Message):
     RANGE_END_FIELD_NUMBER: _builtins.int
     PAST_REVISION_FIELD_NUMBER: _builtins.int
     ONLY_DELETED_FIELD_NUMBER: _builtins.int
-    IN_PARTS_FIELD_NUMBER: _builtins.int
     WITH_LEASED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
@@ -120,14 +119,10 @@ class ChangedRequest(_message.Message):
     past_revision: _builtins.int
     only_deleted: _builtins.bool
     """Only keys that were deleted by the revision after the past one, and have not been recreated."""
-    in_parts: _builtins.bool
-    """List only as many keys as fit into a transaction.
-    For the next part, repeat the request with `next` as its key, and with the first reply's revision.
-    """
     with_leased: _builtins.bool
     """Without this, keys that have a lease at either revision are left out."""
     revision: _builtins.int
-    """With `in_parts`: the revision to compare with; 0 for the latest."""
+    """The revision to compare with; 0 for the latest."""
     def __init__(
         self,
         *,
@@ -135,13 +130,12 @@ class ChangedRequest(_message.Message):
         range_end: _builtins.bytes = ...,
         past_revision: _builtins.int = ...,
         only_deleted: _builtins.bool = ...,
-        in_parts: _builtins.bool = ...,
         with_leased: _builtins.bool = ...,
         revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_parts", b"in_parts", "key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision", "with_leased", b"with_leased"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision", "with_leased", b"with_leased"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -158,7 +152,7 @@ class ChangedResponse(_message.Message):
     revision: _builtins.int
     """The current revision, with which the past one was compared."""
     next: _builtins.bytes
-    """With `in_parts`: where the next part begins, which is empty after the last."""
+    """Where the next part begins; empty after the last. Repeat the request with this key and the first reply's revision."""
     leased: _builtins.int
     """How many keys were left out because they have a lease."""
     @_builtins.property
@@ -213,16 +207,13 @@ class TakeBackRequest(_message.Message):
     PAST_REVISION_FIELD_NUMBER: _builtins.int
     ONLY_DELETED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
-    IN_PARTS_FIELD_NUMBER: _builtins.int
     WITH_LEASED_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     range_end: _builtins.bytes
     past_revision: _builtins.int
     only_deleted: _builtins.bool
     revision: _builtins.int
-    """The revision from ChangedResponse. Nothing is changed if any of the keys was written after it."""
-    in_parts: _builtins.bool
-    """Revert one part, as ChangedRequest lists it. Only the keys that were written after `revision` are left alone."""
+    """The revision from ChangedResponse. Keys that were written after it are left alone."""
     with_leased: _builtins.bool
     def __init__(
         self,
@@ -232,12 +223,11 @@ class TakeBackRequest(_message.Message):
         past_revision: _builtins.int = ...,
         only_deleted: _builtins.bool = ...,
         revision: _builtins.int = ...,
-        in_parts: _builtins.bool = ...,
         with_leased: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_parts", b"in_parts", "key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision", "with_leased", b"with_leased"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision", "with_leased", b"with_leased"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -253,10 +243,9 @@ class TakeBackResponse(_message.Message):
     SKIPPED_FIELD_NUMBER: _builtins.int
     succeeded: _builtins.bool
     next: _builtins.bytes
-    """With `in_parts`: where the next part begins, which is empty after the last; how many keys were reverted, and how
-    many were left alone.
-    """
+    """Where the next part begins; empty after the last."""
     reverted: _builtins.int
+    """How many keys were reverted, and how many were left alone."""
     skipped: _builtins.int
     def __init__(
         self,

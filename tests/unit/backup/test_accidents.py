@@ -161,7 +161,7 @@ async def test_undelete_takes_nothing_that_the_cluster_never_had(client, backup)
 
 
 async def test_undelete_from_the_backup_takes_no_lock_and_guesses_no_deletion(client, backup, monkeypatch):
-    monkeypatch.setattr("clientctl.undelete.REVERT_KEYS_MAX", 1)
+    monkeypatch.setattr("clientctl.recipes.comparison.REVERT_KEYS_MAX", 1)
 
     async def keys():
         return [pair.key for pair in (await client.get("app", prefix=True)).kvs]

@@ -24,6 +24,6 @@ async def test_a_part_that_fails_halfway_is_not_called_not_done(tmp_path, monkey
     monkeypatch.setattr("proxyd.services.keys.take_back_part", fail_halfway)
     async with a_server(tmp_path, "proxy") as (address, _), Client([address], timeout=BOUND_S) as client:
         await client.put("k", "v")
-        request = json.dumps({"key": "aw==", "past_revision": 1, "in_parts": True}).encode()
+        request = json.dumps({"key": "aw==", "past_revision": 1}).encode()
         answer = await get(address, "/v3/keys/take-back", method="POST", body=request)
     assert answer.headers.get("outcome") == outcome, answer.text

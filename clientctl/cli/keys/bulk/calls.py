@@ -11,6 +11,7 @@ from clientctl.client import Client
 from clientctl.config import LeaseLimits
 from clientctl.errors import KeyValueError, NoSpace, NotDone, OutcomeUnknown
 from clientctl.handles.failures import cluster_failures
+from clientctl.recipes.guarded_writes import may_exceed_a_limit
 from clientctl.recipes.outages import Outages
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
@@ -19,8 +20,6 @@ IMPORT_RETRY_S: Final = 60.0
 """How long `import` waits for a cluster that has stopped answering."""
 
 type Batch = Sequence[Record]
-
-_SPLITTING_CODES: Final = (errors.INVALID_ARGUMENT, errors.PERMISSION_DENIED, errors.RESOURCE_EXHAUSTED)
 
 
 class Refused(Exception):
@@ -32,17 +31,13 @@ class Refused(Exception):
         self.text = text
 
 
-class TooLarge(Refused):
-    """A request for this record alone exceeds the server's limit."""
-
-
 class Calls:
     """The methods raise the client's errors. Once the cluster has answered, they outlast an outage."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
         self._has_answered = False
-        # Those of the client give up after the dial timeout, which a restart can exceed.
+        # The client's own retries end after the dial timeout, and a restart can take longer than that.
         self._outages = Outages(lambda: self._has_answered, LeaseLimits(), cluster_failures())
 
     async def make[Value](
@@ -67,30 +62,23 @@ class Calls:
         call: Callable[[], Awaitable[Value]],
         on_unknown: Callable[[], None] = lambda: None,
     ) -> Value | None:
-        """Like `make`, but return None if the call is refused and may work for fewer records, since the
-        server's limits may be lower than usual, or only one key be forbidden. For one, raise `Refused`."""
+        """Like `make`, for a call about `batch`. Return None if the server refuses it but might accept fewer
+        records: its limits may be lower than usual, or just one key may be forbidden. If the batch is a
+        single record, raise `Refused` instead."""
         try:
             return await self.make(call, on_unknown)
         except NotDone as error:
-            if error.code not in _SPLITTING_CODES or isinstance(error, NoSpace):
+            if not (may_exceed_a_limit(error) or error.code == errors.PERMISSION_DENIED):
                 raise
             if len(batch) > 1:
                 return None
-            is_too_large = errors.REQUEST_TOO_LARGE.matches(error) or error.code == errors.RESOURCE_EXHAUSTED
-            raise (TooLarge if is_too_large else Refused)(batch[0], error.text) from None
+            raise Refused(batch[0], error.text) from None
 
-    async def transact(
-        self, batch: Batch, request: TxnRequest, on_unknown: Callable[[], None] = lambda: None
-    ) -> TxnResponse | None:
-        """`make_for` with a transaction."""
-        return await self.make_for(batch, partial(self.client.execute_txn, request), on_unknown)
+    async def transact(self, batch: Batch, request: TxnRequest) -> TxnResponse | None:
+        """Like `make_for`, for a transaction that writes nothing."""
+        return await self.make_for(batch, partial(self.client.execute_txn, request))
 
 
 def _fail_if_full(trouble: KeyValueError) -> None:
     if isinstance(trouble, NoSpace):
         raise trouble
-
-
-def halves[Item](items: Sequence[Item]) -> list[Sequence[Item]]:
-    middle = len(items) // 2
-    return [items[:middle], items[middle:]] if middle else [items]

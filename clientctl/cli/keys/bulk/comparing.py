@@ -5,8 +5,9 @@ from enum import StrEnum
 from functools import partial
 from typing import NamedTuple
 
-from clientctl.cli.keys.bulk.calls import Batch, Calls, halves
+from clientctl.cli.keys.bulk.calls import Batch, Calls
 from clientctl.cli.keys.bulk.key_files import Record
+from clientctl.recipes.guarded_writes import halves
 from clientctl.requests import range_request, txn_request
 from raftd.shared.pb.kv_pb2 import KeyValue
 
@@ -31,7 +32,7 @@ async def compare_all(calls: Calls, batch: Batch) -> list[Found]:
     """Return the state of each record. They are in the order of their keys. Raises `Refused`, or the client's
     errors."""
     if len(batch) == 1:
-        return [await compare_one(calls, batch[0])]
+        return [await _compare_one(calls, batch[0])]
     if (pairs := await _read_as_range(calls, batch)) is None:
         request = txn_request([], [range_request(record.key) for record in batch])
         if (reply := await calls.transact(batch, request)) is None:
@@ -41,9 +42,8 @@ async def compare_all(calls: Calls, batch: Batch) -> list[Found]:
     return [_found(record, by_key.get(record.key)) for record in batch]
 
 
-async def compare_one(calls: Calls, record: Record, revision: int = 0) -> Found:
-    """Return a record's state, by default at the current revision."""
-    read = partial(calls.client.execute_range, range_request(record.key, revision=revision))
+async def _compare_one(calls: Calls, record: Record) -> Found:
+    read = partial(calls.client.execute_range, range_request(record.key))
     reply = await calls.make_for([record], read)
     assert reply is not None
     return _found(record, reply.kvs[0] if reply.kvs else None)

@@ -4,6 +4,7 @@ import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import nullcontext
+from functools import partial
 from struct import Struct
 from typing import IO, Final
 
@@ -22,7 +23,9 @@ from clientctl.config import BULK_CALLS_MAX, TXN_OPERATIONS
 lazy from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused
 lazy from clientctl.cli.keys.bulk.comparing import State, compare_all
 lazy from clientctl.cli.keys.bulk.key_files import BadFile, Record, place_of, records_in
-lazy from clientctl.cli.keys.bulk.loading import Loader, Tally, put_bytes
+lazy from clientctl.cli.keys.bulk.loading import check_batch, write_batch
+lazy from clientctl.cli.keys.bulk.preflight import check_size, put_bytes
+lazy from clientctl.cli.keys.bulk.tally import Tally
 lazy from clientctl.client import Client
 lazy from clientctl.errors import KeyValueError, OutcomeUnknown
 lazy from clientctl.recipes.concurrent_calls import for_each
@@ -119,18 +122,20 @@ class _Import:
 
     async def run(self, client: Client) -> int:
         """Check all records, then write them, and return the exit status."""
-        loader = Loader(Calls(client), self.tally, overwrites=self._overwrites)
+        calls, overwrites = Calls(client), self._overwrites
         largest: list[Record] = []
 
         async def check(batch: Batch) -> None:
-            if due := await loader.check(batch):
+            if due := await check_batch(calls, batch, overwrites=overwrites):
                 largest[:] = [max((*largest, *due), key=put_bytes)]
 
         await self._for_each_batch("Checking", check)
         if largest:
-            await loader.check_size(largest[0])
+            await check_size(calls, largest[0])
             self.has_begun_writing = True
-            await self._for_each_batch("Writing ", loader.write)
+            await self._for_each_batch(
+                "Writing ", partial(write_batch, calls, self.tally, overwrites=overwrites)
+            )
         created, replaced = self.tally.states[State.NEW], self.tally.states[State.DIFFERENT]
         write_line(
             f"{created:,} created, {replaced:,} replaced, {self._count - created - replaced:,} unchanged"

@@ -1,172 +1,116 @@
-"""Checks the records of an import, and writes them.
+"""Writes the records of an import, one batch at a time.
 
-A transaction writes a batch if none of its keys has changed since they were compared, which also makes a
-retry harmless. If it fails, each half of the batch is compared and tried again.
+A batch is first compared with the cluster. One transaction then writes the records that differ, provided that
+none of their keys has changed since the comparison. That condition also makes it safe to resend the
+transaction after a lost reply.
 """
 
 import math
-import re
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
 import trio
 
-from clientctl.cli.keys.bulk.batch_leases import BatchLeases, random_lease_id
-from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused, TooLarge, halves
-from clientctl.cli.keys.bulk.comparing import Found, State, compare_all, compare_one
-from clientctl.cli.keys.bulk.key_files import Record
+from clientctl.cli.keys.bulk.batch_leases import BatchLeases
+from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused
+from clientctl.cli.keys.bulk.comparing import Found, State, compare_all
+from clientctl.cli.keys.bulk.preflight import check_order_of_jobs, check_permission
+from clientctl.cli.keys.bulk.tally import Tally
 from clientctl.errors import InvalidRequest
-from clientctl.recipes.queue import positions
-from clientctl.requests import compare, put_request, range_request, txn_request
+from clientctl.recipes.guarded_writes import execute_guarded, write_in_batches
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest
 
 IMPORT_ATTEMPTS_MAX: Final = 100
-"""How often `import` tries to write a key while others write it."""
+"""How many times `import` tries to write a key that another program keeps changing."""
 
-_LEASE_BYTES: Final = 10
-"""What a random lease adds to a put."""
-_JOB: Final = re.compile(rb"/jobs/(%b)\Z" % positions.PATTERN)
 _DIFFERS: Final = (
     "the cluster has a different value, or only one of the two expires; --dry-run lists all such keys, and "
     "--overwrite replaces them"
 )
-_OVERTAKEN: Final = (
-    "new jobs would overtake this one, whose place in its queue is a revision that this cluster has not "
-    "reached; leave the queue out, or move it with `snapshot save` and a restore"
-)
 
 
-def put_bytes(record: Record) -> int:
-    """Return the size of a record's put, but for the few bytes of its lengths."""
-    return len(record.key) + len(record.value) + (_LEASE_BYTES if record.ttl else 0)
+async def check_batch(calls: Calls, batch: Batch, *, overwrites: bool) -> Batch:
+    """Return the records that need writing, without writing any. Raises `Refused` if one of them could not be
+    written, or the client's errors."""
+    due = [found.record for found in _due(await compare_all(calls, batch), overwrites=overwrites)]
+    if due:
+        await check_order_of_jobs(calls, due)
+        await check_permission(calls, due)
+    return due
 
 
-class Tally:
-    """What an import has done."""
-
-    def __init__(self) -> None:
-        self.states: Counter[State] = Counter()
-        """The states in which the keys that are in place were found."""
-        self.in_doubt: dict[bytes, State] = {}
-        """The same for the keys whose write has an unknown outcome."""
-        self.unconfirmed = 0
-        """How many of those were then found in place. They count as written, although others may have."""
-
-    def doubt(self, due: Sequence[Found]) -> None:
-        self.in_doubt.update((one.record.key, one.state) for one in due)
-
-    def count(self, in_place: Sequence[Found]) -> None:
-        for record, state, _ in in_place:
-            if (earlier := self.in_doubt.pop(record.key, None)) and state is State.EQUAL:
-                state = earlier
-                self.unconfirmed += 1
-            self.states[state] += 1
+async def write_batch(calls: Calls, tally: Tally, batch: Batch, *, overwrites: bool) -> None:
+    """Give the keys their values, and add them to the tally. Raises `Refused`, or the client's errors."""
+    writer = _BatchWriter(calls, tally, overwrites=overwrites)
+    if contended := await write_in_batches(batch, writer.try_write, attempts_max=IMPORT_ATTEMPTS_MAX):
+        raise Refused(contended[0], "another program keeps writing it")
 
 
-class Loader:
-    """The methods raise `Refused`, or the client's errors."""
+def _due(compared: Sequence[Found], *, overwrites: bool) -> list[Found]:
+    """Return the records that need writing. Raises `Refused` if one would replace a value uninvited."""
+    for found in compared:
+        if found.state is State.DIFFERENT and not overwrites:
+            raise Refused(found.record, _DIFFERS)
+    return [found for found in compared if found.state is not State.EQUAL]
+
+
+class _BatchWriter:
+    """Makes the attempts to write one batch, or parts of it."""
 
     def __init__(self, calls: Calls, tally: Tally, *, overwrites: bool) -> None:
         self._calls = calls
-        self._client = calls.client
         self._tally = tally
         self._overwrites = overwrites
+        self._ttl_min_s = 0
+        """Raised whenever a lease expires before its transaction is executed."""
 
-    async def check(self, batch: Batch) -> Batch:
-        """Return the records that have to be written, once it is clear that their keys may be."""
-        if due := [one.record for one in self._due(await compare_all(self._calls, batch))]:
-            await self._check_order_of_jobs(due)
-            await self._check_permission(due)
-        return due
+    async def try_write(self, batch: Batch) -> Batch:
+        """Compare the records and write those that differ. Return the ones that remain to be written."""
+        compared = await compare_all(self._calls, batch)
+        self._tally.count([found for found in compared if found.state is State.EQUAL])
+        due = _due(compared, overwrites=self._overwrites)
+        if due and not await self._write_with_leases(due):
+            return [found.record for found in due]
+        self._tally.count(due)
+        return []
 
-    async def check_size(self, record: Record) -> None:
-        """Have the server judge a put of this record's size, which then fails for lack of its lease."""
-        value = record.value if record.ttl else record.value[:-_LEASE_BYTES]
-        request = put_request(record.key, value, lease=random_lease_id())
-        try:
-            await self._calls.make_for([record], partial(self._client.execute_put, request))
-        except InvalidRequest as error:
-            if not errors.LEASE_NOT_FOUND.matches(error):
-                raise
-
-    async def write(self, batch: Batch, attempts: int = 0, ttl_min_s: int = 0) -> None:
-        """Give the keys their values, and add them to the tally. The other arguments are for retries."""
-        found = await compare_all(self._calls, batch)
-        self._tally.count([one for one in found if one.state is State.EQUAL])
-        if not (due := self._due(found)):
-            return
-        if attempts == IMPORT_ATTEMPTS_MAX:
-            raise Refused(due[0].record, "another program keeps writing it")
-        records, began_at = [one.record for one in due], trio.current_time()
-        leases = BatchLeases(self._calls, {record.ttl for record in records if record.ttl}, ttl_min_s)
+    async def _write_with_leases(self, due: Sequence[Found]) -> bool:
+        """Grant the leases that the records need, and send the transaction. Return True if it succeeded."""
+        ttls = {found.record.ttl for found in due if found.record.ttl}
+        leases = BatchLeases(self._calls, ttls, self._ttl_min_s)
+        began_at = trio.current_time()
         is_written = False
         try:
             await leases.grant()
-            is_written = await self._try_writing(due, leases.ids)
+            is_written = await self._send(due, leases.ids)
         except InvalidRequest as error:
             if not errors.LEASE_NOT_FOUND.matches(error):
                 raise
-            # The transaction took longer than a lease lasts. A key may expire late, but never early.
-            took_s = math.ceil(trio.current_time() - began_at)
-            ttl_min_s = 2 * min(took_s, max(ttl_min_s, min(leases.ids)))
+            self._lengthen_leases(min(ttls), took_s=math.ceil(trio.current_time() - began_at))
         finally:
-            if leases.ids and not is_written:
+            if ttls and not is_written:
                 await leases.revoke_unused()
-        for half in [] if is_written else halves(records):
-            await self.write(half, attempts + 1, ttl_min_s)
+        return is_written
 
-    def _due(self, found: Sequence[Found]) -> Sequence[Found]:
-        for one in found:
-            if one.state is State.DIFFERENT and not self._overwrites:
-                raise Refused(one.record, _DIFFERS)
-        return [one for one in found if one.state is not State.EQUAL]
+    def _lengthen_leases(self, shortest_ttl_s: int, took_s: int) -> None:
+        """React to a lease that was gone when its transaction arrived. The keys may then expire late, which
+        is better than not being imported."""
+        granted_s = max(shortest_ttl_s, self._ttl_min_s)
+        # Double the TTL, but to no more than twice the time that an attempt takes.
+        self._ttl_min_s = 2 * min(granted_s, took_s)
 
-    async def _check_order_of_jobs(self, batch: Batch) -> None:
-        jobs = [(job[1], record) for record in batch if (job := _JOB.search(record.key))]
-        if ready := [job for job in jobs if job[0] < positions.DELAYED_START]:
-            position, record = max(ready)
-            reply = await self._calls.make(
-                partial(self._client.execute_range, range_request(record.key, count_only=True))
-            )
-            if position > positions.first_position(reply.header.revision + 1):
-                raise Refused(record, _OVERTAKEN)
-
-    async def _check_permission(self, batch: Batch) -> None:
-        """Have the server judge puts of these keys, in a branch of a transaction that never runs."""
-        if len(batch) == 1:  # its key may be too long for a transaction
-            await self.check_size(batch[0]._replace(value=b"", ttl=0))
-            return
-        never, puts = compare(batch[0].key, "mod", "<", 0), [put_request(record.key, b"") for record in batch]
-        if await self._calls.transact(batch, txn_request([never], puts)) is None:
-            for half in halves(batch):
-                await self._check_permission(half)
-
-    async def _try_writing(self, due: Sequence[Found], leases: Mapping[int, int]) -> bool:
-        request, doubt = TxnRequest(), partial(self._tally.doubt, due)
-        for (key, value, ttl, _), _, revision in due:
-            # Built in place: `txn_request` copies each part twice.
-            request.compare.add(key=key, target=Compare.MOD, mod_revision=revision)
-            request.success.add(request_put={"key": key, "value": value, "lease": leases.get(ttl or 0, 0)})
-        try:
-            reply = await self._calls.transact([one.record for one in due], request, doubt)
-        except TooLarge:
-            due = [await self._put(due[0], request, doubt)]
-        else:
-            if reply is None or not reply.succeeded:
-                return False
-        self._tally.count(due)
-        return True
-
-    async def _put(self, due: Found, request: TxnRequest, doubt: Callable[[], None]) -> Found:
-        """Send a transaction's only put by itself, since it fits only without the condition. Return what it
-        has replaced."""
-        put = partial(self._client.execute_put, request.success[0].request_put)
-        reply = await self._calls.make_for([due.record], put, doubt)
-        assert reply is not None
-        try:
-            return await compare_one(self._calls, due.record, reply.header.revision - 1)
-        except InvalidRequest:  # that revision is compacted
-            return due
+    async def _send(self, due: Sequence[Found], lease_by_ttl: Mapping[int, int]) -> bool:
+        request = TxnRequest()
+        for record, _, revision in due:
+            lease = lease_by_ttl[record.ttl] if record.ttl else 0
+            # The request is built in place, because `txn_request` would copy each value twice.
+            request.compare.add(key=record.key, target=Compare.MOD, mod_revision=revision)
+            request.success.add(request_put={"key": record.key, "value": record.value, "lease": lease})
+        reply = await self._calls.make_for(
+            [found.record for found in due],
+            partial(execute_guarded, self._calls.client, request),
+            on_unknown=partial(self._tally.doubt, due),
+        )
+        return reply is not None and reply.succeeded

@@ -16,7 +16,8 @@ from clientctl.config import MirrorLimits
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.main import run
-from clientctl.mirror import Mirror, combined
+from clientctl.mirror import Mirror
+from clientctl.recipes.mirror.writer import combined
 from clientctl.requests import delete_request, put_request
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -182,8 +183,8 @@ async def test_each_change_is_made_once_whatever_is_lost(autojump_clock: MockClo
     await mirrored(Source([page(7)], answers), node, say=said.append)
     assert await contents(node) == expected
     assert said[:2] == [
-        "the destination fails, trying again: the connection was lost",
-        "the destination works again",
+        "the destination is unavailable; retrying: the connection was lost",
+        "the destination is available again",
     ]
 
 

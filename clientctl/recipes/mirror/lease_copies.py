@@ -9,24 +9,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
 
 import trio
 
-from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost
 from clientctl.recipes.concurrent_calls import for_each
+from clientctl.recipes.mirror.side import Side
+from clientctl.recipes.mirror.writer import Change
 from clientctl.requests import put_request
 from raftd.shared import errors
-from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, LeaseGrantResponse, PutRequest
-
-Change = PutRequest | DeleteRangeRequest
-"""A change to a single key."""
-
-
-class _Retry(Protocol):
-    async def __call__[Value](self, side: str, operate: Callable[[], Awaitable[Value]]) -> Value: ...
+from raftd.shared.pb.rpc_pb2 import LeaseGrantResponse, PutRequest
 
 
 @dataclass(eq=False, slots=True)
@@ -40,14 +33,11 @@ class _Copy:
 
 
 class LeaseCopies:
-    """Its tasks run in `nursery`, and `retry` makes each call. Both raise what that raises."""
+    """Its background tasks run in `nursery`. They and the methods raise what `Side.retry` raises."""
 
-    def __init__(
-        self, source: Client, destination: Client, retry: _Retry, limits: MirrorLimits, nursery: trio.Nursery
-    ) -> None:
+    def __init__(self, source: Side, destination: Side, limits: MirrorLimits, nursery: trio.Nursery) -> None:
         self._source = source
         self._destination = destination
-        self._retry = retry
         self._limits = limits
         self._nursery = nursery
         self._by_original: dict[int, _Copy] = {}
@@ -84,7 +74,7 @@ class LeaseCopies:
 
         async def read() -> None:
             try:
-                await self._source.get(key, count_only=True)
+                await self._source.client.get(key, count_only=True)
             except KeyValueError:
                 self._on_source(answers=False)
                 raise
@@ -93,7 +83,7 @@ class LeaseCopies:
         while True:
             await trio.sleep(self._limits.source_check_s)
             if self._by_original:
-                await self._retry("source", read)
+                await self._source.retry(read)
 
     async def expired(self) -> set[int]:
         """Wait until copies have expired before their originals, and return the ids of those originals."""
@@ -128,7 +118,7 @@ class LeaseCopies:
             self._has_expired.set()
 
     async def _check(self, copy: _Copy) -> None:
-        found = await self._retry("destination", partial(self._destination.lease_time_to_live, copy.id))
+        found = await self._destination.retry(partial(self._destination.client.lease_time_to_live, copy.id))
         if not found.grantedTTL:
             self._lose(copy)
 
@@ -136,7 +126,9 @@ class LeaseCopies:
         ended: list[_Copy] = []
 
         async def grant(copy: _Copy) -> None:
-            original = await self._retry("source", partial(self._source.lease_time_to_live, copy.original))
+            original = await self._source.retry(
+                partial(self._source.client.lease_time_to_live, copy.original)
+            )
             if original.grantedTTL:
                 granted, granted_at = await self._grant(original.grantedTTL)
                 copy.id = granted.ID
@@ -156,23 +148,25 @@ class LeaseCopies:
 
         async def attempt() -> tuple[LeaseGrantResponse, float]:
             requested_at = trio.current_time()
-            return await self._destination.lease_grant(ttl_s), requested_at
+            return await self._destination.client.lease_grant(ttl_s), requested_at
 
-        return await self._retry("destination", attempt)
+        return await self._destination.retry(attempt)
 
     async def _keep(self, copy: _Copy, ttl_s: int, renewed_at: float) -> None:
         with copy.in_use:
             with suppress(LeaseLost):
                 while True:
                     await self._until_source(answers=True)
-                    async with self._destination.keep_lease(copy.id, ttl_s, granted_at=renewed_at) as lease:
+                    async with self._destination.client.keep_lease(
+                        copy.id, ttl_s, granted_at=renewed_at
+                    ) as lease:
                         await self._until_source(answers=False)
                         renewed_at = trio.current_time() + lease.remaining_s - ttl_s
             self._lose(copy)
             return
         async with self._revoking:
             with suppress(KeyValueError):  # it has no keys, and expires by itself
-                await self._destination.lease_revoke(copy.id)
+                await self._destination.client.lease_revoke(copy.id)
 
     def _on_source(self, *, answers: bool) -> None:
         if answers != self._source_answers:

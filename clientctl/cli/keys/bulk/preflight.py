@@ -1,0 +1,83 @@
+"""Finds out, before an import writes anything, whether the cluster would refuse one of its records.
+
+etcd's API has no dry run, and a client can read neither the server's size limit nor its own permissions. So
+these checks send real writes that are built to have no effect, and look at how the server rejects them.
+"""
+
+import re
+from functools import partial
+from typing import Final
+
+from clientctl.cli.keys.bulk.batch_leases import random_lease_id
+from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused
+from clientctl.cli.keys.bulk.key_files import Record
+from clientctl.errors import InvalidRequest
+from clientctl.recipes.guarded_writes import halves
+from clientctl.recipes.queue import positions
+from clientctl.requests import compare, put_request, range_request, txn_request
+from raftd.shared import errors
+
+_LEASE_BYTES: Final = 10
+"""How much larger a put becomes with a lease from `random_lease_id`."""
+_JOB: Final = re.compile(rb"/jobs/(%b)\Z" % positions.PATTERN)
+_OVERTAKEN: Final = (
+    "new jobs would overtake this one, whose place in its queue is a revision that this cluster has not "
+    "reached; leave the queue out, or move it with `snapshot save` and a restore"
+)
+
+
+def put_bytes(record: Record) -> int:
+    """Return the size of a record's put, not counting the few bytes of protobuf's framing."""
+    return len(record.key) + len(record.value) + (_LEASE_BYTES if record.ttl else 0)
+
+
+async def check_size(calls: Calls, record: Record) -> None:
+    """Check that the server accepts a put this large. Raises `Refused`.
+
+    The put names a lease that does not exist. The server looks for the lease only after it has checked size
+    and permission, so "lease not found" means that the real put would succeed.
+    """
+    # If the real put has no lease, shorten the value to make room for ours.
+    value = record.value if record.ttl else record.value[:-_LEASE_BYTES]
+    request = put_request(record.key, value, lease=random_lease_id())
+    try:
+        await calls.make_for([record], partial(calls.client.execute_put, request))
+    except InvalidRequest as error:
+        if not errors.LEASE_NOT_FOUND.matches(error):
+            raise
+
+
+async def check_permission(calls: Calls, batch: Batch) -> None:
+    """Check that the user may write these keys. Raises `Refused` for the first one that is forbidden.
+
+    The server checks the permissions for both branches of a transaction, so the puts go into a branch that
+    never runs.
+    """
+    if len(batch) == 1:
+        # A transaction would name the key twice, which may exceed the size limit.
+        await check_size(calls, batch[0]._replace(value=b"", ttl=0))
+        return
+    never_true = compare(batch[0].key, "mod", "<", 0)
+    puts = [put_request(record.key, b"") for record in batch]
+    if await calls.transact(batch, txn_request([never_true], puts)) is None:
+        for half in halves(batch):
+            await check_permission(calls, half)
+
+
+async def check_order_of_jobs(calls: Calls, batch: Batch) -> None:
+    """Check that imported jobs of a queue stay ahead of jobs that are added later. Raises `Refused`.
+
+    A ready job's key contains the revision at which it was added, and this cluster's revision may be lower.
+    """
+    ready_jobs = []
+    for record in batch:
+        if (job := _JOB.search(record.key)) and job[1] < positions.DELAYED_START:
+            ready_jobs.append((job[1], record))
+    if not ready_jobs:
+        return
+    last_position, last_job = max(ready_jobs)
+    reply = await calls.make(
+        partial(calls.client.execute_range, range_request(last_job.key, count_only=True))
+    )
+    if last_position > positions.first_position(reply.header.revision + 1):
+        raise Refused(last_job, _OVERTAKEN)
