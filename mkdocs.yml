@@ -1,4 +1,4 @@
-# `make docs` builds the manual into build/site.
+# `make docs` builds the manual into build/site. The navigation comes from the README's table of contents.
 site_name: raftd
 site_dir: build/site
 theme:
@@ -37,53 +37,3 @@ markdown_extensions:
 validation:
   nav: {omitted_files: warn}
   links: {anchors: warn}
-nav:
-  - Overview: index.md
-  - Tutorial: tutorial.md
-  - Concepts: concepts.md
-  - Runbook: runbook.md
-  - Changelog: changelog.md
-  - Set up:
-      - Five machines: guides/install.md
-      - Containers: guides/containers.md
-      - Helm: guides/helm.md
-      - EC2: guides/ec2.md
-      - Zones and regions: guides/distance.md
-      - Proxies and NGINX: guides/proxy.md
-  - Run:
-      - Operation: guides/operate.md
-      - Members: guides/members.md
-      - Measuring: guides/measure.md
-      - Slow members: guides/slow-members.md
-      - Misbehaving clients: guides/misbehaving-clients.md
-      - Security: guides/security.md
-      - Backup: guides/backup.md
-      - Upgrade notes: guides/upgrade-notes.md
-  - Replace an etcd:
-      - Migration: guides/migrate.md
-      - Kubernetes' etcd: guides/kubernetes.md
-  - Write programs:
-      - Python: guides/python.md
-      - Recipes: guides/recipes.md
-      - Other clients: guides/clients.md
-      - Generated stubs: guides/stubs.md
-  - Reference:
-      - reference/guarantees.md
-      - reference/etcd-api.md
-      - reference/limits.md
-      - reference/platforms.md
-      - raftd: reference/raftd.md
-      - proxyd: reference/proxyd.md
-      - clientctl: reference/clientctl.md
-      - bench: reference/bench.md
-      - Python API: reference/python.md
-      - Metrics: reference/metrics.md
-      - reference/formats.md
-      - reference/special-cases.md
-      - reference/versions.md
-      - reference/glossary.md
-  - Design:
-      - design/architecture.md
-      - design/decisions.md
-      - design/benchmarks.md
-      - design/evidence.md

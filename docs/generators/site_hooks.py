@@ -15,13 +15,38 @@ README_SECTION = r"<!-- The site shows the README's section (.+) here\. -->"
 CELL = r"(<t[dh]\b[^>]*)>(.*?)(?=</t[dh]>)"
 ROW_CHARACTERS = 75
 """A table with a longer row does not fit on a phone."""
-SEARCH_TERMS = {"guides/backup.md": ["backup", "restore"], "guides/security.md": ["TLS", "authentication"]}
-"""The search finds these guides first, although their titles lack the words."""
+SEARCH_TERMS = {
+    "guides/backup.md": ["backup"],
+    "guides/restore.md": ["restore"],
+    "guides/security.md": ["TLS", "authentication"],
+}
+"""A search for one of these words finds the guide first."""
+LINK = r"\[([^]]+)\]\(([^)]+)\)"
 
 
 def on_config(config):
     fence = {"name": "console", "class": "highlight", "format": console_block}
     config.mdx_configs["pymdownx.superfences"] = {"custom_fences": [fence]}
+    config.nav = navigation()
+
+
+def navigation():
+    """Return the README's table of contents as the site's navigation, so that there is only one to maintain.
+
+    Each subheading becomes a section, and each list item of the form `- Label: links` a group within it.
+    """
+    readme = from_the_top("README.md").replace("](CHANGELOG.md)", "](changelog.md)")
+    contents = readme.partition("\n## Documentation\n")[2].partition("\n## ")[0]
+    sections = {}
+    for section in contents.split("\n### ")[1:]:
+        title, *lines = section.splitlines()
+        sections[title] = []
+        for line in lines:
+            pages = [{label: page} for label, page in re.findall(LINK, line)]
+            group = re.match(r"- ([^:]+):", line)
+            sections[title] += [{group[1]: pages}] if group else pages
+    sections["Manual"].insert(0, {"Overview": "index.md"})
+    return [{title: pages} for title, pages in sections.items()]
 
 
 def from_the_top(name):

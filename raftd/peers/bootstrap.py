@@ -275,7 +275,7 @@ class Introductions:
             return f"they only join: create {NEW_CLUSTER_FILE} in their data directories, and restart them"
         if self._token == self.token:
             return "start them, open their peer ports, or correct --initial-cluster on all nodes"
-        return 'restore and start them, or see "Restore without a dead machine" in the runbook'
+        return 'restore and start them, or see "Restore without a dead machine" in the restore guide'
 
     def _cluster_of(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> ClusterIdentity:
         """Return the cluster that this node forms with all the others. Raises FormationRefused."""

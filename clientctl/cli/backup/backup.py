@@ -307,8 +307,8 @@ def _restore(
     write_line(
         f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
         f"as of {format_time(restored.seen_ms)}\n"
-        'For installed services, continue with "Restore a backup" in the runbook. Otherwise start every\n'
-        "member with its usual flags, --initial-cluster-state new, an empty data directory, and:\n"
+        'For installed services, continue with "Restore a backup" in the restore guide. Otherwise start\n'
+        "every member with its usual flags, --initial-cluster-state new, an empty data directory, and:\n"
         f"    raftd --restore {name} --bump-revision auto\n"
         f"For etcd: etcdutl snapshot restore {name} --bump-revision {bump} --mark-compacted"
     )

@@ -51,7 +51,7 @@ _RENEW: Final = (
 )
 _CERTIFICATE_REMEDIES: Final = {
     WarningKind.NOT_RELOADED.value: "correct the file before this server restarts; it is then reloaded",
-    WarningKind.AUTHORITY_EXPIRES.value: 'see "Revoke and replace" in the security guide',
+    WarningKind.AUTHORITY_EXPIRES.value: 'see "Replace the CAs" in the security reference',
 }
 _RENEW_EXPIRED: Final = 'renew the certificates; see "certificate has expired" in the runbook'
 _NO_NODE: Final = Problem("cluster", "no node serves, so all are down or waiting", START_ALL)

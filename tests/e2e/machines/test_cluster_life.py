@@ -27,7 +27,7 @@ pytestmark = ON_MACHINES
 LATER = ("n4", "n5", "p2")
 CERTS = "/checkout/certs"
 SETUP, DELIVER = "clientctl setup", "clientctl deliver"
-SECURITY, RUNBOOK = sections("guides/security.md"), sections("runbook.md")
+SECURITY, RESTORE = sections("guides/security.md"), sections("guides/restore.md")
 MEMBERS = sections("guides/members.md")
 (UPGRADE,) = sections("guides/operate.md")["Upgrade"]
 OWN_SETTING = 'log-level = "info"  # by hand\n'
@@ -305,7 +305,7 @@ def test_a_backup_is_restored(site):
     last = site.load.wait_for_the_backup(p1, "/var/lib/raftd-backup")
     p1.shell("systemctl stop raftd-backup && clientctl del app/greeting")
     began_us = time.time() * 1e6
-    restored = restored_revision(site.follow(RUNBOOK["Restore a backup"]))
+    restored = restored_revision(site.follow(RESTORE["Restore a backup"]))
     assert restored >= last
     site.load.wait_for_a_write()
     # The restored cluster's revisions begin at the time in microseconds.

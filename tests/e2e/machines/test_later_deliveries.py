@@ -220,7 +220,7 @@ def test_a_known_machine_is_recognized_at_a_new_address(site):
 
 
 def test_the_authorities_are_replaced_as_the_guide_says(site):
-    guide = (DOCS / "guides/security.md").read_text().partition("### Replace the authorities")[2]
+    guide = (DOCS / "reference/security.md").read_text().partition("### Replace the CAs")[2]
     function = re.search(r"(?ms)^    append\(\) \{.*?^    \}", guide)[0]
     steps = re.findall(r"(?m)^\d\. Run `(.+?)`, and deliver from `(\w+)`", guide)
     assert len(steps) == 3
@@ -241,7 +241,7 @@ def test_the_authorities_are_replaced_as_the_guide_says(site):
 
 
 def test_a_rebuilt_directory_compiles_as_the_machines_do(site):
-    page = (DOCS / "guides/install.md").read_text()
+    page = (DOCS / "reference/installation.md").read_text()
     command = re.search(r"(?ms)^clientctl setup --rebuild-from.*?[^\\]$", page)[0]
     assert "Warning" not in site.laptop.shell(f"{command} --dir rebuilt 2>&1")
     site.laptop.shell("! test -e rebuilt/.pure && rm -r rebuilt")

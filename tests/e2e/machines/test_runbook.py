@@ -14,7 +14,7 @@ from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import follow
 from tests.e2e.machines.site import SERVERS, Site
-from tests.e2e.machines.troubles import BY_HAND, RUNBOOK, TROUBLES
+from tests.e2e.machines.troubles import BY_HAND, PAGES, RUNBOOK, TROUBLES
 from tests.support.programs import RELEASES
 from tests.support.waiting import block_until
 
@@ -87,7 +87,7 @@ def check_advice(site, diagnosis):
     block_until(has_diagnosis, lambda: printed[-1])
     assert printed[-1].returncode
     assert "All is well" not in printed[-1].stdout
-    runbook = (DOCS / "runbook.md").read_text().replace(" --no-pager", "")
+    runbook = "".join((DOCS / page).read_text() for page in PAGES).replace(" --no-pager", "")
     # `doctor` also quotes the last line of a node that has exited, whose commands have placeholders.
     advice = re.sub(r" has failed: .*\. Remedy: ", ". Remedy: ", printed[-1].stdout)
     for command in re.findall(r"`(?:sudo )?(.+?)`", advice):  # the runbook uses root shells

@@ -113,12 +113,12 @@ def test_the_guide_moves_the_data_to_another_volume(site, tmp_path):
 def test_a_restore_by_hand_fills_mount_points(site):
     """n3 is away, and keeps the data of the former cluster."""
     site["n3"].halt()
-    snapshot, *others = blocks("runbook.md")["Restore by hand"]
+    snapshot, *others = blocks("guides/restore.md")["Restore by hand"]
     site.follow(snapshot)
     site["n2"].shell("mkdir /var/lib/raftd/n2/lost+found")
     for name in NODES[:2]:
         site[name].path("/root/restored.db").write_bytes(site["p1"].path("/root/restored.db").read_bytes())
-    for block in (*others, *blocks("runbook.md")["Restore without a dead machine"]):
+    for block in (*others, *blocks("guides/restore.md")["Restore without a dead machine"]):
         follow(site.fleet, block, NODES[:2])
     site["app"].wait_for("clientctl get app/greeting", "hello")
 

@@ -8,7 +8,8 @@ from docs.generators.console import blocks
 from tests.e2e.machines.fleet import each
 from tests.e2e.machines.manual import NODES, follow
 
-RUNBOOK = blocks("runbook.md")
+PAGES = ("runbook.md", "guides/restore.md")
+RUNBOOK = {heading: found for page in PAGES for heading, found in blocks(page).items()}
 BACKUP = "/var/lib/raftd-backup"
 DELIVER = "clientctl deliver"
 RESTORE, BY_HAND = "Restore a backup", "Restore by hand"

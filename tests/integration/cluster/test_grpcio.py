@@ -17,7 +17,7 @@ from raftd.testing import Cluster
 from tests.support.tls.client_ports import MASTERS, programs, serving
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 
-MANUAL = (Path(__file__).parents[3] / "docs/guides/python.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "docs/guides/stubs.md").read_text()
 
 
 def test_the_example_of_the_manual(capsys):

@@ -25,7 +25,7 @@ PRINTS = {
     "python_1": ["b'1'\n{b'a': b'1'}\n.*b'jobs/1'\n"] * 2,
     "python_2": ["None\n"] * 2,
     "python_4": [""] * 2,
-    "python_5": [r"b'hello'\nleader \d+\n"] * 2,
+    "stubs_1": [r"b'hello'\nleader \d+\n"] * 2,
     "recipes_1": [""] * 2,
     "recipes_2": ["fencing token 2\n", "fencing token 4\n"],
     "recipes_3": ["one of at most three: True\n"] * 2,

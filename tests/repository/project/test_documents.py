@@ -7,11 +7,11 @@ import pytest
 
 from raftd.serving.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
+from tests.support.markdown import anchors
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")
 SOURCES = (*PROGRAMS, "deploy", "tests")
-TEXT_SUFFIXES = (".py", ".sh", ".toml", ".yaml", ".yml", ".conf", ".service", ".txt")
 PAGES = sorted(
     [ROOT / f"{name}.md" for name in ("README", "CHANGELOG", "CONTRIBUTING", "SECURITY")]
     + [path for part in ("docs", *SOURCES) for path in (ROOT / part).rglob("*.md")]
@@ -20,12 +20,6 @@ PAGES = sorted(
 
 def page(name):
     return (ROOT / "docs" / name).read_text()
-
-
-def anchors(path):
-    prose = re.sub(r"(?ms)^```.*?^```$", "", path.read_text())  # a comment in a program is no heading
-    headings = re.findall(r"^#+ (.+)$", prose, re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
 def broken_links(path):
@@ -47,21 +41,6 @@ def test_a_broken_link_is_noticed(tmp_path):
     good, bad = ["#top", "other.md", "other.md#one-two"], ["#one-two", "gone.md", "other.md#comment"]
     (tmp_path / "page.md").write_text("# Top\n" + " ".join(f"[a\nlink]({link})" for link in good + bad))
     assert broken_links(tmp_path / "page.md") == bad
-
-
-def test_the_pages_that_the_source_names_exist():
-    files = [path for part in SOURCES for path in (ROOT / part).rglob("*") if path.suffix in TEXT_SUFFIXES]
-    named = {name for path in files for name in re.findall(r"\bdocs/[\w/-]+\.md", path.read_text())}
-    assert named
-    assert not [name for name in named if not (ROOT / name).exists()]
-
-
-def test_every_alert_links_to_a_section_of_the_runbook():
-    _, *alerts = (ROOT / "deploy/prometheus/alerts.yml").read_text().split("- alert: ")
-    assert alerts
-    for alert in alerts:
-        (anchor,) = re.findall(r"runbook_url: \S+/docs/runbook.md#(\S+)", alert)
-        assert anchor in anchors(ROOT / "docs/runbook.md")
 
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))

@@ -296,7 +296,7 @@ def test_show_names_the_end_of_authorities(made: Certs) -> None:
 def test_old_and_new_authorities_are_trusted_side_by_side(
     made: Certs, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """docs/guides/security.md replaces authorities so: old and new ones in one file, and their lists too."""
+    """To replace the CAs, docs/reference/security.md puts old and new ones in one file, and their lists."""
     new = Certs(tmp_path / "new", capsys)
     assert new(*INIT)[0] == 0
     made("revoke", "root")

@@ -1,4 +1,4 @@
-"""Reads the files that `import` takes. The guide to clients describes them."""
+"""Reads the files that `import` takes. docs/guides/commands.md describes them."""
 
 import io
 import re

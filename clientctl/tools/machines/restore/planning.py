@@ -68,7 +68,7 @@ def choose_nodes(seen: Observation, delivery: Plan) -> list[str]:
     """Return the nodes that take part. Raises InvalidSetup if the old cluster could outlive the restore."""
     listed = seen.description.of(Role.NODE)
     if by_hand := [node.name for node in listed if not node.ssh]:
-        raise InvalidSetup(f'{by_hand[0]} has no SSH; follow "Restore by hand" in the runbook')
+        raise InvalidSetup(f'{by_hand[0]} has no SSH; follow "Restore by hand" in the restore guide')
     reached = [node for node in seen.in_service if node.name in seen.volumes.keys() - delivery.excluded]
     urls = {peer_url(node).lower() for node in reached}
     for member in seen.cluster.members:

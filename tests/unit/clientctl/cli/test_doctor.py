@@ -57,7 +57,7 @@ def test_each_servers_version_is_shown_in_a_mixed_cluster():
     ("kind", "remedy"),
     [
         ("not-reloaded", "correct the file"),
-        ("authority-expires", "Revoke and replace"),
+        ("authority-expires", "Replace the CAs"),
         ("later", "clientctl setup"),
     ],
 )
