@@ -178,7 +178,9 @@ def stop_the_backup(site):
 NO_NODE = ("no node serves", "on n1, run `systemctl status raftd@n1`")
 DELETED = ("Keys were deleted by accident",)
 TROUBLES = {
-    "none": Trouble(nothing, ("", "`context deadline exceeded`", "`etcdserver: corrupt cluster`")),
+    "none": Trouble(
+        nothing, ("", "Calls are failing", "`context deadline exceeded`", "`etcdserver: corrupt cluster`")
+    ),
     "majority-down": Trouble(
         stop_a_majority,
         ("`etcdserver: no leader`",),
