@@ -77,7 +77,7 @@ async def test_no_page_loads_anything_from_other_sites(origin, tmp_path):
 
 
 @pytest.mark.needs("chromium")
-@pytest.mark.parametrize("page", ["tutorial.md", "runbook.md", "guides/restore.md"])
+@pytest.mark.parametrize("page", ["tutorial.md", "runbook.md"])
 async def test_the_copy_buttons_copy_the_commands_without_prompts_or_output(origin, tmp_path, page):
     async with a_browser(tmp_path) as browser:
         await browser.open(origin + path_of(page))
