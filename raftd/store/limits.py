@@ -102,7 +102,7 @@ class BufferLimits:
     table_divisor: int = 8
     """A table's rows divided by this are a limit too, so that buffered deletions hold back little space."""
     scattered_distance: int = 2
-    """Changes are scattered if they are more than this many rows apart."""
+    """Changes are scattered only if they are more than this many rows apart."""
     merged_pages: float = 64.0
     """The pages that a flush merges into while the buffer is nearly empty: what gp3 writes in 20 ms."""
     speedup_max: int = 16

@@ -33,8 +33,12 @@ from raftd.store.tables.stepwise_sort import in_order
 Pause = Callable[[], None]
 WriteInPlace = Callable[[str, ImmutableMemtable, Pause], None]
 """Writes changes to a table's own pages."""
+_Run = list[tuple[bytes, Any]]
+"""Changes that are adjacent in key order."""
 _NUMBER_BYTES: Final = 8
 _SAMPLED_KEYS: Final = 8
+_SHARING_DISTANCE_MAX: Final = 16
+"""Changes that are more rows apart seldom share a page."""
 _SAMPLES_MAX: Final = 64
 """For one set of rows. Each LMDB call releases the GIL too briefly for the event loop to take it, yet
 restarts the interval after which the loop would demand it. So samples in close succession starve the loop."""
@@ -164,11 +168,12 @@ class ChangeBuffer:
         rest.large = memtable.large
         with self._environment.write_transaction().cursor(self._environment.handles[table]) as cursor:
             for rows, in_place in ((memtable.inserted, rest.inserted), (memtable.changed, rest.changed)):
-                for run in _runs_to_sample(rows):
-                    should_buffer = buffer.rows.count < capacity and self._are_scattered(cursor, run)
+                runs = list(_runs_to_sample(rows))
+                scattered = self._scattered(cursor, runs, pause) if buffer.rows.count < capacity else set()
+                for number, run in enumerate(runs):
                     for chunk in in_batches(run, ROWS_PER_CALL):
                         pause()
-                        if should_buffer and buffer.rows.count < capacity:
+                        if number in scattered and buffer.rows.count < capacity:
                             in_place.update(_buffer_small_rows(buffer, cursor, chunk, memtable))
                         else:
                             in_place.update(chunk)
@@ -204,16 +209,19 @@ class ChangeBuffer:
         if rows.inserted or rows.changed:
             self._write_in_place(buffer.table, rows, pause)
 
-    def _are_scattered(self, cursor: lmdb.Cursor, rows: Sequence[tuple[bytes, Any]]) -> bool:
-        """True if sorted rows lie far apart in the table, to judge by a sample from their middle."""
-        first = max(0, len(rows) - _SAMPLED_KEYS) // 2
-        keys, _ = columns(rows[first : first + _SAMPLED_KEYS])
-        is_within = cursor.set_range(keys[0])
-        for _step in range(self.limits.scattered_distance * len(keys)):
-            if not is_within or bytes(cursor.key()) >= keys[-1]:
-                return False
-            is_within = cursor.next()
-        return True
+    def _scattered(self, cursor: lmdb.Cursor, runs: list[_Run], pause: Pause) -> set[int]:
+        """Return the numbers of the runs that would cost too many pages if they were written in place.
+
+        Changes that together span fewer rows than a small table has share its few pages. The deletions of a
+        compaction often do: they fall among the versions that it has kept so far, one for each key.
+        """
+        distance = self.limits.scattered_distance
+        apart = {number for number, run in enumerate(runs) if _are_apart(cursor, run, distance, pause)}
+        changes = sum([len(runs[number]) for number in apart])
+        within_small_table = min(self.limits.table_rows_min // max(changes, 1), _SHARING_DISTANCE_MAX)
+        if within_small_table <= distance:
+            return apart
+        return {number for number in apart if _are_apart(cursor, runs[number], within_small_table, pause)}
 
     def _capacity(self, table: str) -> int:
         """Return how many rows of a table may be buffered."""
@@ -234,7 +242,21 @@ class ChangeBuffer:
         return {table: buffer.rows.copy() for table, buffer in self._tables.items()}
 
 
-def _runs_to_sample(rows: Mapping[bytes, Any]) -> Iterator[list[tuple[bytes, Any]]]:
+def _are_apart(cursor: lmdb.Cursor, run: _Run, distance: int, pause: Pause) -> bool:
+    """True if the changes are over `distance` rows apart in the table, to judge by a sample from their
+    middle."""
+    pause()
+    first = max(0, len(run) - _SAMPLED_KEYS) // 2
+    keys, _ = columns(run[first : first + _SAMPLED_KEYS])
+    is_within = cursor.set_range(keys[0])
+    for _step in range(distance * len(keys)):
+        if not is_within or bytes(cursor.key()) >= keys[-1]:
+            return False
+        is_within = cursor.next()
+    return True
+
+
+def _runs_to_sample(rows: Mapping[bytes, Any]) -> Iterator[_Run]:
     """Sort the rows, and split them into runs that are each judged by one sample."""
     return in_batches(in_order(rows.items()), max(ROWS_PER_CALL, math.ceil(len(rows) / _SAMPLES_MAX)))
 

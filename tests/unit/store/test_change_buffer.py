@@ -116,6 +116,15 @@ def test_a_large_flush_buffers_only_its_scattered_part(large):
         assert sum(value for _, value in reader.scan("keys", b"")) == len(scattered) + len(appended)
 
 
+@pytest.mark.parametrize("dense", [0, 20_000], ids=["alone", "beside many adjacent ones"])
+@pytest.mark.parametrize("value", [1, None], ids=["update", "delete"])
+def test_scattered_changes_in_a_small_part_of_a_large_table_are_written_in_place(large, value, dense):
+    """A compaction deletes so. Buffering its rows would force five flushes a second, and save no page."""
+    numbers = [*Random(1).sample(range(10_000), 2000), *range(ROWS - dense, ROWS)]
+    change(large, {key_at(2 * number): value for number in numbers})
+    assert large.change_buffer.is_empty
+
+
 def test_the_buffer_and_its_records_are_bounded(large):
     large.change_buffer.limits = replace(BUFFER_LIMITS, rows_max=640, merged_pages=8.0)
     random = Random(1)
@@ -146,7 +155,7 @@ def test_the_records_stay_bounded_under_a_load_without_pauses(tmp_path, load, ke
     model, most_rows = dict.fromkeys(keys, 0), 0
     with open_member(tmp_path / "data") as store:
         change(store, model)
-        store.change_buffer.limits = replace(BUFFER_LIMITS, rows_max=320, merged_pages=16.0)
+        store.change_buffer.limits = replace(BUFFER_LIMITS, table_rows_min=2, rows_max=320, merged_pages=16.0)
         if load == "ascending":  # the sweeps alone suffice
             store.change_buffer.limits = replace(store.change_buffer.limits, changes_per_row_max=ROWS)
         for step in range(100):
