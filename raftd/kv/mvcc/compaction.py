@@ -127,14 +127,18 @@ def _written(
     them."""
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     end = revision_key_of(state.compacted_revision + 1, 0)
+    # A scan first sorts the unflushed rows of its whole range. Each revision has a row, so the nearer range
+    # suffices unless a restore has skipped revisions.
+    near = min(revision_key_of(state.compaction_main + limits.compaction_step_rows + 1, 0), end)
     revision_keys: list[bytes] = []
     rows: list[bytes] = []
-    for more_keys, more_rows in transaction.scan_columns(REVISIONS, start, end):
-        revision_keys += more_keys
-        rows += more_rows
-        count = _rows_within(rows[: limits.compaction_step_rows], limits.compaction_step_bytes)
-        if count < len(rows):
-            return revision_keys[:count], rows[:count], revision_keys[count]
+    for bounds in ((start, near), (near, end)):
+        for more_keys, more_rows in transaction.scan_columns(REVISIONS, *bounds):
+            revision_keys += more_keys
+            rows += more_rows
+            count = _rows_within(rows[: limits.compaction_step_rows], limits.compaction_step_bytes)
+            if count < len(rows):
+                return revision_keys[:count], rows[:count], revision_keys[count]
     return revision_keys, rows, end
 
 

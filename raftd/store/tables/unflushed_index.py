@@ -42,13 +42,27 @@ class UnflushedIndex:
             self.pending += self.deletions
             self.deletions = []
 
-    def sort_pending(self) -> int:
-        """If many keys are pending, move some of them into a new run. Return how many."""
-        if len(self.pending) < SORTED_RUN_KEYS_MIN:
+    def sort_pending(self, end: bytes | None) -> int:
+        """Move pending keys into a sorted run, before a range up to `end` is read. Return how many.
+
+        That pays if there are many, or if they were appended beyond the range, as new versions are while a
+        compaction reads old ones.
+        """
+        if len(self.pending) >= SORTED_RUN_KEYS_MIN:
+            run = sorted(self.pending[-SORT_CHUNK_KEYS:])
+            del self.pending[-SORT_CHUNK_KEYS:]
+            self._runs.append(run)
+            return len(run)
+        if not self.pending or end is None:
             return 0
-        run = sorted(self.pending[-SORT_CHUNK_KEYS:])
-        del self.pending[-SORT_CHUNK_KEYS:]
-        self._runs.append(run)
+        first = min(self.pending)
+        if first < end or (self._runs and first < self._runs[-1][-1]):
+            return 0
+        run, self.pending = sorted(self.pending), []
+        if self._runs:
+            self._runs[-1] += run  # every read searches each run, so there must be few
+        else:
+            self._runs.append(run)
         return len(run)
 
     def take_stale(self, start: bytes, end: bytes | None) -> list[bytes]:

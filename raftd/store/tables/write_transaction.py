@@ -233,7 +233,7 @@ class WriteTransaction(FlushedTables):
         # A scan skips deleted rows by itself, so what a compaction removes is never indexed.
         if counts or table not in DELETED_IN_BULK:
             index.include_deletions()
-        while count := index.sort_pending():
+        while count := index.sort_pending(end):
             self.has_sorted_keys = True
             give_way()
             self._charge(count // SORTED_KEYS_PER_ROW)

@@ -472,6 +472,19 @@ def test_a_short_range_costs_the_same_beside_many_unflushed_rows(tmp_path, is_fl
         assert len(costs - {max(costs)}) <= 1
 
 
+def test_rows_that_are_appended_beyond_a_range_are_not_indexed_for_it(tmp_path):
+    """A compaction reads old versions while clients append new ones."""
+    with open_store(tmp_path / "data") as store, changing(store) as tables:
+        tables.insert_all("keys", {b"a": ()})
+        commit(store, tables)
+        appended = []
+        for step in range(20):
+            appended += (keys := [b"b%02d%03d" % (step, number) for number in range(400)])
+            tables.insert_all("keys", dict.fromkeys(keys, ()))
+            assert tables.attempt(200, lambda: scanned(tables, b"a", b"b")) == [b"a"]
+        assert scanned(tables, b"b", b"c") == appended
+
+
 def test_a_backlog_of_unindexed_rows_is_worked_off_across_attempts(tmp_path):
     with open_store(tmp_path / "data") as store, changing(store) as tables:
         tables.insert_all("keys", {b"%05d" % number: () for number in range(3000)})
