@@ -2,17 +2,14 @@
 
 On the shared session stream a node must answer in time, a large reply would delay the others, and each hop
 would copy it several times. Here the reply passes through in the chunks in which it arrives. Followers are
-preferred, as for all reads, and a very large range is split among several of them.
+preferred, as for all reads.
 
 An unlimited range costs two to three times as much as a get.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
-
-import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
@@ -22,12 +19,11 @@ from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.failover import with_failover
 from proxyd.routing.read_counters import ReadCounters
-from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
 from raftd.serving.token_format import CALLER_METADATA
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
-from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
+from raftd.shared.metadata import MIN_REVISION
 from raftd.shared.pb import rpc_pb2
 
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
@@ -56,37 +52,10 @@ class LargeRanges:
 
         Once a node has started, only the caller's deadline limits the time.
         """
-        fetch = partial(self._fetch, connection, txn, serializable, caller_deadline)
-        followers = len(self._selector.best())
-        parts = 1 if txn or serializable else min(followers, PARTS_MAX)
-        reply = await fetch(request, parts)
-        split_points = split_points_of(reply) if parts > 1 else None
-        if split_points is None:
-            return reply
-        try:
-            replies = await _all_of([partial(fetch, part) for part in parts_of(request, split_points)])
-            return joined_replies(request, split_points, replies)
-        except Status as status:
-            if not errors.COMPACTED.matches(status):
-                raise
-        return await fetch(request)
-
-    async def _fetch(
-        self,
-        connection: ConnectionState,
-        txn: bool,
-        serializable: bool,
-        caller_deadline: float,
-        request: bytes,
-        parts: int = 1,
-    ) -> Serialized:
-        """Call nodes until one answers. With several `parts` the reply may be split points. Raises Status."""
         deadline = waiting_deadline(self._table, caller_deadline)
         metadata = {CALLER_METADATA: str(connection.number)}
         if serializable:
             metadata[MIN_REVISION] = str(connection.revision)
-        if parts > 1:
-            metadata[RANGE_PARTS] = str(parts)
 
         async def attempt(view: NodeView) -> Serialized:
             link = self._endpoints.links[view.address]
@@ -105,23 +74,3 @@ class LargeRanges:
 
         candidates = partial(self._selector.in_turn, connection.node if serializable else 0)
         return await with_failover(self._table, candidates, attempt, deadline)
-
-
-async def _all_of(reads: Sequence[Callable[[], Awaitable[Serialized]]]) -> list[Serialized]:
-    """Run reads concurrently. If one fails, cancel the others and raise its Status."""
-    replies: list[Serialized] = [b""] * len(reads)
-    failures: list[Status] = []
-
-    async def run(number: int) -> None:
-        try:
-            replies[number] = await reads[number]()
-        except Status as status:
-            failures.append(status)
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for number in range(len(reads)):
-            nursery.start_soon(run, number)
-    if failures:
-        raise failures[0]
-    return replies

@@ -28,12 +28,11 @@ from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
 from raftd.kv.requests.ranges import execute_gets, execute_range
 from raftd.kv.requests.sizes import measure
-from raftd.kv.requests.split_points import find_split_points
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
 from raftd.kv.schema.log_entry import GroupResults
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
-from raftd.kv.schema.tables import BlockReader, Reader, Transaction
+from raftd.kv.schema.tables import Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
 from raftd.shared.errors import Status
@@ -161,14 +160,6 @@ class StateMachine:
         """
         view = self._view_of_range(reader, user, request)
         return execute_range(view, request, self.limits.max_reply_bytes, expected_bytes_max)
-
-    def split_points(
-        self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
-    ) -> bytes | None:
-        """Return the serialized result of `find_split_points`."""
-        view = self._view_of_range(reader, user, request)
-        found = find_split_points(view, reader, request, parts)
-        return None if found is None else found.SerializeToString()
 
     def sizes(self, reader: Reader, request: SizesRequest, user: str | None = None) -> SizesResponse:
         """Return one page of the sizes under a prefix. Raises Status."""

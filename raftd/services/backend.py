@@ -29,7 +29,7 @@ from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, CHECK_S, COMMANDS_AT_ONCE, KIB
-from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
+from raftd.shared.metadata import MIN_REVISION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.shared.tasks.clock import current_time
@@ -87,8 +87,7 @@ class NodeBackend(Backend):
         """Validate a request, and return its read. Raises Status."""
         machine = self._state_machine
         if isinstance(parsed, rpc_pb2.RangeRequest):
-            parts = _metadata_number(call, RANGE_PARTS)
-            read = range_read(machine, parsed, call.user, parts=parts, large_bytes=LARGE_UNARY_REPLY_BYTES)
+            read = range_read(machine, parsed, call.user, large_bytes=LARGE_UNARY_REPLY_BYTES)
         else:
             read = txn_read(machine, parsed, call.user, self._unary.limits)
         client = client_of(call)

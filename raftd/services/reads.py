@@ -17,7 +17,6 @@ from raftd.shared.etcd.transactions import is_read_only, is_serializable
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import MIB, REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
-from raftd.store import AppliedView
 
 KEYS_OF_A_SMALL_RANGE: Final = 1000
 """A range with a limit of up to this many keys is answered on a proxy's stream even if it needs a worker."""
@@ -28,15 +27,13 @@ def range_read(
     request: rpc_pb2.RangeRequest,
     user: str,
     *,
-    parts: int = 1,
     large_bytes: int = config.LARGE_REPLY_BYTES,
     refuses_large: bool = False,
 ) -> Read[Serialized]:
     """Return the read for a user's RangeRequest. Raises Status if the request is invalid.
 
     `refuses_large` is for a stream that a proxy's clients share: the read fails with FETCH_SEPARATELY if it
-    would take long, or if its reply is above `large_bytes`. With several `parts`, such a reply is replaced by
-    the range's split points, if there are any, so that a proxy can read the parts at different nodes.
+    would take long, or if its reply is above `large_bytes`.
     """
     check_range(request)
     linearizable = not request.serializable
@@ -48,10 +45,6 @@ def range_read(
         return Read(get, linearizable=linearizable, named_revision=request.revision)
 
     def execute(reader: Reader, budget: Budget, expected_bytes_max: float) -> list[bytes]:
-        if parts > 1 and budget is Budget.UNLIMITED:
-            assert isinstance(reader, AppliedView), "only workers have this budget"
-            if split_points := state_machine.split_points(reader, request, parts, user):
-                return [split_points]
         return state_machine.range(reader, request, expected_bytes_max, user)
 
     read = _read_of_unknown_size(execute, linearizable, large_bytes, refuses_large)

@@ -4,9 +4,6 @@ from typing import Final
 
 MIN_REVISION: Final = "raftd-min-revision"
 """Metadata key on a proxy's serializable read: the node responds only once it has reached this revision."""
-RANGE_PARTS: Final = "raftd-range-parts"
-"""Metadata key on a proxy's range read: into how many parts it would split a large range, to read them from
-several nodes. The node then responds with the split points (`raftd.kv.requests.split_points`)."""
 SMALL_REPLIES: Final = "raftd-small-replies"
 """Metadata key on a session stream, set to "true" by proxies. Reads with large replies are rejected on that
 stream, where they would block other replies, and are retried as unary calls."""

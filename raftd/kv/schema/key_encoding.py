@@ -21,7 +21,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from raftd.kv.schema.metadata import State
-from raftd.kv.schema.tables import MAX_KEY_BYTES, BlockReader, Reader, Transaction, in_columns
+from raftd.kv.schema.tables import MAX_KEY_BYTES, Reader, Transaction, in_columns
 
 KEYS: Final = "keys"
 HISTORY: Final = "history"
@@ -196,13 +196,6 @@ def columns(
             yield from in_columns(_rows_below(level))
         else:
             yield physicals, values
-
-
-def block_starts(reader: BlockReader, start: bytes, end: bytes | None) -> Sequence[bytes]:
-    """Return keys with start < key < end that split the range into parts of about equal size, unless many
-    keys are long."""
-    starts = reader.block_starts(KEYS, *bounds(start, end))
-    return short_keys([start for start in starts if start.endswith(_END)])
 
 
 def walk_back(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:

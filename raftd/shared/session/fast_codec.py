@@ -74,16 +74,12 @@ def has_leading_write(txn: bytes) -> bool:
     return False
 
 
-def header_end(reply: bytes) -> int:
-    """Return the offset of the first field after the header of a serialized etcd reply."""
-    # A header is so short that its length always takes one byte.
-    return 2 + reply[1] if len(reply) > 1 and reply[0] == _HEADER_TAG else 0
-
-
 def revision_of(reply: bytes) -> int:
     """Return the revision in the header of a serialized etcd reply; 0 if it has none."""
-    end = header_end(reply)
-    if not 0 < end <= len(reply):
+    if len(reply) < 2 or reply[0] != _HEADER_TAG:
+        return 0
+    end = 2 + reply[1]  # a header is so short that its length takes one byte
+    if end > len(reply):
         return 0
     # Nodes put the revision last, so read it backwards. Its tag is the first byte without the top bit.
     revision, at = reply[end - 1], end - 2

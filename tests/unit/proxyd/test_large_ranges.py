@@ -7,14 +7,12 @@ from unittest.mock import ANY
 import pytest
 import trio
 
-from proxyd.routing import split_ranges
 from raftd.serving.token_format import CALLER_METADATA
 from raftd.serving.transport.local_calls import invoke
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks
-from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
-from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.metadata import MIN_REVISION
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
 from tests.support.waiting import until
 from tests.unit.proxyd.conftest import caller
@@ -137,71 +135,16 @@ async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_o
     assert setting.proxy.anonymous.backend._connections.of(call.peer).revision == 99
 
 
-def read_in_parts(setting, refusal=None):
-    """The nodes return a split point, and then one key for each part. `refusal` is the error for the first
-    part. Returns the calls as (member, request)."""
-    calls = []
+async def test_a_range_that_a_node_cannot_read_goes_to_another(setting):
+    asked = []
 
-    def answer(member_id, data):
-        request = RangeRequest.FromString(data)
-        calls.append((member_id, request))
-        if setting.cluster.nodes[member_id].unary_metadata != {CALLER_METADATA: ANY}:
-            assert setting.cluster.nodes[member_id].unary_metadata == {RANGE_PARTS: "2", CALLER_METADATA: ANY}
-            return RangeResponse(header=ResponseHeader(revision=7), kvs=[KeyValue(key=b"am")], count=9)
-        if refusal is not None and len(calls) == 2:
-            raise Status(*refusal)
-        kv = KeyValue(key=request.key, value=b"v", mod_revision=5)
-        return RangeResponse(header=ResponseHeader(revision=8), kvs=[kv], count=1)
+    def answer(member_id, request):
+        asked.append(member_id)
+        if len(asked) == 1:
+            raise Status(errors.UNAVAILABLE, "lost")
+        return b"reply"
 
     for member_id, node in setting.cluster.nodes.items():
-        node.unary_replies["Range"] = partial(
-            lambda it, data: answer(it, data).SerializeToString(), member_id
-        )
-    return calls
-
-
-async def test_followers_read_a_very_large_range_together(setting):
-    calls = read_in_parts(setting)
-    for _ in range(3):
-        calls.clear()
-        reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
-        response = RangeResponse.FromString(bytes(reply))
-        assert [kv.key for kv in response.kvs] == [b"a", b"am"]
-        assert response.count == 9
-        assert response.header.revision == 7
-        parts = calls[1:]
-        assert {member_id for member_id, _ in parts} == {2, 3}
-        assert sorted((it.key, it.range_end, it.revision) for _, it in parts) == [
-            (b"a", b"am", 7),
-            (b"am", b"b", 7),
-        ]
-
-
-async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
-    calls = read_in_parts(setting, (errors.UNAVAILABLE, "lost"))
-    reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
-    assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a", b"am"]
-    assert len(calls) == 4
-
-
-async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(setting):
-    """Its client did not ask for a specific revision."""
-    calls = read_in_parts(setting, errors.COMPACTED)
-    reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
-    assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a"]
-    assert calls[-1][1] == WHOLE
-
-
-async def test_a_refused_part_is_reported_to_the_client(setting):
-    read_in_parts(setting, errors.REPLY_TOO_LARGE)
-    with pytest.raises(Status) as refused:
-        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
-    assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE
-
-
-async def test_parts_together_have_the_limit_of_one_reply(setting, monkeypatch):
-    monkeypatch.setattr(split_ranges, "REPLY_BYTES_MAX", 30)
-    read_in_parts(setting)
-    with pytest.raises(Status) as refused:
-        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
-    assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE
+        node.unary_replies["Range"] = partial(answer, member_id)
+    assert await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller()) == b"reply"
+    assert sorted(asked) == [2, 3]
