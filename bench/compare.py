@@ -326,15 +326,19 @@ async def _run(
                 )
                 progress.expect(sum(comparison.estimate_s(*step[1:]) for step in steps) + failovers_s)
                 await comparison.prepare(rows[0].value_bytes)
-                for cluster in clusters.values() if flags["production"] else ():
-                    await enable_users(cluster)
-                    if limits is not None:
-                        limits.apply_to(node.pid for node in cluster.record.nodes)
+                if flags["production"]:
+                    for cluster in clusters.values():
+                        await enable_users(cluster)
+                        if limits is not None:
+                            limits.apply_to(node.pid for node in cluster.record.nodes)
                 document["idle_cpu_share"] = await comparison.idle()
                 await comparison.rounds(steps, document["runs"], stop)
-                for name, fault in SIGNAL_FAULTS.items() if flags["trials"] else ():
-                    found = document["failover"][name]
-                    await _failovers(clusters, failing, name, fault, flags["trials"], found, progress, stop)
+                if flags["trials"]:
+                    for name, fault in SIGNAL_FAULTS.items():
+                        found = document["failover"][name]
+                        await _failovers(
+                            clusters, failing, name, fault, flags["trials"], found, progress, stop
+                        )
         finally:
             progress.close()
         document["interrupted"] = stop.is_set()

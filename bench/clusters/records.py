@@ -77,7 +77,10 @@ def read_record(directory: Path) -> ClusterRecord:
     """Read the record. Raises FileNotFoundError unless the cluster is serving."""
     document = json.loads(record_path(directory).read_text())
     relay = document.get("relay")
-    for process in (*document["nodes"], *document["proxies"], *([relay] if relay else [])):
+    processes = [*document["nodes"], *document["proxies"]]
+    if relay:
+        processes.append(relay)
+    for process in processes:
         process["argv"] = tuple(process["argv"])
     return ClusterRecord(
         nodes=tuple(NodeRecord(**node) for node in document["nodes"]),

@@ -34,7 +34,10 @@ async def _headroom_bytes(client: Client) -> int:
     """Return how much the data of the fullest member can grow."""
     nodes = (await survey(client, is_patient=False)).nodes.values()
     found = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
-    for endpoint in () if found else client.endpoints:  # an etcd
+    if found:
+        return min(found)
+    # etcd sends no reports, so ask each endpoint for its status.
+    for endpoint in client.endpoints:
         if await client.race.is_down(endpoint):
             continue
         with suppress(KeyValueError):

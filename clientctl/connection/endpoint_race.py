@@ -73,7 +73,9 @@ class EndpointRace:
 
     async def live_first(self, endpoints: Sequence[str]) -> Sequence[str]:
         """Return `endpoints`, rotated to begin with the first that is not down."""
-        for position, endpoint in enumerate(endpoints if len(endpoints) > 1 else ()):
+        if len(endpoints) == 1:
+            return endpoints  # there is no choice, so do not wait for a probe
+        for position, endpoint in enumerate(endpoints):
             if not await self.is_down(endpoint):
                 return (*endpoints[position:], *endpoints[:position])
         return endpoints

@@ -120,7 +120,8 @@ def _lacks_users(served: ServedCluster, update: TableUpdate) -> bool:
 def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
     """True if the foreign cluster shares its past with the served one, or with one that was served before."""
     own = {served.id, *served.sightings.abandoned}
-    own.update(fork.parent for fork in (served.lineage.ancestors if served.lineage else ()))
+    if served.lineage:
+        own.update(fork.parent for fork in served.lineage.ancestors)
     return not own.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
 
 

@@ -120,7 +120,9 @@ class MemberChanges:
                 await changed.wait()
                 continue
             await trio.sleep(PROMOTION_CHECK_S)
-            for member_id in joining if self._node.is_leader else ():
+            if not self._node.is_leader:
+                continue
+            for member_id in joining:
                 if member_id in self._caught_up():
                     promote = peer_pb2.MemberChange(action=peer_pb2.MemberChange.PROMOTE, id=member_id)
                     try:

@@ -218,14 +218,13 @@ def _member_problems(node: NodeOptions) -> Iterator[str]:
 def _client_tls_problems(node: NodeOptions) -> Iterator[str]:
     yield from problem_of(lambda: node.client_certificates)
     has_certificates = any((node.cert_file, node.key_file, node.trusted_ca_file))
-    for flag, urls in (
-        ("listen-client-urls", node.listen_client_urls),
-        ("listen-client-http-urls", node.listen_client_http_urls),
-        (
-            "advertise-client-urls",
-            node.advertise_client_urls if "advertise-client-urls" in node.given else (),
-        ),
-    ):
+    urls_by_flag = {
+        "listen-client-urls": node.listen_client_urls,
+        "listen-client-http-urls": node.listen_client_http_urls,
+    }
+    if "advertise-client-urls" in node.given:
+        urls_by_flag["advertise-client-urls"] = node.advertise_client_urls
+    for flag, urls in urls_by_flag.items():
         yield from url_problems(
             flag, urls, CLIENT_PORT_TLS, node.plaintext_networks, has_certificates=has_certificates
         )

@@ -590,8 +590,9 @@ class PeerLinks:
         self._deliver(peer, batches, is_dialled=False)
 
     def _deliver(self, peer: _Peer, batches: Sequence[bytes], *, is_dialled: bool) -> None:
-        # An older release would still answer on the streams that this node dials.
-        for batch in () if peer.is_too_old else batches:
+        if peer.is_too_old:
+            return  # we refuse its streams, but it still answers on those that this node dials
+        for batch in batches:
             peer.traffic.received_bytes += len(batch)
             try:
                 if (vitals := decode_vitals(batch)) is not None:

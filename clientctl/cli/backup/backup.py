@@ -296,11 +296,12 @@ def _restore(
             except BackupError:
                 if not attempts_left or set(chosen.entries) <= set(repository.entries(chosen.id.folder)):
                     raise
-    for other in outlived(timelines, chosen) if timeline is None else ():
-        say(
-            f"timeline {other.id.number} went on after timeline {chosen.id.number} began, until "
-            f"{format_time(other.last_ms)}; if that is your cluster's, give --timeline {other.id.number}"
-        )
+    if timeline is None:
+        for other in outlived(timelines, chosen):
+            say(
+                f"timeline {other.id.number} went on after timeline {chosen.id.number} began, until "
+                f"{format_time(other.last_ms)}; if that is your cluster's, give --timeline {other.id.number}"
+            )
     _warn(chosen, restored, to)
     bump = first_revision(reached, now_ms() / 1000) - restored.revision
     name = shlex.quote(str(file))

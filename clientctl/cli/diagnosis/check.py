@@ -217,10 +217,11 @@ class _Keys:
             _show(f"Compacting with revision {revision}")
             await self.client.compact(revision, physical=True, timeout=CHECK_CLEANUP_S)
             _show(f"Compacted with revision {revision}")
-        for endpoint in self.client.endpoints if self.auto_defrag else ():
-            _show(f'Defragmenting "{endpoint}"')
-            await self.client.defragment(endpoint, timeout=CHECK_CLEANUP_S)
-            _show(f'Defragmented "{endpoint}"')
+        if self.auto_defrag:
+            for endpoint in self.client.endpoints:
+                _show(f'Defragmenting "{endpoint}"')
+                await self.client.defragment(endpoint, timeout=CHECK_CLEANUP_S)
+                _show(f'Defragmented "{endpoint}"')
 
     async def _delete_all(self) -> int:
         """Delete the keys in batches, because one large delete would stall the cluster. Returns the final

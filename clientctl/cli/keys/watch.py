@@ -147,7 +147,9 @@ async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jo
         if not response.events:
             write(b"progress notify: %d\n" % response.header.revision)
         _show(settings, response)
-        for event in response.events if command else ():
+        if not command:
+            continue
+        for event in response.events:
             # etcdctl passes the header's revision, after which a script that resumes would skip events.
             revision = response.header.revision if settings.as_etcdctl else event.kv.mod_revision
             if not await _run(jobs, command, revision, event):

@@ -269,11 +269,12 @@ def _row(name: str, kind: str, identity: object, expires: datetime, state: str) 
 
 def print_changes(changes: Sequence[Change], *, only_warnings: bool = False) -> None:
     """Say what has changed, in one line for each folder, and what has become of the operator's own lines."""
-    by_name: dict[str, list[str]] = {}
-    for change in () if only_warnings else changes:
-        by_name.setdefault(change.name, []).append(change.text)
-    for name, texts in by_name.items():
-        say(f"{name}: {'; '.join(texts)}")
+    if not only_warnings:
+        by_name: dict[str, list[str]] = {}
+        for change in changes:
+            by_name.setdefault(change.name, []).append(change.text)
+        for name, texts in by_name.items():
+            say(f"{name}: {'; '.join(texts)}")
     for warning in filter(None, (change.warning for change in changes)):
         say(f"Warning: {warning}.")
 

@@ -78,9 +78,10 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
     async def get(client: FastStartClient) -> tuple[AuthUserGetResponse, bytes]:
         found = await client.call_auth("UserGet", name=user)
         roles = []
-        for role in found.roles if detail else ():
-            reply = await client.call_auth("RoleGet", role=role)
-            roles += [b"\n", simple_role(settings, role, reply)]
+        if detail:
+            for role in found.roles:
+                reply = await client.call_auth("RoleGet", role=role)
+                roles += [b"\n", simple_role(settings, role, reply)]
         return found, b"".join(roles)
 
     found, roles = with_fast_start(settings, get)

@@ -212,11 +212,13 @@ class Replay:
     def _lifetimes(self, first_keys: Mapping[int, tuple[int, bytes]]) -> dict[int, int]:
         """Return about how many seconds each of these leases lived, if the backup shows its end. `first_keys`
         has the first key of each, and when that was written."""
+        if not first_keys:
+            return {}
         lifetimes: dict[int, int] = {}
         leases, detached = {key: lease for lease, (_, key) in first_keys.items()}, set[int]()
         later = [entry for entry in self._timeline.segments if entry.revision > self._moment.revision]
         with suppress(Damaged, DecodeError):
-            for entry in later[:LEASE_SEARCH_SEGMENTS] if first_keys else ():
+            for entry in later[:LEASE_SEARCH_SEGMENTS]:
                 segment = self._repository.get_record(entry, Segment)
                 for batch in segment.batches:
                     for event in WatchResponse.FromString(batch.response).events:

@@ -50,8 +50,10 @@ class Plan(NamedTuple):
 
     def limit_that_frees(self, wanted_bytes: int) -> int | None:
         """Return a limit that frees this much more disk space; None if none does, or nothing is wanted."""
+        if wanted_bytes <= 0:
+            return None
         limit_bytes = self.size_bytes
-        for group in self.deletable if wanted_bytes > 0 else ():
+        for group in self.deletable:
             limit_bytes -= size_on_disk(group, self.record.file_bytes_min)
             wanted_bytes -= size_on_disk(group)
             if wanted_bytes <= 0:

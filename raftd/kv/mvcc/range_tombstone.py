@@ -169,10 +169,12 @@ class RangeTombstone(Tombstone):
         self, reader: Reader, lease: bytes, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
         pieces = self._pieces(start, end)
-        return chain.from_iterable(
-            ((lease + row, value) for row, value in _without(lease + prefix, rows))
+        return (
+            (lease + row, value)
             for prefix, (low, high) in (reversed(pieces) if reverse else pieces)
-            for rows in [reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)]
+            for row, value in _without(
+                lease + prefix, reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
+            )
         )
 
     def _detaches(self, reader: Reader, key: bytes) -> bool:

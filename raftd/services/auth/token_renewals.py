@@ -46,7 +46,9 @@ class TokenRenewals:
         return self._renewed_until_s.get(digest_of(token), 0) if self.lifetime.is_short else stored_s
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
-        for digest in applied.renewed_tokens if self.lifetime.is_short else ():
+        if not self.lifetime.is_short:
+            return
+        for digest in applied.renewed_tokens:
             self._renewed_until_s.pop(digest, None)
             self._renewed_until_s[digest] = self.lifetime.expiry_s(applied.cluster_time_ms)
             if len(self._renewed_until_s) > REMEMBERED_RENEWALS_MAX:

@@ -295,8 +295,9 @@ class PendingCommands:
             self.unsent += len(retries)
             session.unsent = retries | session.unsent
             self._ready[session] = None
-        for _, number, _, _, _, _ in ended if session.uncertain_attempts else ():
-            session.uncertain_attempts.pop(number, None)
+        if session.uncertain_attempts:
+            for _, number, _, _, _, _ in ended:
+                session.uncertain_attempts.pop(number, None)
         if self.drains:
             self._stop_expecting(session.id, [result.sequence for result in ended])
         self._remove_if_idle(session)
@@ -359,8 +360,9 @@ class PendingCommands:
         """
         for session in self._sessions.values():
             if session.sent:
-                for number in () if unprocessed else session.sent:
-                    session.uncertain_attempts[number] = session.uncertain_attempts.get(number, 0) + 1
+                if not unprocessed:
+                    for number in session.sent:
+                        session.uncertain_attempts[number] = session.uncertain_attempts.get(number, 0) + 1
                 session.unsent, session.sent = session.sent | session.unsent, {}
                 self._ready[session] = None
         self.unsent, self.sent = self.unsent + self.sent, 0

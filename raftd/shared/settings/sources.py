@@ -169,10 +169,11 @@ class Sources:
             self._read_environment(environ, foreign.prefix, self._flags)
         self._drop_foreign_options()
         self._refuse_empty_secrets(environ)
-        for name, value in environ.items() if foreign.prefix else ():
-            is_unread = name.startswith(f"{foreign.prefix}_") and name not in self._looked_up
-            if is_unread and value and not is_service_link(name, value):
-                self._note_unread_variable(name, value)
+        if foreign.prefix:
+            for name, value in environ.items():
+                is_unread = name.startswith(f"{foreign.prefix}_") and name not in self._looked_up
+                if is_unread and value and not is_service_link(name, value):
+                    self._note_unread_variable(name, value)
         self._read_environment(environ, f"{self._program}_default", self._options.keys() - {"config-file"})
 
     # Flags and variables.
@@ -215,7 +216,9 @@ class Sources:
 
     def _read_environment(self, environ: Mapping[str, str], prefix: str, flags: Iterable[str]) -> None:
         """Add these flags' values from the environment, unless they are already given."""
-        for flag in flags if prefix else ():
+        if not prefix:
+            return
+        for flag in flags:
             name, known = variable(prefix, flag), self._foreign.renamed.get(flag, flag)
             self._looked_up.add(name)
             value = environ.get(name)

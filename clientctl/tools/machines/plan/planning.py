@@ -431,9 +431,9 @@ class _Planner:
             yield Step(Phase.INSTALL_FOLDERS, name, "adapt its settings to that release")
         elif Edition.parse(claim["edition"]).id != self._edition.id:
             yield Step(Phase.INSTALL_FOLDERS, name, "record the description")
-        has_data = self._seen.is_founded or self._cluster_exists()
-        for text in deletions(self._seen, name) if has_data else ():
-            yield Step(Phase.INSTALL_FOLDERS, name, text, is_final=True)
+        if self._seen.is_founded or self._cluster_exists():
+            for text in deletions(self._seen, name):
+                yield Step(Phase.INSTALL_FOLDERS, name, text, is_final=True)
         if preview and BACKUP_UNIT in preview.surplus:
             yield Step(Phase.INSTALL_FOLDERS, name, f"stop {BACKUP_UNIT}", is_final=True)
 

@@ -40,7 +40,9 @@ class Plan:
     def begin(self, names: Sequence[str]) -> Outcomes:
         """Return the outcomes of these machines before any step."""
         outcomes = Outcomes(names)
-        for name, text in (*self.problems, *([(CLUSTER, self.refusal)] if self.refusal else [])):
+        for name, text in self.problems:
             outcomes.fail(name, text)
+        if self.refusal:
+            outcomes.fail(CLUSTER, self.refusal)
         outcomes.dropped |= self.excluded
         return outcomes

@@ -71,9 +71,10 @@ class Restore(Delivery):
         super().apply()
         # Last of all: from now on, the same command would restore again, and drop the writes since.
         self._is_finishing = self.is_done
-        for node in self._nodes() if self.is_done else ():
-            with self.outcomes.catching(node.name):
-                self._call(restorer.finish, node, number=self._record["id"])
+        if self.is_done:
+            for node in self._nodes():
+                with self.outcomes.catching(node.name):
+                    self._call(restorer.finish, node, number=self._record["id"])
 
     def interruption(self) -> str:
         """Say where an interrupted `apply` has left the cluster."""
@@ -221,8 +222,9 @@ class Restore(Delivery):
 
         try:
             snapshot, adopted = self._checked_snapshot()
-            for note in () if self.plan.notes else adopted.notes:
-                self._progress(f"{note}.")
+            if not self.plan.notes:
+                for note in adopted.notes:
+                    self._progress(f"{note}.")
             for warning in (warning for warning in snapshot.warnings if warning not in self.plan.warnings):
                 self._progress(f"Warning: {warning}.")
             self._on_all(partial(self._call, restorer.discard), nodes)

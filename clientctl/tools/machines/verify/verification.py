@@ -121,8 +121,10 @@ def list_problems(server: Machine, found: Survey, versions: Sequence[ListVersion
     """Yield how the revocation lists that a server reports differ from the directory's."""
     nodes = {found.name_of(member): report for member, report in found.nodes.items()}
     report = nodes.get(server.name) if server.role is Role.NODE else found.proxies.get(proxy_url(server))
+    if report is None:
+        return
     own = {version.issuer: version for version in versions}
-    for listed in report.revocation_lists if report else ():
+    for listed in report.revocation_lists:
         if (current := own.get(listed.issuer)) is None:
             continue
         if listed.entries > current.entries:

@@ -28,13 +28,14 @@ from tests.unit.clientctl.machines.observations import (
 SERVERS = [*NODES, "p1"]
 ROLLBACK, UPGRADE = Choice(rolls_back=True), Choice(upgrades=True)
 RECORD = {"before": OLD["name"], "after": NEW["name"], "number": 1}
+NO_FLAGS = Choice()
 
 
 @pytest.fixture
 def deliver(monkeypatch):
     """Returns the plan of a delivery from a checkout of `release`."""
 
-    def deliver(seen, choice=Choice(), release=NEW, **options):  # noqa: B008
+    def deliver(seen, choice=NO_FLAGS, release=NEW, **options):
         monkeypatch.setattr(
             offers, "read_software", lambda *_, **__: Software(Path("checkout"), Kind.CHECKOUT, b"", release)
         )

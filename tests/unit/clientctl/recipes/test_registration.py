@@ -112,7 +112,7 @@ def test_a_service_follows_its_model_through_faults(seed):
             expected = {b"app/service": registrations[-1].value} | (
                 {b"app/count": b"%d" % count} if count else {}
             )
-            block_until(lambda: operator.get_dict("app/") == expected)  # noqa: B023
+            block_until(lambda wanted=expected: operator.get_dict("app/") == wanted)
             while snapshot != expected:
                 previous, snapshot = snapshot, next(changes)
                 assert snapshot.revision > previous.revision
