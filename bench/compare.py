@@ -42,7 +42,7 @@ from bench.flags import (
     duration,
     first_error,
 )
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import LoadFailed
 from bench.generator.progress import StepProgress

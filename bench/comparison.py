@@ -21,7 +21,7 @@ from bench.clusters import process
 from bench.clusters.cluster_under_test import ClusterUnderTest
 from bench.clusters.compaction import compacting
 from bench.clusters.usage import Usage, usage
-from bench.generator.connections import check_endpoints
+from bench.generator.endpoint_check import check_endpoints
 from bench.generator.figures import round_figures
 from bench.generator.peer_load import PeerLoad, etcdload_key
 from bench.generator.preload import fill

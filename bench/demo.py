@@ -25,7 +25,8 @@ from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, b
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.patience import fail_after_idle
 from bench.flags import first_error
-from bench.generator.connections import NoServer, open_connections
+from bench.generator.connections import open_connections
+from bench.generator.endpoint_check import NoServer
 from bench.generator.figures import load_figures
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate

@@ -22,7 +22,7 @@ from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
 from bench.clusters.scratch import own_directory
 from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
 from bench.live.conditions import described, take_reading
 from bench.live.leaders import check_survives_failure

@@ -9,7 +9,7 @@ import trio
 
 from bench import config
 from bench.flags import FiniteRange, duration, first_error
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.kubernetes import Simulation, Size
 from bench.generator.recorder import Recording
 from bench.generator.workload import Workload

@@ -15,7 +15,7 @@ from bench import config
 from bench.clusters.disk_latency import DiskFigures, DiskRefused, measure
 from bench.config import LOOPBACK
 from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
 from bench.generator.progress import Progress

@@ -14,8 +14,8 @@ import trio
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed
 from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import NoServer
 from bench.generator.credentials import Credentials
+from bench.generator.endpoint_check import NoServer
 from bench.generator.processes import LoadFailed
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
 from bench.live.conditions import described

@@ -21,7 +21,7 @@ from bench.clusters.scratch import own_directory
 from bench.clusters.usage import thread_cpu_s
 from bench.clusters.users import enable_users
 from bench.flags import duration, first_error
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload

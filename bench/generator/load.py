@@ -12,8 +12,8 @@ from functools import partial
 import trio
 
 from bench.config import ERROR_PAUSE_S, OPERATIONS_MAX
-from bench.generator.connections import Connection, OperationFailed
 from bench.generator.keys import chooser, key_at
+from bench.generator.operations import Connection, OperationFailed
 from bench.generator.recorder import READ, WRITE, Recorder
 from bench.generator.workload import Workload
 

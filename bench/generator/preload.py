@@ -7,7 +7,7 @@ import trio
 
 from bench.config import FILL_BATCH_BYTES, FILL_BATCH_KEYS, FILL_WRITERS
 from bench.flags import first_error
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.keys import key_at
 from bench.generator.workload import Workload
 from clientctl.client import Client

@@ -16,7 +16,9 @@ from typing import Self
 import trio
 
 from bench.config import OPEN_LOOP_CLIENTS_MAX, READY_TIMEOUT_S
-from bench.generator.connections import NoServer, OperationFailed, Writer, open_connections, rotated_endpoints
+from bench.generator.connections import open_connections, rotated_endpoints
+from bench.generator.endpoint_check import NoServer
+from bench.generator.operations import OperationFailed, Writer
 from bench.generator.recorder import EVENT, Recorder
 from bench.generator.workload import Workload
 from clientctl.errors import KeyValueError

@@ -13,7 +13,8 @@ import trio
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed
-from bench.generator.connections import Writer, open_connections
+from bench.generator.connections import open_connections
+from bench.generator.operations import Writer
 from bench.generator.workload import Workload
 from bench.live.leaders import Leader, Succession, leader_of_whole_cluster
 from bench.live.space import check_space, writes_allowed

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from bench import config
-from bench.generator.connections import NoServer
+from bench.generator.endpoint_check import NoServer
 from bench.generator.keys import key_at
 from bench.generator.workload import Workload
 from clientctl.client import Client

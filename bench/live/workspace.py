@@ -10,7 +10,7 @@ import click
 import trio
 
 from bench import config
-from bench.generator.connections import Denied, IsEtcd, NoServer, check_endpoints
+from bench.generator.endpoint_check import Denied, IsEtcd, NoServer, check_endpoints
 from bench.generator.workload import Workload
 from bench.signals import cancel_at_signal
 from clientctl.cli.own_permissions import explain_denial

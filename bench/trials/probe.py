@@ -17,7 +17,7 @@ from bench.config import (
     FAILOVER_SUCCESSES,
     FAILOVER_VALUE_BYTES,
 )
-from bench.generator.connections import OperationFailed, Writer
+from bench.generator.operations import OperationFailed, Writer
 from bench.generator.recorder import WRITE, Recorder
 from raftd.shared.reasons import NOT_SENT_REASONS
 

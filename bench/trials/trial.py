@@ -12,7 +12,8 @@ import trio
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address
-from bench.generator.connections import Writer, open_connections
+from bench.generator.connections import open_connections
+from bench.generator.operations import Writer
 from bench.generator.workload import Protocol, Workload
 from bench.model.failover import TrialFigures
 from bench.trials.faults import Fault

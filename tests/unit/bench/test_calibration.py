@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from bench.generator import kubernetes
-from bench.generator.connections import OperationFailed
 from bench.generator.load import Generator
+from bench.generator.operations import OperationFailed
 from bench.generator.processes import LoadResult
 from bench.generator.recorder import Recording, merged
 from bench.generator.watchers import Watchers

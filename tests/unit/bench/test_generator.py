@@ -7,8 +7,8 @@ import pytest
 import trio
 import trio.testing
 
-from bench.generator.connections import Callback, OperationFailed
 from bench.generator.load import Generator
+from bench.generator.operations import Callback, OperationFailed
 from bench.generator.recorder import READ, Recording
 from bench.generator.workload import Workload
 from bench.statistics import summarize_ns

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from bench.generator.connections import check_endpoints, open_connections
+from bench.generator.connections import open_connections
+from bench.generator.endpoint_check import check_endpoints
 from bench.generator.workload import Workload
 from bench.live.conditions import take_reading
 from clientctl.cli.fast_start import dialling
@@ -41,7 +42,7 @@ def endpoints(working, monkeypatch):
         "clientctl.cli.fast_start.connection.FAST_START_CALL_S",
         "clientctl.connection.leader_check.LEADER_SEARCH_S",
         "clientctl.tools.members.survey.REPORT_TIMEOUT_S",
-        "bench.generator.connections.PROBE_TIMEOUT_S",
+        "bench.generator.endpoint_check.PROBE_TIMEOUT_S",
     ):
         monkeypatch.setattr(limit, HOUR_S)
     with ExitStack() as stack:
