@@ -2,7 +2,7 @@
 
 It runs as a script, without the package, and forks a guardian for each command. The guardian is the command's
 parent and, on Linux, adopts each descendant whose own parent ends, so none gets out of its reach. It leaves
-clientctl's session, in order to survive a SIGKILL to the process group. `launcher.py` is the other end.
+clientctl's session, in order to survive a SIGKILL to the process group. `launcher.py` has the protocol.
 """
 
 import ctypes
