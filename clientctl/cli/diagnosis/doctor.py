@@ -1,4 +1,4 @@
-"""The `doctor` command: collects the servers' reports, and prints what `diagnosis` finds in them."""
+"""The `doctor` command: collects the servers' reports, diagnoses them, and prints the problems."""
 
 import os
 from pathlib import Path
@@ -23,7 +23,7 @@ from raftd.shared.systems import IS_WINDOWS
 lazy from clientctl.cli.output import replies
 lazy from clientctl.tools.certificates.authority import CertificatesRefused
 lazy from clientctl.tools.doctor.broken_paths import survey_with_paths
-lazy from clientctl.tools.doctor.cluster import diagnose
+lazy from clientctl.tools.doctor.cluster import Diagnosis, diagnose
 lazy from clientctl.tools.doctor.machines import (
     examine,
     examine_protection,
@@ -40,7 +40,7 @@ lazy from raftd.shared.tls.reloader import expiry_warning
 _SERVICE_SETTINGS = "/etc/raftd"
 _BACKUP_SETTINGS = "/etc/raftd/backup.env"
 _OPERATORS_SETTINGS = "root/clientctl.toml"
-"""Within the directory of `setup`."""
+"""The operator's configuration file, relative to the directory that `setup` makes."""
 
 
 @subcommand(root, "doctor")
@@ -59,60 +59,50 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     machine.
     """
     refuse_formats(settings, "table", "fields", "protobuf")
-    context = click.get_current_context()
-    if directory is None and not names_cluster(context):
-        # On Windows, any user may create a folder \etc.
-        trusted = [Path(path) for path in DIRECTORIES if not (IS_WINDOWS and path.startswith("/"))]
-        directory = next((path for path in trusted if os.access(path / _OPERATORS_SETTINGS, os.R_OK)), None)
+    if directory is None and not _names_cluster():
+        directory = _default_directory()
+    found, settings = _survey(settings, directory)
+    diagnosis = _diagnose(found, directory, accepts_no_backup=no_backup)
+    # Remedies are commands, which need the right flags and paths to work where the user is.
+    place = place_of(settings) if directory is None else place_beside(directory)
+    problems = [problem._replace(remedy=place.format(problem.remedy)) for problem in diagnosis.problems]
+    _print(diagnosis._replace(problems=problems), as_json=settings.write_out == "json")
+    return NEGATIVE if problems else DONE
+
+
+def _names_cluster() -> bool:
+    """True if the user has said which cluster to check."""
+    return names_cluster(click.get_current_context())
+
+
+def _default_directory() -> Path | None:
+    """Return the directory that `setup` has made, if it is in a usual place and we can read it."""
+    for path in DIRECTORIES:
+        if IS_WINDOWS and path.startswith("/"):
+            continue  # any user may create \etc there, so it cannot be trusted
+        if os.access(Path(path, _OPERATORS_SETTINGS), os.R_OK):
+            return Path(path)
+    return None
+
+
+# Collecting the facts
+
+
+def _survey(settings: Settings, directory: Path | None) -> tuple[Survey, Settings]:
+    """Return all that is known about the cluster, and the settings with which it was reached."""
     if directory is not None and not IS_WINDOWS and (directory / "cluster.toml").exists():
         found = _survey_over_ssh(directory)
         settings = settings._replace(cert=str(directory / "root/client.crt"))
     else:
-        settings = settings_of(context, str(directory / _OPERATORS_SETTINGS) if directory else "")
+        settings_file = "" if directory is None else str(directory / _OPERATORS_SETTINGS)
+        settings = settings_of(click.get_current_context(), settings_file)
         found = _survey_directly(settings)
-    found.own_warning = _own_certificate_warning(settings.cert)
-    found.own_lists = _own_revocation_lists(settings.cert)
+    # The servers cannot report these facts about the caller.
+    if settings.cert:
+        found.own_warning = _expiry_warning(settings.cert)
+        found.own_lists = _revocation_lists_beside(settings.cert)
     found.is_run_by_hand = directory is None and _is_local(found) and not os.path.exists(_SERVICE_SETTINGS)
-    is_described = not IS_WINDOWS and (directory is not None or not names_cluster(context))
-    has_none = not no_backup and _has_no_backup(found, directory, is_described=is_described)
-    diagnosis = diagnose(found, expects_backup=not (no_backup or has_none))
-    place = place_of(settings) if directory is None else place_beside(directory)
-    adapted = [problem._replace(remedy=place.format(problem.remedy)) for problem in diagnosis.problems]
-    diagnosis = diagnosis._replace(problems=adapted)
-    if has_none:
-        diagnosis = diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
-    if settings.write_out == "json":
-        problems = [problem._asdict() for problem in diagnosis.problems]
-        write(replies.json_line(diagnosis._asdict() | {"problems": problems}))
-    else:
-        lines = [
-            f"{problem.subject}: {problem.problem}. Remedy: {problem.remedy}."
-            for problem in diagnosis.problems
-        ]
-        lines.append(diagnosis.summary if lines else f"All is well. {diagnosis.summary}")
-        printable = (
-            "".join(character if character.isprintable() else "?" for character in line) for line in lines
-        )
-        write("".join(f"{line}\n" for line in printable).encode())
-    return NEGATIVE if diagnosis.problems else DONE
-
-
-def _has_no_backup(found: Survey, directory: Path | None, *, is_described: bool) -> bool:
-    """True if no uploader reports, and none is expected."""
-    if any(report.HasField("backup_age_ms") for _, report in found.servers()):
-        return False
-    if directory is None and _is_local(found) and not os.path.exists(_BACKUP_SETTINGS):
-        return True  # somebody is trying raftd out
-    if not is_described:
-        return False
-
-    return is_set_up_without_backup(directory)
-
-
-def _is_local(found: Survey) -> bool:
-    """True if the members serve only their own machine."""
-    urls = [url for member in found.members for url in member.client_urls]
-    return bool(urls) and all(is_loopback(host_of(url)) for url in urls)
+    return found, settings
 
 
 def _survey_over_ssh(directory: Path) -> Survey:
@@ -123,28 +113,73 @@ def _survey_over_ssh(directory: Path) -> Survey:
 
 
 def _survey_directly(settings: Settings) -> Survey:
-    # Without the user: signing in needs a quorum, or a long wait.
+    # Do not log in: that needs a quorum, and `doctor` must work without one.
     found = with_client(settings._replace(user="", password=""), survey_with_paths)
     if not IS_WINDOWS:
         found.machine_problems = list(examine_this_machine())
-        if not names_cluster(click.get_current_context()):
+        if not _names_cluster():
             found.machine_problems += examine_protection(found)
     return found
 
 
-def _own_revocation_lists(certificate: str) -> list[RevocationList]:
-    """Return the authorities' lists, if the caller's certificate is in the directory that has them."""
+def _revocation_lists_beside(certificate: str) -> list[RevocationList]:
+    """Return the CAs' revocation lists, if the certificate is inside the directory that holds them."""
     lists = []
-    for path in Path(certificate).absolute().parent.parent.glob("authorities/*.crl") if certificate else ():
-        with suppress(OSError, ValueError):  # the servers are still compared with each other
-            authority = parse_certificate(path.with_name(f"{path.stem}-ca.crt").read_bytes())
-            version = version_of(x509.load_pem_x509_crl(plain_pem(path.read_bytes())), authority)
+    for path in Path(certificate).absolute().parent.parent.glob("authorities/*.crl"):
+        with suppress(OSError, ValueError):  # the servers' lists are still compared with each other
+            ca = parse_certificate(path.with_name(f"{path.stem}-ca.crt").read_bytes())
+            version = version_of(x509.load_pem_x509_crl(plain_pem(path.read_bytes())), ca)
             lists.append(RevocationList(**version._asdict()))
     return lists
 
 
-def _own_certificate_warning(path: str) -> str:
-    if not path:
-        return ""
+def _expiry_warning(path: str) -> str:
     own = parse_certificate(Path(path).read_bytes())
     return expiry_warning(path, own.not_valid_before_utc, own.not_valid_after_utc, datetime.now(UTC))
+
+
+def _is_local(found: Survey) -> bool:
+    """True if the members serve only their own machine."""
+    urls = [url for member in found.members for url in member.client_urls]
+    return bool(urls) and all(is_loopback(host_of(url)) for url in urls)
+
+
+# Diagnosing
+
+
+def _diagnose(found: Survey, directory: Path | None, *, accepts_no_backup: bool) -> Diagnosis:
+    """A missing backup is a problem, unless the user accepts that or has evidently not set one up."""
+    if accepts_no_backup:
+        return diagnose(found, expects_backup=False)
+    if not _is_meant_to_have_no_backup(found, directory):
+        return diagnose(found, expects_backup=True)
+    diagnosis = diagnose(found, expects_backup=False)
+    return diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
+
+
+def _is_meant_to_have_no_backup(found: Survey, directory: Path | None) -> bool:
+    if any(report.HasField("backup_age_ms") for _, report in found.servers()):
+        return False
+    if directory is None and _is_local(found) and not os.path.exists(_BACKUP_SETTINGS):
+        return True  # somebody is trying raftd out
+    if IS_WINDOWS or (directory is None and _names_cluster()):
+        return False  # we have no description of this cluster
+    return is_set_up_without_backup(directory)
+
+
+# Printing
+
+
+def _print(diagnosis: Diagnosis, *, as_json: bool) -> None:
+    if as_json:
+        problems = [problem._asdict() for problem in diagnosis.problems]
+        write(replies.json_line(diagnosis._asdict() | {"problems": problems}))
+        return
+    lines = [f"{it.subject}: {it.problem}. Remedy: {it.remedy}." for it in diagnosis.problems]
+    lines.append(diagnosis.summary if diagnosis.problems else f"All is well. {diagnosis.summary}")
+    write("".join(f"{_without_control_characters(line)}\n" for line in lines).encode())
+
+
+def _without_control_characters(line: str) -> str:
+    """A line can quote what servers and their clients have sent, which must not control the terminal."""
+    return "".join(character if character.isprintable() else "?" for character in line)
