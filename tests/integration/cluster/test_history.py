@@ -1,6 +1,7 @@
 """The history of keys, and rolling them back, at a node, a proxy and an etcd."""
 
 import math
+import re
 from contextlib import asynccontextmanager
 from itertools import batched
 
@@ -185,9 +186,10 @@ async def test_the_command_line(tmp_path):
     async with a_server(tmp_path, "node") as (address, _):
 
         async def clientctl(*arguments):
-            """Leaves out the list of deletions, which `test_undelete.py` checks."""
+            """Leaves out the list of deletions, which `test_undelete.py` checks, and the times."""
             with trio.fail_after(BOUND_S):
                 status, lines = await run("clientctl", address, *arguments)
+            lines = [re.sub(r"\t+(time unknown|[^\t]* UTC)$", "", line) for line in lines]
             return status, [line for line in lines if not line.startswith("revision ")]
 
         await clientctl("put", "a/1", "one\ttab")
