@@ -12,7 +12,8 @@ from raftd.serving.transport.listener import listen, serve_connections
 from raftd.shared.budgets import STALL_S
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import supervise
-from raftd.shared.transport.sockets import Socket, detach_socket
+from raftd.shared.transport.raw_sockets import detach_socket
+from raftd.shared.transport.sockets import Socket
 
 
 async def serve_http(

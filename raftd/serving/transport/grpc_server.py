@@ -38,7 +38,8 @@ from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport import options
 from raftd.shared.transport.call import LogFailure
-from raftd.shared.transport.sockets import Socket, detach_socket, handshake, linger
+from raftd.shared.transport.raw_sockets import detach_socket, handshake, linger
+from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.tls import TlsSession
 
 if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need

@@ -29,7 +29,7 @@ from raftd.serving.process.allocator import release_memory
 from raftd.serving.transport.listener import listen
 from raftd.shared.pb.table_pb2 import ServerResources
 from raftd.shared.settings.resources import own_resources
-from raftd.shared.transport.sockets import detach_socket
+from raftd.shared.transport.raw_sockets import detach_socket
 from raftd.store.files.directory import sync_data
 from raftd.store.files.environment import Environment
 from raftd.store.log import journal

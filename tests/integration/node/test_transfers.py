@@ -6,7 +6,7 @@ import pytest
 
 from raftd.core.ready import Role
 from raftd.node.transfers import PROGRESS_BYTES, Transfers
-from raftd.shared.transport.sockets import Socket
+from raftd.shared.transport.send_progress import DrainedBytes, TcpCounters
 from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster
 
 
@@ -57,8 +57,9 @@ def test_a_broken_stream_still_starts_an_election_at_once(cluster):
 
 
 @pytest.mark.parametrize(("in_flight", "drained"), [(3, 9000), (0, 0)], ids=["thin link", "hung process"])
-@pytest.mark.interpreted
 def test_only_acknowledgements_that_were_awaited_count(in_flight, drained):
-    samples = iter([(in_flight, 1000, 0), (in_flight, 10_000, 0)])
-    socket = SimpleNamespace(_tcp_info=samples.__next__, _in_flight_from=None, _drained_bytes=0)
-    assert [Socket.drained_bytes(socket), Socket.drained_bytes(socket)] == [0, drained]
+    total = DrainedBytes()
+    assert [total.sample(TcpCounters(in_flight, acknowledged)) for acknowledged in (1000, 10_000)] == [
+        0,
+        drained,
+    ]

@@ -29,7 +29,8 @@ from raftd.shared.transport.client.connection import DialedConnection, DialedStr
 from raftd.shared.transport.http2_stream import decoded
 from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import CLIENT_OPTIONS, CONNECT_S, CONNECT_S_MAX, ClientOptions
-from raftd.shared.transport.sockets import Socket, detach_socket, handshake
+from raftd.shared.transport.raw_sockets import detach_socket, handshake
+from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.tls import TlsSession
 
 CALL_ATTEMPTS: Final = 3

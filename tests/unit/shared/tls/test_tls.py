@@ -42,7 +42,7 @@ from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity,
 from raftd.shared.tls.loader import is_still_trusted
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
-from raftd.shared.transport.sockets import detach_socket, handshake
+from raftd.shared.transport.raw_sockets import detach_socket, handshake
 from raftd.shared.transport.tls import TlsSession
 from tests.support.tls.certificates import (
     CALLING,

@@ -13,7 +13,8 @@ from trio.testing import assert_checkpoints, assert_no_checkpoints
 from clientctl.tools.certificates.authority import Authority
 from raftd.serving.transport.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.tls.contexts import client_context, server_context
-from raftd.shared.transport.sockets import KERNEL_UNSENT_BYTES, Socket, detach_socket, handshake
+from raftd.shared.transport.raw_sockets import KERNEL_UNSENT_BYTES, detach_socket, handshake
+from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.tls import TlsSession
 from tests.support.tls.certificates import issue, period
 
