@@ -6,7 +6,7 @@ common: guards that fail, and requests that exceed the server's limits.
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from clientctl.errors import NotDone
+from clientctl.errors import InvalidRequest, NotDone
 from clientctl.keys import Keys
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -82,5 +82,6 @@ def halves[Item](items: Sequence[Item]) -> list[Sequence[Item]]:
 
 
 def _is_too_large(refusal: NotDone | Status) -> bool:
-    is_refused_by_grpc = refusal.code == errors.RESOURCE_EXHAUSTED and "larger than max" in refusal.text
+    # A server's gRPC layer has a size limit of its own.
+    is_refused_by_grpc = isinstance(refusal, InvalidRequest) and refusal.code == errors.RESOURCE_EXHAUSTED
     return is_refused_by_grpc or errors.REQUEST_TOO_LARGE.matches(refusal)
