@@ -77,7 +77,7 @@ class Ticket:
 class Lanes:
     """A server's lanes: one for each kind of small request, by count, and one for large ones, by bytes.
 
-    Times are those of `time.monotonic`, which costs a fraction of Trio's clock.
+    Times are those of `time.monotonic`.
     """
 
     def __init__(self) -> None:

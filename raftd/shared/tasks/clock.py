@@ -1,7 +1,8 @@
 """How the servers read Trio's clock.
 
-A request reads it a dozen times, and `trio.current_time` would leave compiled code each time. Threads have no
-Trio clock, so code that runs on them, or shares timestamps with them, uses `time.monotonic`.
+A request reads it a dozen times, and `trio.current_time` would leave compiled code each time. Use it for
+every deadline and timer. `time.monotonic` is for threads, which have no Trio clock, and for measuring
+real durations, such as latencies and rates.
 """
 
 import threading
