@@ -5,10 +5,9 @@ Unset fields are omitted, and unknown ones are ignored.
 """
 
 import json
-import string
-from binascii import b2a_base64
+from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from google.protobuf import json_format
@@ -23,8 +22,9 @@ VALUES_MAX: Final = 1 << 18
 """Objects, lists and their items in one request body. They take about 50 ms to decode."""
 NUMBER_CHARACTERS_MAX: Final = 64
 """The time to convert a number grows faster than its length, and no field has more than 20 digits."""
+DEPTH_MAX: Final = 100
+"""protobuf neither encodes nor decodes messages that are nested more deeply."""
 _LONG_TYPES: Final = (FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64)
-_BASE64_DIGITS: Final = f"{string.ascii_letters}{string.digits}+/_-".encode()
 
 
 def parse(body: bytes, kind: type[Message]) -> list[Message]:
@@ -109,38 +109,81 @@ def _message(value: Any, kind: type[Message]) -> Message:
         return kind()
     if not isinstance(value, dict):
         raise ValueError("a JSON object is expected")
-    _prepare(value, kind.DESCRIPTOR)
-    return json_format.ParseDict(value, kind(), ignore_unknown_fields=True)
+    message = kind()
+    _fill(message, value, 1)
+    return message
 
 
-def _prepare(value: dict[str, Any], descriptor: Any) -> None:
-    """Reject values that json_format wrongly accepts. Its base64 decoder drops invalid characters, which
-    would write to the wrong key. It maps an unknown enum name to the default, which would compare or sort by
-    the wrong field. Also rewrite base64 in the URL-safe alphabet: Python 3.15 warns that json_format's
-    decoder will drop the other digits."""
-    for name, content in value.items():
-        field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
+def _fill(message: Message, members: dict[str, Any], depth: int) -> None:
+    """Set a message's fields from a JSON object.
+
+    Bytes and nested messages are converted here, and the other fields by json_format. Its base64 decoder
+    drops invalid characters, which would write to the wrong key, and it is slow for a large transaction.
+    """
+    if depth > DEPTH_MAX:
+        raise ValueError(f"objects are nested more than {DEPTH_MAX} deep")
+    fields = _fields_by_json_name(message.DESCRIPTOR)
+    others: dict[str, Any] = {}
+    oneofs: set[str] = set()
+    for name, content in members.items():
+        field = fields.get(name)
         if field is None or content is None:
             continue
-        for item in content if isinstance(content, list) else [content]:
-            if field.type == FieldDescriptor.TYPE_BYTES:
-                _check_base64(name, item)
-            elif field.type == FieldDescriptor.TYPE_ENUM:
-                if isinstance(item, str) and item not in field.enum_type.values_by_name:
-                    raise ValueError(f"{name}: no such {field.enum_type.name}: {item[:40]!r}")
-            elif field.message_type is not None and isinstance(item, dict):
-                _prepare(item, field.message_type)
-        if field.type == FieldDescriptor.TYPE_BYTES:
-            value[name] = list(map(_url_safe, content)) if isinstance(content, list) else _url_safe(content)
+        if (oneof := field.containing_oneof) is not None:
+            if oneof.name in oneofs:
+                raise ValueError(f"{name}: only one field of {oneof.name} may be set")
+            oneofs.add(oneof.name)
+        if field.type == FieldDescriptor.TYPE_BYTES and not field.is_repeated:
+            setattr(message, field.name, _decoded(name, content))
+        elif field.type == FieldDescriptor.TYPE_BYTES:
+            getattr(message, field.name).extend([_decoded(name, item) for item in _list(name, content)])
+        elif field.message_type is not None and not field.message_type.GetOptions().map_entry:
+            _fill_nested(getattr(message, field.name), field, content, depth + 1)
+        else:
+            _check_enum_names(field, content)
+            others[name] = content
+    if others:
+        json_format.ParseDict(others, message, ignore_unknown_fields=True)
 
 
-def _url_safe(digits: str) -> str:
-    return digits.replace("+", "-").replace("/", "_")
+def _fill_nested(container: Any, field: Any, content: Any, depth: int) -> None:
+    objects = _list(field.name, content) if field.is_repeated else [content]
+    for members in objects:
+        if not isinstance(members, dict):
+            raise ValueError(f"{field.name}: a JSON object is expected")
+        nested = container.add() if field.is_repeated else container
+        nested.SetInParent()
+        _fill(nested, members, depth)
 
 
-def _check_base64(name: str, item: Any) -> None:
+@cache
+def _fields_by_json_name(descriptor: Any) -> dict[str, Any]:
+    """A field goes by its own name, and by that name in camel case."""
+    return {name: field for field in descriptor.fields for name in (field.json_name, field.name)}
+
+
+def _list(name: str, content: Any) -> list[Any]:
+    if not isinstance(content, list):
+        raise ValueError(f"{name}: a list is expected")
+    return content
+
+
+def _check_enum_names(field: Any, content: Any) -> None:
+    """json_format maps an unknown name to the default, which would compare or sort by the wrong field."""
+    if field.enum_type is None:
+        return
+    items = content if isinstance(content, list) else [content]
+    for item in items:
+        if isinstance(item, str) and item not in field.enum_type.values_by_name:
+            raise ValueError(f"{field.name}: no such {field.enum_type.name}: {item[:40]!r}")
+
+
+def _decoded(name: str, item: Any) -> bytes:
+    """Decode base64 in the standard or the URL-safe alphabet, with or without padding."""
     if not isinstance(item, str):
         raise ValueError(f"{name}: a string in base64 is expected")
-    digits = item.removesuffix("=").removesuffix("=")
-    if digits.encode("ascii", "replace").translate(None, _BASE64_DIGITS) or len(digits) % 4 == 1:
-        raise ValueError(f"{name}: not base64: {item[:40]!r}")
+    digits = item.removesuffix("=").removesuffix("=").replace("-", "+").replace("_", "/")
+    try:
+        return a2b_base64(digits, strict_mode=True, padded=False)
+    except ValueError:
+        raise ValueError(f"{name}: not base64: {item[:40]!r}") from None

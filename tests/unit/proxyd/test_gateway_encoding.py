@@ -1,12 +1,14 @@
-"""The gateway renders every message as protobuf's own JSON mapping does."""
+"""The gateway renders and parses every message as protobuf's own JSON mapping does."""
 
+import json
 from random import Random
 
 import pytest
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.serving.gateway.encoding import compact, render
+from raftd.serving.gateway.encoding import compact, parse, render
+from raftd.shared.errors import INVALID_ARGUMENT, Status
 from raftd.shared.pb import auth_pb2, rpc_pb2, table_pb2, usage_pb2
 
 
@@ -43,3 +45,40 @@ def test_each_message(module):
     for descriptor in [*module.DESCRIPTOR.message_types_by_name.values()] * 10:
         message = filled(dice, descriptor)
         assert render(message) == compact(MessageToDict(message, preserving_proto_field_name=True))
+
+
+@pytest.mark.parametrize("is_camel_case", [False, True])
+def test_each_request_is_parsed(is_camel_case):
+    dice = Random(1)
+    for descriptor in [*rpc_pb2.DESCRIPTOR.message_types_by_name.values()] * 10:
+        message = filled(dice, descriptor)
+        body = compact(MessageToDict(message, preserving_proto_field_name=not is_camel_case))
+        assert parse(body.encode(), type(message)) == [message]
+
+
+@pytest.mark.parametrize("digits", ["+/8=", "+/8", "-_8=", "-_8"])
+def test_both_alphabets_of_base64_with_and_without_padding(digits):
+    assert parse(json.dumps({"key": digits}).encode(), rpc_pb2.RangeRequest)[0].key == b"\xfb\xff"
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        {"compare": ["x"]},
+        {"compare": [None]},
+        {"compare": {}},
+        {"compare": [{"key": "a b="}]},
+        {"compare": [{"key": "Y"}]},
+        {"compare": [{"key": 1}]},
+        {"compare": [{"target": "SIZE"}]},
+        {"compare": [{"value": "YQ==", "version": "1"}]},
+        {"success": [{"request_put": ""}]},
+        {"success": [{"request_put": {}, "requestRange": {}}]},
+        json.loads('{"success":[{"request_txn":' * 50 + "{}" + "}]}" * 50),
+    ],
+    ids=lambda request: compact(request)[:50],
+)
+def test_a_malformed_request_is_refused(request_):
+    with pytest.raises(Status) as refusal:
+        parse(json.dumps(request_).encode(), rpc_pb2.TxnRequest)
+    assert refusal.value.code == INVALID_ARGUMENT
