@@ -24,7 +24,7 @@ SMALL_RANGE_KEYS: Final = 32
 
 def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:
     """Apply a standalone put or delete and return its reply. Raises Status, with nothing written."""
-    keys = _StoreKeySpace(store, limits, limits.eager_delete_keys_max)
+    keys = _StandaloneKeySpace(store, limits, limits.eager_delete_keys_max)
     fields = evaluate_write(operation, keys)
     keys.write_pending()
     return header_only(keys.revision) + fields
@@ -147,3 +147,14 @@ class _StoreKeySpace(_ViewKeySpace):
         count = self._store.delete_range(key, range_end, self._eager_delete_max)
         self.revision = self._store.revision
         return count
+
+
+class _StandaloneKeySpace(_StoreKeySpace):
+    """A standalone delete reads its reply before it changes anything. So it is charged while it reads, which
+    saves reading everything twice."""
+
+    def admit(self, operations: list[Operation]) -> None:
+        pass
+
+    def key_values(self, key: bytes, range_end: bytes) -> Iterable[bytes]:
+        return self._budget.read_previous(key, range_end)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftd.kv.evaluate.operations import Compare, Operation
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.store import MvccStore, interval
+from raftd.kv.mvcc.store import MvccStore, View, interval
 from raftd.kv.requests.ranges import values_read
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.tables import Reader
@@ -79,6 +79,15 @@ class ReadBudget:
         else:
             self._deleted_keys += 1
 
+    def read_previous(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
+        """Yield the serialized KeyValues for a delete's reply, and charge for them as `delete_range` does."""
+        row_bytes = self._limits.read_row_bytes
+        self._spend(row_bytes)
+        return self._metered(row_bytes).serialized(key, range_end)
+
+    def _metered(self, row_bytes: int) -> View:
+        return self._view.through(partial(_Metered, on_rows=partial(self._charge_rows, row_bytes)))
+
     def _charge_scan(
         self,
         key: bytes,
@@ -93,8 +102,7 @@ class ReadBudget:
         if keys is not None and not (values or revision or view.has_links):
             self._spend(row_bytes * (key_encoding.count(view.reader, *keys, has_links=False) or 0))
             return
-        metered = view.through(partial(_Metered, on_rows=partial(self._charge_rows, row_bytes)))
-        metered.look(key, range_end, revision, values)
+        self._metered(row_bytes).look(key, range_end, revision, values)
 
     def _charge_rows(self, row_bytes: int, table: str, rows: Sequence[Any]) -> None:
         give_way()

@@ -86,7 +86,7 @@ LAZY_DELETIONS_MAX: Final = 8
 REPORTED_VERSIONS_MAX: Final = 8192
 """The most versions of one entry that `MvccStore.new_versions` reports."""
 READ_BATCH_VERSIONS: Final = 64
-"""Versions that are read in one call just for their keys; each may have a value of megabytes."""
+"""Versions that are read in one call; each may have a value of megabytes."""
 _END_OF_HISTORY: Final = b"\xff" * REVISION_BYTES
 """Sorts after every revision key, because a revision has 63 bits."""
 assert len(NO_REVISION_KEY) == REVISION_BYTES
@@ -186,7 +186,7 @@ class View:
     def serialized(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
         """Like `key_values`, but yield serialized KeyValues."""
         for _, key_rows in self._live_columns(key, range_end):
-            for part in in_batches(key_rows, ROWS_IN_COLUMNS):
+            for part in in_batches(key_rows, READ_BATCH_VERSIONS):
                 yield from self.versions(live_revision_keys(part))
 
     def few_keys(self, key: bytes, range_end: bytes, most: int) -> Sequence[bytes] | None:

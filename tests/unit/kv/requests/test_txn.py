@@ -1,5 +1,7 @@
 """Transactions as clients see them: branches, revisions of nested responses, all compare targets."""
 
+from bisect import bisect_left
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -261,6 +263,28 @@ def test_a_historical_read_is_charged_for_all_rows_it_scans() -> None:
             with pytest.raises(Status) as refused:
                 replica.call(request)
             assert (refused.value.code, refused.value.text) == TOO_MUCH_TO_READ
+
+
+@pytest.mark.parametrize("prefix", [b"k", b"k" * 600], ids=["short keys", "long keys"])
+@pytest.mark.parametrize("is_range", [True, False])
+def test_a_delete_has_the_same_budget_alone_as_in_a_transaction(prefix, is_range):
+    delete = {"key": prefix + b"0", "range_end": prefix + b"9" if is_range else b"", "prev_kv": True}
+
+    def is_refused(request, limit_bytes):
+        replica = Replica(Limits(max_read_bytes=limit_bytes))
+        for number in range(3):
+            replica.call(PutRequest(key=prefix + b"%d" % number, value=bytes(100)))
+        with suppress(Status):
+            replica.call(request)
+            return False
+        assert replica.call(RangeRequest(key=b"k", range_end=b"l")).count == 3
+        return True
+
+    least = [
+        bisect_left(range(10_000), True, key=lambda limit_bytes, it=request: not is_refused(it, limit_bytes))
+        for request in (DeleteRangeRequest(**delete), TxnRequest(success=[{"request_delete_range": delete}]))
+    ]
+    assert 100 < least[0] == least[1] < 10_000
 
 
 def test_a_read_is_refused_only_for_what_it_would_send() -> None:
