@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from raftd import config
-from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
+from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S, add_leases
 from raftd.kv.requests.validation import check_plain_get
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
@@ -190,7 +190,7 @@ class NodeBackend(Backend):
         with suppress(Status):  # the list is still correct without the leader's countdown
             ids = await self._by_expiry([lease.ID for lease in listed.leases], call)
             del listed.leases[:]
-            listed.leases.extend([rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in ids])
+            add_leases(listed, ids)
         return listed.SerializeToString()
 
     async def _by_expiry(self, ids: list[int], call: Call) -> list[int]:

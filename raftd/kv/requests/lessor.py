@@ -6,6 +6,8 @@ leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the firs
 checkouts before 0.1.0 write them.
 """
 
+from collections.abc import Iterable
+
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.schema.lease_rows import (
@@ -19,7 +21,7 @@ from raftd.kv.schema.lease_rows import (
 )
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Transaction
-from raftd.kv.schema.version_rows import varint
+from raftd.kv.schema.version_rows import UNSIGNED, varint
 from raftd.shared.bulk import in_batches
 from raftd.shared.errors import LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
 from raftd.shared.pb import rpc_pb2, session_pb2
@@ -115,8 +117,13 @@ def execute_leases(view: View) -> rpc_pb2.LeaseLeasesResponse:
     """Return all leases, in the order of their grants, with `header.revision`."""
     response = rpc_pb2.LeaseLeasesResponse()
     response.header.revision = view.revision
-    for lease_ids in in_batches(ids_by_grant(view.reader), ROWS_IN_COLUMNS):
-        # Parsing them is several times as fast as adding a message for each.
-        fields = map(varint, lease_ids)
-        response.MergeFromString(b"".join([b"\x12%c\x08%b" % (len(field) + 1, field) for field in fields]))
+    add_leases(response, ids_by_grant(view.reader))
     return response
+
+
+def add_leases(response: rpc_pb2.LeaseLeasesResponse, ids: Iterable[int]) -> None:
+    """Append leases to a list. Their ids may be signed or unsigned."""
+    for batch in in_batches(ids, ROWS_IN_COLUMNS):
+        # Parsing them is several times as fast as adding a message for each.
+        fields = [varint(lease_id & UNSIGNED) for lease_id in batch]
+        response.MergeFromString(b"".join([b"\x12%c\x08%b" % (len(field) + 1, field) for field in fields]))

@@ -86,7 +86,7 @@ def put_row(
 
 
 def _lease_field(lease: int) -> bytes:
-    return b"\x30" + varint(lease & _UNSIGNED) if lease else b""
+    return b"\x30" + varint(lease & UNSIGNED) if lease else b""
 
 
 _DELETION: Final = bytes((DELETED,)) + b"\x0a"
@@ -102,7 +102,7 @@ def delete_rows(previous: Sequence[bytes], keys: Sequence[bytes], revisions: Seq
     ]
 
 
-_UNSIGNED: Final = (1 << 64) - 1
+UNSIGNED: Final = (1 << 64) - 1
 """protobuf encodes a negative number as its 64-bit two's complement."""
 
 
