@@ -16,7 +16,7 @@ from clientctl.config import TIMEOUT_S
 from clientctl.history import Replay, reverting_txn
 from clientctl.keys import Keys
 from clientctl.recipes.comparison import Difference, Differences, Parts, Scope, Selection
-from clientctl.recipes.guarded_writes import execute_guarded, write_in_batches
+from clientctl.recipes.guarded_writes import write_in_batches
 from raftd.shared.pb.kv_pb2 import Event
 
 __all__ = ["Deletion", "Parts", "Scope", "Selection", "deletions", "take_back_part"]
@@ -94,7 +94,8 @@ async def take_back_part(client: Keys, part: Differences) -> int:
 
     async def revert(keys: Sequence[Difference]) -> Sequence[Difference]:
         request = await reverting_txn(client, replace(part, keys=keys))
-        if request is not None and (await execute_guarded(client, request)).succeeded:
+        # Not `execute_guarded`: refusing a value of the maximum size is better than overwriting a newer one.
+        if request is not None and (await client.execute_txn(request)).succeeded:
             return []
         return keys
 

@@ -118,20 +118,16 @@ async def test_a_large_deletion_comes_back_over_an_interruption(session, monkeyp
     assert (status, f"{count - done} still missing" in said, len(await session.keys())) == (0, True, count)
 
 
-@pytest.mark.parametrize("is_written_meanwhile", [False, True])
-async def test_a_value_of_the_largest_size_comes_back(session, is_written_meanwhile):
-    """It leaves no room for the transaction's condition, which must protect a newer value all the same."""
+async def test_a_value_that_leaves_no_room_for_its_guard_is_refused(session):
+    """Writing it without one could overwrite a newer value."""
     client = session.client
     largest = bytes(REQUEST_BYTES_MAX - put_request("a/large", bytes(1 << 20)).ByteSize() + (1 << 20))
     await client.put("a/large", largest)
-    await client.put("a/small", "v")
     revision = await session.delete("a/", prefix=True)
-    parts = [part async for part in Parts(client, Selection(b"a/", b"a0", revision - 1))]
-    if is_written_meanwhile:
-        await client.put("a/large", "newer")
-    assert sum([await take_back_part(client, part) for part in parts]) == is_written_meanwhile
-    assert await client.get_value("a/large") == (b"newer" if is_written_meanwhile else largest)
-    assert await client.get_value("a/small") == b"v"
+    (part,) = [part async for part in Parts(client, Selection(b"a/", b"a0", revision - 1))]
+    with pytest.raises(NotDone, match="too large"):
+        await take_back_part(client, part)
+    assert await client.get_value("a/large") is None
 
 
 async def test_only_the_keys_that_are_written_meanwhile_are_left_alone(session):
