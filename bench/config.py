@@ -157,8 +157,9 @@ SEARCH_PRECISION: Final = 1.06
 SEARCH_PROBES_MAX: Final = 10
 SEARCH_SECOND_CHANCES: Final = 2
 """This many failed probes are repeated. Otherwise, one hiccup of the machine would cap all later ones."""
-SEARCH_BACKOFFS: Final = (1.07, 1.15, 2.0)
-"""What the rate is divided by after each failed confirmation. After one more, the search gives up."""
+SEARCH_BACKOFFS: Final = (1.07, 1.15, 1.5, 2.0, 4.0, 16.0)
+"""What the rate is divided by after each failed confirmation. After one more, the search gives up. The large
+steps are for a noisy machine, where a low rate with a caveat says more than none."""
 SEARCH_NOISE_FACTOR: Final = 1.15
 """A result counts as noisy if the runs do not pin it down to within this factor."""
 SEARCH_JITTER_S: Final = 0.1

@@ -93,7 +93,10 @@ class _Loads:
         self._step_s = workload.seconds
         self._light_s = self._stretched(config.MEASURE_LIGHT_S)
         self._confirmation_s = self._stretched(config.SEARCH_CONFIRMATION_S)
-        self._processes = min(len(os.sched_getaffinity(0)), config.MEASURE_PROCESSES_MAX)
+        cores = len(os.sched_getaffinity(0))
+        if document["flags"].get("local"):
+            cores = max(1, cores // 2)  # the servers need the others
+        self._processes = min(cores, config.MEASURE_PROCESSES_MAX)
         check_space(2 * workload.key_space, writes_max, "lower --value-size")
         self._writes_per_step = int((writes_max - workload.key_space) * config.MEASURE_STEP_SPACE_SHARE)
         self._writes_left = writes_max - workload.key_space - self._writes_per_step  # kept for the failovers
