@@ -270,7 +270,7 @@ def readme_failovers(default_timeouts, equal_timeouts):
     (outage,) = outages(default_timeouts, "kill", ["etcd"])
     (failed,) = failed_writes(default_timeouts, "kill", ["etcd"])
     conditions = (
-        f"In these failovers, etcd has raftd's election timeout. With its longer default, etcd took {outage} "
+        f"Both systems use the same election timeout here. With its longer default, etcd took {outage} "
         f"ms after a crash, and failed {failed} writes."
     )
     return (
