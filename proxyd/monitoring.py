@@ -59,10 +59,10 @@ class ProxyMonitoring:
         table = self._proxy.table
         if table.leader is None or table.reaches_leader or table.write_address() != table.leader_address():
             return ""
-        return "calls get through neither to the leader nor to a follower"
+        return "calls are not reaching the leader or any follower"
 
     async def _not_stopping(self) -> str:
-        return "proxyd is about to stop" if self._is_stopping() else ""
+        return "proxyd is shutting down" if self._is_stopping() else ""
 
     async def _read(self, *, serializable: bool) -> str:
         table = self._proxy.table
@@ -88,17 +88,24 @@ class ProxyMonitoring:
     def _cluster(self) -> Iterator[Metric]:
         table, now = self._proxy.table, current_time()
         version = {metadata.version("raftd"): 1.0}
-        yield gauges("proxyd_version", "1, for this program's version.", "version", version)
+        yield gauges(
+            "proxyd_version", "Always 1; the label is the version of this program.", "version", version
+        )
         yield gauge("proxyd_has_leader", "Whether a leader is known.", table.leader is not None)
         yield counter("proxyd_leader_changes_seen_total", "Leader changes seen.", table.leader_changes)
         healthy = {
             view.member_id for view in table.live_nodes() if table.health(view, now) is NodeHealth.HEALTHY
         }
         nodes = {member.name: float(member.id in healthy) for member in table.members}
-        yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
+        yield gauges(
+            "proxyd_node_healthy", "Whether the node follows the leader and is keeping up.", "node", nodes
+        )
         views = {table.name_of(view.member_id): view for view in table.live_nodes()}
         trips = {name: view.round_trip_s for name, view in views.items() if view.round_trip_s is not None}
-        about = "The shortest round trip to the node in five minutes, or in seconds while it is slow."
+        about = (
+            "The shortest round-trip time to the node in the last five minutes, or in the last few seconds "
+            "while the node is slow."
+        )
         yield gauges("proxyd_node_round_trip_seconds", about, "node", trips)
         nearest = {name: float(view in table.nearest) for name, view in views.items()}
         yield gauges("proxyd_node_nearest", "Whether reads and watches go to the node.", "node", nearest)
@@ -112,25 +119,29 @@ class ProxyMonitoring:
         )
         yield counter("proxyd_reads_by_leader_total", "Reads sent to the leader.", counts["reads_by_leader"])
         yield counter("proxyd_reads_moved_total", "Reads retried on another node.", counts["reads_moved"])
-        yield counter("proxyd_writes_total", "Writes of unary calls done.", counts["writes"])
+        yield counter("proxyd_writes_total", "Writes completed for unary calls.", counts["writes"])
         yield counter(
-            "proxyd_commands_relayed_total", "Commands of session streams.", counts["commands_relayed"]
+            "proxyd_commands_relayed_total",
+            "Commands received on session streams.",
+            counts["commands_relayed"],
         )
-        about = "How long successful reads of keys take, from arrival to result."
+        about = "Latency of successful key reads, from arrival to result."
         yield histogram("proxyd_read_duration_seconds", about, traffic.read_durations)
-        about = "How long successful writes of keys take, from arrival to result."
+        about = "Latency of successful key writes, from arrival to result."
         yield histogram("proxyd_write_duration_seconds", about, traffic.write_durations)
         pending = counts["commands_pending"]
         yield gauge("proxyd_commands_pending", "Commands that the leader has not answered.", pending)
 
     def _watches(self, counts: Mapping[str, int]) -> Iterator[Metric]:
-        about = "Clients' watches, which share those at the nodes."
+        about = "Client watches, which share the proxy's watches on the nodes."
         yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, counts["watches"])
         yield gauge(
-            "proxyd_watched_ranges", "Distinct ranges watched at the nodes.", counts["watched_ranges"]
+            "proxyd_watched_ranges", "Distinct ranges watched on the nodes.", counts["watched_ranges"]
         )
         outbox_bytes = sum(stream.backlog.size_bytes for stream in self._proxy.watch_streams())
-        yield gauge("proxyd_watch_outbox_bytes", "Events that wait for clients.", outbox_bytes)
+        yield gauge(
+            "proxyd_watch_outbox_bytes", "Events that are waiting to be sent to clients.", outbox_bytes
+        )
         yield counter(
             "proxyd_watch_catch_ups_total",
             "Watches that caught up from the history.",

@@ -80,37 +80,38 @@ class ProxyConfiguration(TlsConfiguration):
     listen_addr: str = option(
         "listen-addr",
         host_port,
-        "Address to serve clients on; port 0 picks a free one.",
+        "Address to serve clients on. Port 0 picks a free port.",
         "HOST:PORT",
         default="127.0.0.1:2379",
     )
     listen_http_addr: str = option(
         "listen-http-addr",
         host_port,
-        "Address to serve etcd's JSON gateway on, by HTTP; port 0 picks a free one.",
+        "Address to serve etcd's JSON gateway on, over HTTP. Port 0 picks a free port.",
         "HOST:PORT",
         default="",
     )
     read_from: str = option(
         "read-from",
         choice(AUTO, NEAREST, FOLLOWERS),
-        "Where reads and watches go. followers: the nearest ones; nearest: the leader counts too; auto: the "
-        "leader only if every follower is 3 ms further away.",
+        "Where to send reads and watches. followers uses the nearest followers. nearest also considers the "
+        "leader. auto uses the leader only if every follower is 3 ms further away than it is.",
         default=AUTO,
     )
     proxy_protocol_networks: Networks = option(
         "proxy-protocol-networks",
         parse_networks,
-        "Where load balancers connect from. Their connections to --listen-addr must begin with a PROXY "
-        "header, which gives the client's address. Anybody there can claim any address.",
+        "Networks that load balancers connect from. Their connections to --listen-addr must begin with a "
+        "PROXY header, which contains the client's address. Anyone on these networks can claim any address.",
         "CIDR,…",
         default=(),
     )
     siblings_dir: Path | None = option(
         "siblings-dir",
         lambda value: Path(value).absolute() if value else None,
-        "A private directory in which the proxyd behind one balancer on this machine find each other, to "
-        "report as one and to keep their clients spread.",
+        "A private directory that is shared by the proxies behind one load balancer on this machine. They "
+        "use it to find each other, so that they can report combined status and keep their clients evenly "
+        "spread.",
         "DIR",
         default=None,
     )
@@ -120,15 +121,13 @@ class ProxyConfiguration(TlsConfiguration):
     page_may_change: bool = option(
         "page-may-change",
         boolean,
-        "Let the page /keys change keys while authentication is off.",
+        "Allow the /keys page to change keys while authentication is disabled.",
         default=False,
     )
 
     cert_file: Path | None = file_option("cert-file", "This proxy's certificate for clients; enables TLS.")
-    key_file: Path | None = file_option("key-file", "The key of --cert-file.")
-    trusted_ca_file: Path | None = file_option(
-        "trusted-ca-file", "The CAs that must have signed the clients' certificates."
-    )
+    key_file: Path | None = file_option("key-file", "Private key for --cert-file.")
+    trusted_ca_file: Path | None = file_option("trusted-ca-file", "CA certificates for verifying clients.")
     client_cert_auth: bool = option(
         "client-cert-auth",
         boolean,
@@ -138,10 +137,10 @@ class ProxyConfiguration(TlsConfiguration):
     )
     client_crl_file: Path | None = file_option("client-crl-file", "Certificate revocation lists for clients.")
     cert: Path | None = file_option(
-        "cert", "This proxy's certificate for the nodes, with the role of a proxy."
+        "cert", "This proxy's certificate for connecting to the nodes. It must have the proxy role."
     )
-    key: Path | None = file_option("key", "The key of --cert.")
-    cacert: Path | None = file_option("cacert", "The CAs that must have signed the nodes' certificates.")
+    key: Path | None = file_option("key", "Private key for --cert.")
+    cacert: Path | None = file_option("cacert", "CA certificates for verifying the nodes.")
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -180,13 +179,16 @@ class ProxyConfiguration(TlsConfiguration):
     def _address_problems(self) -> Iterator[str]:
         for address in self.addresses:
             if self.addresses.count(address) > 1:
-                yield f"--endpoints names {address} twice; name each node once"
+                yield f"--endpoints lists {address} twice; list each node once"
             if address == self.listen_addr:
                 yield f"--endpoints and --listen-addr are both {address}; a proxyd cannot be its own endpoint"
         if self.listen_http_addr == self.listen_addr and not self.listen_addr.endswith(":0"):
             yield f"--listen-http-addr and --listen-addr are both {self.listen_addr}; each needs its own port"
         if len(self.endpoints) > MAX_ENDPOINTS:
-            yield f"--endpoints names {len(self.endpoints)} addresses; at most {MAX_ENDPOINTS} are watched"
+            yield (
+                f"--endpoints lists {len(self.endpoints)} addresses, but at most {MAX_ENDPOINTS} are "
+                "supported"
+            )
 
     def _certificate_problems(self) -> Iterator[str]:
         yield from problem_of(lambda: self.server_certificates)
@@ -202,7 +204,7 @@ class ProxyConfiguration(TlsConfiguration):
         if is_exposed and not self.plaintext_networks:
             yield (
                 f"--listen-http-addr {self.listen_http_addr}: the gateway has no TLS, so it serves on "
-                "loopback addresses only; give 127.0.0.1:PORT, or name the networks that you trust with "
+                "loopback addresses only; use 127.0.0.1:PORT, or list the networks that you trust in "
                 "--plaintext-networks"
             )
         dials_tls = any((self.cert, self.key, self.cacert))

@@ -32,7 +32,7 @@ class Security(DaemonCertificates):
         called = None if self._calling is None else self._calling.material.identity
         if served is not None and called is not None and served != called:
             raise CertificateRefused(
-                f"--cert-file is for {served} and --cert for {called}; give those of one proxy"
+                f"--cert-file is for {served} and --cert for {called}; both must belong to the same proxy"
             )
         networks = configuration.plaintext_networks
         self._link_options = LINK_OPTIONS._replace(plaintext_networks=networks)
@@ -70,4 +70,4 @@ class Security(DaemonCertificates):
 
 
 def _objection(identity: Identity) -> str:
-    return "" if identity.role is Role.PROXY else "and this is a proxy; give a proxy's certificate"
+    return "" if identity.role is Role.PROXY else "but this is a proxy; use a proxy certificate"

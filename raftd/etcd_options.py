@@ -14,11 +14,11 @@ _OWN_LOGS = "the log goes to standard error"
 _OWN_STORE = "the tables are flushed and compacted differently"
 _ALWAYS = "it is always enabled"
 _NO_V2 = "there is no v2 API"
-_RUN_PROXYD = "run proxyd for a proxy"
-_NO_TRACING = "there is no tracing"
-_CERTIFICATES = "raftd uses only the certificates whose files are given; `clientctl certs` makes them"
-_NO_DISCOVERY = "give all members with --initial-cluster"
-_NAMES_IN_CERTIFICATES = "the names in the certificates decide who may connect; remove it"
+_RUN_PROXYD = "use proxyd if you need a proxy"
+_NO_TRACING = "tracing is not supported"
+_CERTIFICATES = "raftd does not generate certificates automatically; create them with `clientctl certs`"
+_NO_DISCOVERY = "list all members in --initial-cluster"
+_NAMES_IN_CERTIFICATES = "the names in the certificates determine who may connect; remove this option"
 
 _COMPARED = "the members are compared every --corrupt-check-time"
 
@@ -38,7 +38,7 @@ _ONCE_EXPERIMENTAL: Final = {
     "distributed-tracing-sampling-rate": _NO_TRACING,
     "distributed-tracing-service-name": _NO_TRACING,
     "enable-distributed-tracing": _NO_TRACING,
-    "downgrade-check-time": "no etcd opens raftd's data",
+    "downgrade-check-time": "etcd cannot open raftd's data",
     "max-learners": "any number of learners may join",
     "memory-mlock": "memory is not locked",
     "snapshot-catchup-entries": "--snapshot-count sets how much of the log is retained",
@@ -51,8 +51,8 @@ _BITNAMI_WITHOUT_EFFECT: Final = (
     *("snapshots-dir", "snapshot-history-limit", "init-snapshots-dir", "init-snapshot-filename"),
 )
 _BITNAMI_REFUSED: Final = {
-    "start-from-snapshot": "name the snapshot in RAFTD_RESTORE",
-    "disaster-recovery": "a lost cluster does not restore itself; see `clientctl backup`",
+    "start-from-snapshot": "set RAFTD_RESTORE to the path of the snapshot",
+    "disaster-recovery": ("raftd does not restore a lost cluster automatically; see `clientctl backup`"),
 }
 _BITNAMI: Final = ("root-password", *_BITNAMI_WITHOUT_EFFECT, *_BITNAMI_REFUSED)
 
@@ -113,12 +113,14 @@ ETCD: Final = Foreign(
         }
     ),
     without_effect={
-        **dict.fromkeys(_BITNAMI_WITHOUT_EFFECT, "only the scripts of Bitnami's image use it"),
+        **dict.fromkeys(_BITNAMI_WITHOUT_EFFECT, "it is only used by the scripts in Bitnami's image"),
         **_ONCE_EXPERIMENTAL,
         **{f"experimental-{name}": reason for name, reason in _ONCE_EXPERIMENTAL.items()},
         "experimental-compact-hash-check-enabled": _COMPARED,
-        "experimental-stop-grpc-service-on-defrag": "a member serves while it is defragmented",
-        "feature-gates": "raftd has other features; --verify-data checks the data before serving",
+        "experimental-stop-grpc-service-on-defrag": "a member keeps serving while it is being defragmented",
+        "feature-gates": (
+            "raftd does not have etcd's feature gates; --verify-data checks the data before serving"
+        ),
         "wal-dir": "the log is stored in --data-dir",
         "unsafe-no-fsync": "every write is synced",
         "initial-election-tick-advance": _ALWAYS,
@@ -145,8 +147,8 @@ ETCD: Final = Foreign(
         "socket-options": _OWN_TRANSPORT,
         "auto-tls": _CERTIFICATES,
         "peer-auto-tls": _CERTIFICATES,
-        "client-cert-file": "the JSON gateway needs no connection of its own",
-        "client-key-file": "the JSON gateway needs no connection of its own",
+        "client-cert-file": "the JSON gateway does not use a connection of its own",
+        "client-key-file": "the JSON gateway does not use a connection of its own",
         "cors": "cross-origin requests are not supported",
         "bcrypt-cost": "it is always 10",
         "enable-pprof": "use python -m profiling.sampling attach PID",
@@ -158,7 +160,7 @@ ETCD: Final = Foreign(
         "log-package-levels": _OWN_LOGS,
         "enable-log-rotation": _OWN_LOGS,
         "log-rotation-config-json": _OWN_LOGS,
-        "debug": "give --log-level debug",
+        "debug": "use --log-level debug",
         "discovery-fallback": _NO_DISCOVERY,
         "discovery-proxy": _NO_DISCOVERY,
         "discovery-srv-name": _NO_DISCOVERY,

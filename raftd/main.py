@@ -19,7 +19,7 @@ from raftd.shared.settings.installed_version import installed_version
 from raftd.shared.tls.loader import NotValidYet
 from raftd.store import DirectoryReplaced, DiskFull, Fenced, StoreRefused
 
-ABOUT = "A node of a durable key-value store that is replicated by Raft and speaks etcd's v3 API."
+ABOUT = "Run a node of a durable key-value store that is replicated with Raft and implements etcd's v3 API."
 
 EXIT_STATUSES = {
     StoreRefused: daemon.EXIT_STORAGE_REFUSED,

@@ -54,8 +54,8 @@ class Security(DaemonCertificates):
         is_named = self._peer is not None and self._peer.material.identity is not None
         if is_named and (rules.common_names or rules.hostnames):
             raise CertificateRefused(
-                f"{configuration.peer_cert_file} has a raftd identity, which decides who may connect; remove "
-                "--peer-cert-allowed-cn and --peer-cert-allowed-hostname"
+                f"{configuration.peer_cert_file} has a raftd identity, which determines who may connect; "
+                "remove --peer-cert-allowed-cn and --peer-cert-allowed-hostname"
             )
         self.peers = Guard(
             "peers",
@@ -87,9 +87,9 @@ def _loaders(node: NodeConfiguration) -> tuple[Callable[[], Certificates | None]
 
     def objection(identity: Identity) -> str:
         if identity.role is not Role.NODE or identity.name != node.name:
-            return f"and this is node {node.name}; give its own certificate"
+            return f"but this is node {node.name}; use its own certificate"
         if identity.cluster != node.initial_cluster_token:
-            return f"and --initial-cluster-token is {node.initial_cluster_token}; correct one of them"
+            return f"but --initial-cluster-token is {node.initial_cluster_token}; correct one of them"
         return ""
 
     load = partial(Certificates.given, objection=objection, needs_identity=False)

@@ -61,8 +61,8 @@ def judge_foreign(served: ServedCluster, address: str, update: TableUpdate) -> F
     text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {served.id:x}"
     if not _may_show_successor(served, address, update):
         return ForeignCluster(
-            f"{text}; correct the --advertise-client-urls that name this address, which is "
-            "dialled while their member answers at none of the --endpoints"
+            f"{text}; correct the --advertise-client-urls that contain this address, which proxyd dials "
+            "when that member does not respond at any of the --endpoints"
         )
     if _is_successor(served, address, update):
         return Replaced(text)

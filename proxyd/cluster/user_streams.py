@@ -91,4 +91,4 @@ class UserLink(NodeLink):
 
 
 def _never_dial(address: str) -> AbstractAsyncContextManager[Channel]:
-    raise AssertionError(f"a user has no connection of their own to {address}")
+    raise AssertionError(f"a user has no dedicated connection to {address}")

@@ -87,7 +87,7 @@ class Siblings:
 
 
 def _make_private(directory: Path) -> None:
-    remedy = "give a directory that only this user may enter"
+    remedy = "use a directory that only this user can access"
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
         status = directory.stat()

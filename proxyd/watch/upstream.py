@@ -36,8 +36,8 @@ from raftd.shared.tasks.clock import current_time
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (
-    f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after they had accepted this watch, "
-    "which may be the reason"
+    f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after accepting this watch, so it may be "
+    "the cause"
 )
 PATIENCE_MAX_S: Final = 30.0
 """The limit of the backoff for a node that serves no watch."""

@@ -24,7 +24,9 @@ def main(
     store = Store.open(directory, tables=TABLES)
     try:
         if store.identity.cluster_id is not None:
-            raise StoreRefused(f"data directory {directory} has the data of a member: give an empty one")
+            raise StoreRefused(
+                f"data directory {directory} already contains a member's data: use an empty directory"
+            )
         fill_from(store, snapshot, has_digest=has_digest, bump_revision=bump_revision)
         record_members(store, initial_cluster)
     except BaseException:

@@ -56,7 +56,9 @@ def restore(store: Store, path: Path, bump_revision: int | None = None, lineage_
         if fill_from(store, path, bump_revision=bump_revision):
             log.info("restored", snapshot=str(path))
     elif _was_restored(store, path, bump_revision, lineage_id):
-        log.warning("--restore has no effect: it was used at the first start", snapshot=str(path))
+        log.warning(
+            "--restore has no effect: it was already applied when this node first started", snapshot=str(path)
+        )
     elif not store.has_log:  # the check is repeated once its data has arrived
         log.warning("--restore has no effect: this member gets its data from its cluster", snapshot=str(path))
     else:
@@ -93,8 +95,9 @@ def import_etcd_restore(store: Store) -> None:
         return
     if store.identity.cluster_id is not None:
         raise StoreRefused(
-            f"data directory {store.directory} holds both a member's data and a snapshot restored by etcd's "
-            f"tools: restore into an empty directory, or remove {ETCD_DIRECTORY} to keep the member's data"
+            f"data directory {store.directory} contains both a member's data and a snapshot restored by "
+            f"etcd's tools: restore into an empty directory, or remove {ETCD_DIRECTORY} to keep the "
+            "member's data"
         )
     try:
         with refused_on_error(store.directory):
@@ -150,11 +153,11 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
         if present is not None:
             raise StoreRefused(
                 f"data directory {store.directory} was restored from a snapshot other than {path}, or with "
-                "another --bump-revision: begin with an empty directory"
+                "a different --bump-revision: start with an empty directory"
             )
         is_ample = not missing_bytes(store, GROWTH_MAX * path.stat().st_size)  # saves a pass over the file
         if not is_ample and (missing := missing_bytes(store, needed_bytes(path))):
-            needed = f"{(missing >> 20) + 1} MiB more of free disk space"
+            needed = f"{(missing >> 20) + 1} MiB more free disk space"
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)
         fill(store, restored_rows(path, digest, bump_revision, store.files))

@@ -242,7 +242,7 @@ class _Restoration:
             keys, metadata = [], []
             for revision, key_value in versions:
                 if not _is_revision(revision) or revision[:_REVISION_BYTES] <= latest:
-                    raise NotBolt(f"{revision!r} is not a revision, or is out of order")
+                    raise NotBolt(f"{revision!r} is not a valid revision, or is out of order")
                 latest = revision
                 kv = parse(key_value)
                 keys.append(kv.key)

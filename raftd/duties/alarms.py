@@ -322,7 +322,7 @@ class Alarms:
         if self.own.is_raised is not self._was_raised:
             self._was_raised = self.own.is_raised
             emit, event = (
-                (log.warning, "this member lacks space: the cluster takes no new data")
+                (log.warning, "this member is out of space: the cluster is rejecting new data")
                 if self._was_raised
                 else (log.info, "this member has enough space again")
             )
@@ -343,16 +343,22 @@ class Alarms:
 
 _EVENTS: Final = {
     peer_pb2.AGREES: "this member's data is considered correct again",
-    peer_pb2.DIFFERS: "this member's data differ from the others': it answers no reads, and gets their data",
-    peer_pb2.UNDECIDED: "the members' data differ, and no majority agrees: the cluster takes no writes",
+    peer_pb2.DIFFERS: (
+        "this member's data differs from the other members': it will not serve reads until it has fetched "
+        "their data"
+    ),
+    peer_pb2.UNDECIDED: (
+        "the members' data differs, and there is no majority that agrees: the cluster is rejecting writes"
+    ),
 }
 _BEHIND_EVENT: Final = (
-    "this member lacks writes that a leader had: it serves no clients until it has fetched the data of a "
-    "member without the alarm CORRUPT. If `clientctl alarm list` names all members, restore a backup, or "
-    "accept the loss with `clientctl alarm disarm`"
+    "this member is missing writes that a previous leader had: it will not serve clients until it has "
+    "fetched the data from a member that has no CORRUPT alarm. If `clientctl alarm list` shows all members, "
+    "restore a backup, or accept the loss with `clientctl alarm disarm`"
 )
 _AHEAD_EVENT: Final = (
-    "this member has writes that the leader lacks, and may have acknowledged them: the cluster takes no "
-    "writes. Run `clientctl snapshot save --consistency s` at this member; then restore that snapshot to "
-    "keep its data, or run `clientctl member replace` for it to keep the others'"
+    "this member has writes that the leader is missing, and may have acknowledged them: the cluster is "
+    "rejecting writes. Run `clientctl snapshot save --consistency s` against this member. Then either "
+    "restore that snapshot to keep this member's data, or run `clientctl member replace` for this member to "
+    "keep the other members' data"
 )

@@ -79,7 +79,7 @@ class Compactor:
             if revision > compacted_revision and await self._compact(revision):
                 self._steps.hurry()
                 log.warning(
-                    "compacted the oldest history, because a member would run out of space",
+                    "compacted the oldest history, because a member was about to run out of space",
                     revision=revision,
                     member=f"{member:x}",
                 )

@@ -120,7 +120,9 @@ class CorruptionCheck:
             if not is_compacted and len({compacted for compacted, _ in {*hashes.values()} - {_DAMAGED}}) <= 1:
                 await self._deliver_verdicts(verdicts(voters, hashes), revision)
                 return not failures
-        log.info("the members' data were not compared: a compaction intervened", revision=revision)
+        log.info(
+            "skipped the corruption check: a compaction happened while it was running", revision=revision
+        )
         return False
 
     async def _collect_hashes(self, voters: Collection[int], revision: int) -> dict[int, MemberHash | Status]:
@@ -145,14 +147,16 @@ class CorruptionCheck:
 
     async def _deliver_verdicts(self, found: Mapping[int, Verdict.ValueType], revision: int) -> None:
         if len(found) > 1 and set(found.values()) == {AGREES}:
-            log.info("the members' data agree", revision=revision, members=len(found))
+            log.info("the members' data is consistent", revision=revision, members=len(found))
         known = self._alarms.corrupt()
         for member, verdict in found.items():
             if verdict != AGREES or member in known:
                 try:
                     await self._alarms.judge(member, verdict, current_time() + ATTEMPT_S)
                 except Status as failed:
-                    log.warning("could not deliver a verdict to a member", reason=failed.text)
+                    log.warning(
+                        "could not send the result of the corruption check to a member", reason=failed.text
+                    )
 
     async def hash(self, revision: int, deadline: float) -> KeyValueHash:
         """Compute this member's HashKV in small steps with pauses, so as not to delay other requests. Raises

@@ -138,7 +138,7 @@ class LeaderPriority:
         if health.is_flapping(now) and health.logged_failure != health.failures[-1]:
             health.logged_failure = health.failures[-1]
             log.warning(
-                "not handing over to a member of higher priority, because it is flapping",
+                "not transferring leadership to a higher-priority member, because it is flapping",
                 member=f"{member:x}",
                 name=self._node.name_of(member),
                 failures=len(health.failures),
@@ -148,7 +148,9 @@ class LeaderPriority:
     async def _hand_over(self, member: int) -> None:
         node = self._node
         log.info(
-            "handing over to a member of higher priority", member=f"{member:x}", name=node.name_of(member)
+            "transferring leadership to a higher-priority member",
+            member=f"{member:x}",
+            name=node.name_of(member),
         )
         node.transfer_leadership(member)
         with trio.move_on_after(2 * self._election_timeout_ticks * config.TICK_MS / 1000):

@@ -129,7 +129,7 @@ class MemberChanges:
                         await self.execute(promote, current_time() + REQUEST_TIMEOUT_S)
                     except Status as failed:
                         log.warning(
-                            "a member is not promoted yet",
+                            "a member has not been promoted yet",
                             member=f"{member_id:x}",
                             name=self._node.name_of(member_id),
                             reason=failed.text,
@@ -324,16 +324,21 @@ def _log_change(
 ) -> None:
     if change.action == change.DECLARE:
         log.always(
-            "the members are declared", generation=change.generation + 1, names=sorted(change.declared)
+            "the declared members were recorded",
+            generation=change.generation + 1,
+            names=sorted(change.declared),
         )
         return
     member = after.member(member_id) or before.member(member_id)
     action = peer_pb2.MemberChange.Action.Name(change.action).lower()
     log.always(
-        "the members have changed", action=action, member=f"{member_id:x}", name=member.name if member else ""
+        "the membership has changed",
+        action=action,
+        member=f"{member_id:x}",
+        name=member.name if member else "",
     )
     if change.action == change.JOIN and (
         replaced := [member for member in before.members if not after.member(member.id)]
     ):
-        event = "a node with an empty data directory has replaced a silent member"
+        event = "a node with an empty data directory has replaced an unresponsive member"
         log.warning(event, name=change.name, former=f"{replaced[0].id:x}")

@@ -87,7 +87,7 @@ def _declared(cluster: ClusterIdentity, change: MemberChange) -> ClusterIdentity
     members = tuple(sorted(change.declared.items()))
     is_short = all(len(name) + len(url) <= MAX_DECLARED_CHARACTERS for name, url in members)
     if not (is_short and 0 < len(members) <= config.MAX_MEMBERS):
-        text = f"raftd: declare 1 to {config.MAX_MEMBERS} members, with names and URLs of an ordinary length"
+        text = f"raftd: declare 1 to {config.MAX_MEMBERS} members, with names and URLs of a reasonable length"
         raise _refused(errors.INVALID_ARGUMENT, text)
     _check_generation(cluster, change)
     return replace(cluster, declaration=Declaration(change.generation + 1, members))
@@ -107,8 +107,9 @@ def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
         is_stranger or differ(change.cluster_id, cluster.cluster_id)
     ):
         text = (
-            "the cluster has been forced, restored or founded again without this member. It may have writes "
-            "that the cluster lacks, so nothing is deleted: move its data directory aside, and start it empty"
+            "the cluster was forced, restored or bootstrapped again without this member. This member may "
+            "have writes that the cluster is missing, so nothing has been deleted: move its data directory "
+            "aside, and start it with an empty one"
         )
         raise _refused(errors.FAILED_PRECONDITION, text, Reason.DATA_OF_OTHER_LINEAGE)
 
@@ -116,7 +117,7 @@ def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
 def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:
     if len(cluster.members) >= config.MAX_MEMBERS:
         raise _refused(
-            errors.FAILED_PRECONDITION, f"raftd: a cluster has at most {config.MAX_MEMBERS} members"
+            errors.FAILED_PRECONDITION, f"raftd: a cluster can have at most {config.MAX_MEMBERS} members"
         )
     urls = _free_urls(cluster, new_id, change.peer_urls)
     role = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
@@ -142,7 +143,8 @@ def _joined(
     if not awaited:
         given = ",".join(sorted(urls))
         text = (
-            f"no member was added for {given}: run `clientctl member add {change.name} --peer-urls {given}`"
+            f"no member has been added for {given}: run `clientctl member add {change.name} --peer-urls "
+            f"{given}`"
         )
         raise _refused(errors.FAILED_PRECONDITION, text)
     joined = replace(
@@ -160,28 +162,29 @@ def _check_auto_replacement(
 ) -> None:
     """Raise Status unless a node with an empty directory may replace `old` now, without an operator. The
     texts do not vary between attempts, because the node logs each distinct one."""
-    taken = f"the cluster has a member {old.name} with another data directory"
+    taken = f"the cluster already has a member named {old.name} with a different data directory"
     if not change.replace_after_ms or not situation.replace_after_ms:
         text = (
-            f"{taken}: replace it by `clientctl member replace {old.name}`, or give this node another --name"
+            f"{taken}: replace it with `clientctl member replace {old.name}`, or give this node a different "
+            "--name"
         )
         raise _refused(errors.FAILED_PRECONDITION, text)
     after_ms = max(change.replace_after_ms, situation.replace_after_ms)
     if old.id in situation.reachable or situation.silent_ms.get(old.id, 0) < after_ms:
         text = (
-            f"{taken}: this node replaces it once it has been silent for {after_ms / 1000:g} s, or at once "
-            f"after `clientctl member replace {old.name}`"
+            f"{taken}: this node will replace it once it has been unresponsive for {after_ms / 1000:g} s, "
+            f"or immediately after `clientctl member replace {old.name}`"
         )
         raise _refused(errors.FAILED_PRECONDITION, text)
     joining = [member for member in cluster.members if member.role is MemberRole.JOINING]
     # Replacing a member that does not vote costs no voter, so two of them never wait for each other.
     if joining and old.role is MemberRole.VOTER:
         other = joining[0].name or f"{joining[0].id:x}"
-        text = f"{taken}: this node replaces it once member {other} has caught up, or has been removed"
+        text = f"{taken}: this node will replace it once member {other} has caught up or has been removed"
         raise _refused(errors.FAILED_PRECONDITION, text)
     healthy = set(cluster.voters) & set(situation.reachable) - set(situation.corrupt)
     if len(healthy) < majority(len(cluster.voters)):
-        text = f"{taken}: this node replaces it once a majority of the members is healthy"
+        text = f"{taken}: this node will replace it once a majority of the members are healthy"
         raise _refused(errors.FAILED_PRECONDITION, text)
 
 
@@ -290,8 +293,11 @@ def removal_refusal(
 
 
 def _depends_on(unfit: Member, writers: Collection[int]) -> Status:
-    ailment = "has an alarm or is sick" if unfit.id in writers else "does not write to its disk"
-    text = f"raftd: the cluster would depend on {unfit.name}, which {ailment}: repair or remove that first"
+    ailment = "has an alarm or is sick" if unfit.id in writers else "is not writing to its disk"
+    text = (
+        f"raftd: the cluster would depend on {unfit.name}, which {ailment}: repair or remove that member "
+        "first"
+    )
     return _refused(errors.FAILED_PRECONDITION, text)
 
 

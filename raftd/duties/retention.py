@@ -75,7 +75,7 @@ def retention(mode: str, value: str) -> Retention | None:
     description of the valid values."""
     if mode == "revision":
         if not value.isdecimal() or not value.isascii():
-            raise ValueError("a number of revisions, as --auto-compaction-mode is revision")
+            raise ValueError("a number of revisions, because --auto-compaction-mode is revision")
         return KeepRevisions(int(value)) if int(value) else None
     period_s = round(parse_duration(value, "h") * HOUR_S, 9)
     return KeepPeriod(period_s) if period_s else None

@@ -137,5 +137,5 @@ class SpaceReclamation:
         try:
             return await self._links.reclaim(leader, request, current_time() + ASK_TIMEOUT_S)
         except Status as failed:
-            log.debug("could not ask the leader for space", reason=failed.text)
+            log.debug("could not ask the leader to free up space", reason=failed.text)
             return ReclaimReply()

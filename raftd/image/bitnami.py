@@ -71,7 +71,8 @@ def check_password(node: NodeConfiguration, environ: Mapping[str, str]) -> None:
     is_asked_for = any(name.removesuffix("_FILE") in (_ALLOW_NONE, "ETCD_ROOT_PASSWORD") for name in environ)
     if is_asked_for and "root-password" not in node.given and not _allows_anybody(environ):
         raise ConfigurationError(
-            f"ETCD_ROOT_PASSWORD is empty or not set: set it, or let anybody in with {_ALLOW_NONE}=yes"
+            "ETCD_ROOT_PASSWORD is empty or not set: set it, or allow unauthenticated access with "
+            f"{_ALLOW_NONE}=yes"
         )
 
 
@@ -82,9 +83,11 @@ def listens_everywhere(
     if "listen-client-urls" in node.given or not (node.root_password or _allows_anybody(environ)):
         return False
     if node.cert_file or node.client_cert_auth or any("AUTO_TLS" in name for name in node.ignored):
-        remedy = "TLS is asked for, so give certificates and ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379"
+        remedy = (
+            "TLS was requested, so provide certificates and set ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379"
+        )
     elif not node.plaintext_networks:
-        remedy = "name the networks that you trust in RAFTD_PLAINTEXT_NETWORKS"
+        remedy = "list the networks that you trust in RAFTD_PLAINTEXT_NETWORKS"
     else:
         return True
     warn(f"no other container can reach this node: {remedy}")

@@ -37,11 +37,11 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
     if len(candidates) > 1:
         raise ConfigurationError(
             f"{' and '.join(map(str, candidates))} each {'have data' if with_data else 'lie on a volume'}: "
-            "name the right one with --data-dir or RAFTD_DATA_DIR"
+            "select the right one with --data-dir or RAFTD_DATA_DIR"
         )
     (found,) = candidates
     if found not in (configured, *others):
-        warn(f"the data is in {found}, so that is used instead of {configured}")
+        warn(f"the data is in {found}, so that directory is used instead of {configured}")
     elif mounted and found not in mounted:
         warn(
             f"the data is in {found}, and may be lost with this container: stop the node, and move it to "
@@ -50,7 +50,10 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
     if not with_data and not is_on_volume(found) and is_on_volume(_BITNAMI_DATA):
         # Bitnami's image ignores ETCD_DATA_DIR, so this file used to keep its data.
         raise ConfigurationError(
-            node.respelled(f"--data-dir is {found}, which is on no volume, but {_BITNAMI_DATA} is: name that")
+            node.respelled(
+                f"--data-dir is {found}, which is not on a volume, but {_BITNAMI_DATA} is: use that "
+                "directory instead"
+            )
         )
     return found
 

@@ -38,25 +38,27 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
         return
     if configuration.force_new_cluster:  # or an empty cluster would replace the lost one
         raise StoreRefused(
-            f"data directory {configuration.directory} belongs to no cluster that --force-new-cluster could "
-            "continue with: name the directory of a member, or leave the flag out to begin without data"
+            f"data directory {configuration.directory} does not belong to a cluster, so --force-new-cluster "
+            "has no data to recover: specify a member's data directory, or remove the flag to start without "
+            "data"
         )
     if not may_found(configuration, store):
         if len(configuration.members) == 1:
             raise StoreRefused(
-                f"data directory {configuration.directory} belongs to no cluster, and "
-                "--initial-cluster-state is existing: give the directory that this member had, or name the "
-                f"cluster's members by --initial-cluster, as `clientctl deliver` does; {how_to_found(store)}"
+                f"data directory {configuration.directory} does not belong to a cluster, and "
+                "--initial-cluster-state is existing: specify this member's previous data directory, or "
+                "list the cluster's members in --initial-cluster, as `clientctl deliver` does; "
+                f"{how_to_found(store)}"
             )
-        log.info("this node has no data, and only joins a cluster that exists", remedy=how_to_found(store))
+        log.info("this node has no data, and will only join an existing cluster", remedy=how_to_found(store))
     if is_former_member(store):
-        remedy = f"to found a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
+        remedy = f"to bootstrap a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
         if len(configuration.members) == 1:
             raise StoreRefused(
-                f"data directory {store.directory} has belonged to a cluster: to join that again, name its "
-                f"members by --initial-cluster; {remedy}"
+                f"data directory {store.directory} used to belong to a cluster: to rejoin it, list its "
+                f"members in --initial-cluster; {remedy}"
             )
-        log.info("this node has been a member, so it only joins a cluster that exists", remedy=remedy)
+        log.info("this node used to be a member, so it will only join an existing cluster", remedy=remedy)
 
 
 def is_former_member(store: Store) -> bool:
@@ -69,7 +71,8 @@ def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable
     members first."""
     if unlisted := configuration.unlisted(member.name for member in members):
         log.warning(
-            "--initial-cluster lacks members: if all that it lists lose their data, they form a new cluster",
+            "--initial-cluster does not list all members: if all the listed ones lose their data, they will "
+            "form a new cluster",
             missing=unlisted,
             remedy="list all members, or set --initial-cluster-state existing",
         )
@@ -94,7 +97,9 @@ async def enter_cluster(
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
     elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions, daemon)):
-        log.warning("the cluster exists without this data directory", reason=refusal.text)
+        log.warning(
+            "the cluster already exists, and this data directory is not part of it", reason=refusal.text
+        )
         daemon.status("joining the cluster")
         introductions.has_seen_cluster = True
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
@@ -144,8 +149,8 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
     snapshot = await trio.to_thread.run_sync(restored_from, store)
     if snapshot and store.identity.cluster_id is None:
         log.warning(
-            "a cluster exists: if it admits this node, its data replaces the restored snapshot",
-            remedy="to go back to the snapshot, stop all nodes, and restore it on each",
+            "a cluster already exists: if it admits this node, its data will replace the restored snapshot",
+            remedy="to go back to the snapshot, stop all nodes, and restore it on each of them",
         )
     fetcher: SnapshotFetcher | None = None
     async with trio.open_nursery() as nursery:

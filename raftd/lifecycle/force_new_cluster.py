@@ -104,13 +104,13 @@ async def _found_alone(configuration: NodeConfiguration, store: Store, dial: Dia
     found = await clusters_at(others, configuration.name, dial)
     if running := sorted(name for name, cluster_id in found.items() if cluster_id):
         raise StoreRefused(
-            f"a cluster still runs on {', '.join(running)}, so forcing would create a second one: stop the "
-            "nodes there, and restore them too"
+            f"a cluster is still running on {', '.join(running)}, so forcing would create a second one: "
+            "stop the nodes there, and restore them too"
         )
     token = configuration.initial_cluster_token + snapshot
     alone = form_cluster(token, [_own_member(configuration, store)], PAYLOAD_FORMAT)
     await trio.to_thread.run_sync(store.bootstrap, alone)
-    log.warning("this member founds the restored cluster alone", others=sorted(others))
+    log.warning("this member is bootstrapping the restored cluster on its own", others=sorted(others))
 
 
 async def ask_and_force(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
@@ -138,7 +138,8 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     mark = store.files / FORCED_NEW_CLUSTER_FILE
     if is_present(mark) and not _is_retry(mark):
         log.warning(
-            "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
+            "--force-new-cluster has already been applied, and is ignored: remove it; it can be used again "
+            "after one start without it"
         )
         return
     cluster = stored_cluster(store) if store.has_log else None
@@ -148,7 +149,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
             _write_mark(mark, f"{boot_id()} {int(time.monotonic())}")
         raise StoreRefused(
             f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
-            "lost; start this member without it or, if their data are damaged, stop them first"
+            "lost; start this member without the flag or, if their data is damaged, stop them first"
         )
     if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
         _append_fork(store, cluster, me)
@@ -167,7 +168,7 @@ def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
     store.write_log([(HardState(term, None), [entry])])
     store.commit_log()
     log.warning(
-        "this member continues alone: writes that only the others had are lost",
+        "this member is continuing as a single-node cluster: writes that only the other members had are lost",
         others=[member.name or f"{member.id:x}" for member in lost],
         last_entry=entry.index - 1,
     )
@@ -194,7 +195,7 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
     update(store, apply, entries[-1].index)
     with store.read() as reader:
         revision = state_machine.current_revision(reader)
-    log.info("a new history begins", cluster=f"{cluster_id:x}", parent=f"{parent_id:x}", revision=revision)
+    log.info("starting a new lineage", cluster=f"{cluster_id:x}", parent=f"{parent_id:x}", revision=revision)
     return True
 
 

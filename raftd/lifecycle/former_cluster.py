@@ -81,9 +81,9 @@ class FormerCluster:
 
     def _stand_aside(self) -> None:
         log.error(
-            "another cluster expects a member at this address, so this node serves no client",
+            "another cluster expects a member at this address, so this node is not serving clients",
             remedy="stop it, and move its data directory aside; then start it with all members of that "
-            "cluster in --initial-cluster, or alone once that cluster has removed the member",
+            "cluster in --initial-cluster, or on its own once that cluster has removed the member",
         )
         self._core.node.is_expected_elsewhere = True
 

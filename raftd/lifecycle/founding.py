@@ -28,8 +28,8 @@ def may_found(configuration: NodeConfiguration, store: Store) -> bool:
 def how_to_found(store: Store) -> str:
     """Return the advice for a node that may not found a cluster."""
     return (
-        'if no node has data any more, see "All nodes have lost their data" in the runbook; a node founds '
-        f"an empty cluster only if it starts with the file {store.directory / NEW_CLUSTER_FILE}"
+        'if no node has data any more, see "All nodes have lost their data" in the runbook; a node only '
+        f"bootstraps an empty cluster if the file {store.directory / NEW_CLUSTER_FILE} exists when it starts"
     )
 
 

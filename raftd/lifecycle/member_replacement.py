@@ -24,7 +24,7 @@ from raftd.store.salvage import member_id_of, schedule_wipe, set_aside
 
 log = get_logger()
 
-EVENT = "waiting for a new place in the cluster"
+EVENT = "waiting to rejoin the cluster as a new member"
 REJOINING = "this member was removed: deleting its data, and waiting to be added again"
 
 
@@ -54,7 +54,7 @@ async def replaced(
     removed and may not rejoin, and StoreRefused if the cluster may lack its writes."""
     member_id = await trio.to_thread.run_sync(member_id_of, directory)
     own = await trio.to_thread.run_sync(cluster_of, directory)
-    log.error("data are damaged: asking the cluster for a new place", reason=reason)
+    log.error("the data is damaged: asking to rejoin the cluster as a new member", reason=reason)
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.REPLACE,
         id=member_id or 0,
@@ -70,7 +70,7 @@ async def replaced(
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     try:
         reply = await ask_members(request, others, dial, EVENT)
-        log.warning("this member restarts without its old data", member=f"{reply.id:x}")
+        log.warning("this member is restarting without its old data", member=f"{reply.id:x}")
         if not request.cluster_id:  # so the leader could not tell whether a recovery has left this node out
             await trio.to_thread.run_sync(_keep_data, directory, f"kept-{reply.id:x}")
     except Removed as removed:
@@ -85,7 +85,8 @@ def _keep_data(directory: Path, name: str) -> None:
     mark_directory(directory, FORMER_MEMBER_FILE)  # first, or after a crash the node could found a cluster
     if set_aside(directory, name):
         log.warning(
-            "the old data may have writes that the cluster lacks, so they are kept in the data directory",
+            "the old data may contain writes that the cluster is missing, so it has been kept in the data "
+            "directory",
             subdirectory=name,
-            advice="delete it once nothing is missing",
+            advice="delete it once you are sure that nothing is missing",
         )

@@ -33,8 +33,9 @@ def refuse_overlooked_data(configuration: NodeConfiguration) -> None:
     except OSError as error:
         finding = f"cannot be read ({error.strerror})"
     raise StoreRefused(
-        f"{setting} names {named}, which {finding}, but {given.name} overrides it with the empty {used}: "
-        f"mount or move the data to {used}, or remove the setting to start without it"
+        f"{setting} points to {named}, which {finding}, but {given.name} overrides it with the empty "
+        f"directory {used}: mount or move the data to {used}, or remove the setting to start without the "
+        "data"
     )
 
 

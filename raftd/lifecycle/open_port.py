@@ -37,9 +37,9 @@ async def require_users(
             if not policy.enabled and had_quorum and not node.quorum.is_lost:
                 raise ConfigurationError(
                     configuration.respelled(
-                        f"anybody could use {','.join(urls_that_need_users(configuration))}, because "
-                        "authentication is off; give --trusted-ca-file, or a root password in "
-                        "RAFTD_ROOT_PASSWORD_FILE, or name the networks that you trust with "
+                        f"anyone could use {','.join(urls_that_need_users(configuration))}, because "
+                        "authentication is disabled; set --trusted-ca-file, provide a root password in "
+                        "RAFTD_ROOT_PASSWORD_FILE, or list the networks that you trust in "
                         "--plaintext-networks"
                     )
                 )

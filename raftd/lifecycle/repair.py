@@ -55,13 +55,13 @@ def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
         # It does not replace itself now: after a crash, it would found a cluster with its wiped directory.
         listed = ",".join(f"{member.name}={member.peer_urls[0]}" for member in members if member.name)
         return StoreRefused(
-            f"{reason}; the other members can replace the data: start again with --initial-cluster {listed} "
-            "and without --force-new-cluster"
+            f"{reason}; the other members can supply the data: restart with --initial-cluster {listed} and "
+            "without --force-new-cluster"
         )
     return StoreRefused(
-        f"{reason}; no other member can replace the data: if this member is alone, begin with an empty data "
-        "directory and the last snapshot, by --restore FILE; if its cluster has grown, list all members in "
-        "--initial-cluster instead"
+        f"{reason}; no other member can supply the data: if this is the only member, start with an empty "
+        "data directory and restore the latest snapshot with --restore FILE; if its cluster has grown, list "
+        "all members in --initial-cluster instead"
     )
 
 

@@ -40,7 +40,7 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
             has_etcd_data = is_present(directory / ETCD_DIRECTORY / ETCD_DATABASE)
         except OSError as error:
             doubt = (
-                f"{directory} may hold a restored snapshot, but cannot be read ({error.strerror}): give "
+                f"{directory} may contain a restored snapshot, but cannot be read ({error.strerror}): use "
                 f"--data-dir {directory} to start from it, or else --data-dir {configuration.directory}"
             )
             if _is_new(configuration):
@@ -49,15 +49,15 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
             continue
         if is_restore:
             raise StoreRefused(
-                f"{directory} holds a restored snapshot, but the data directory is "
-                f"{configuration.directory}: give --data-dir {directory} to start from it, or remove it"
+                f"{directory} contains a restored snapshot, but the data directory is "
+                f"{configuration.directory}: use --data-dir {directory} to start from it, or remove it"
             )
         # A node that joins a running cluster gets its data from the others.
         is_founder = configuration.initial_cluster_state != "existing" and configuration.restore is None
         if has_etcd_data and is_founder and _is_new(configuration):
             raise StoreRefused(
-                f"{directory} holds the data of an etcd: import it with --restore and a file from `etcdctl "
-                f"snapshot save`, or give --data-dir {configuration.directory} to start empty"
+                f"{directory} contains etcd data: import it with --restore and a file from `etcdctl "
+                f"snapshot save`, or use --data-dir {configuration.directory} to start empty"
             )
 
 
@@ -93,9 +93,11 @@ async def check_founders(given: NodeConfiguration, founding: NodeConfiguration, 
     if running := sorted(name for name, cluster_id in found.items() if cluster_id):
         raise StoreRefused(
             f"data directory {given.directory} was restored without {', '.join(running)}, where a cluster "
-            "still runs: stop it, or remove those members from --initial-cluster"
+            "is still running: stop it, or remove those members from --initial-cluster"
         )
-    log.warning("founding the cluster with the members of the restore", members=dict(founding.members))
+    log.warning(
+        "bootstrapping the cluster with the members specified in the restore", members=dict(founding.members)
+    )
 
 
 def with_restored_address(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:

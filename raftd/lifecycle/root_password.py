@@ -22,7 +22,7 @@ from raftd.shared.tasks.clock import current_time
 
 log = get_logger()
 
-WAITING: Final = "no client is served until the root password has taken effect"
+WAITING: Final = "clients will not be served until the root password has taken effect"
 
 Change = Callable[[str, Message, float], Awaitable[object]]
 """Calls a method of the Auth service by its name, with a deadline."""
@@ -43,7 +43,7 @@ async def enable_authentication(node: Node, change: Change, password: str) -> No
                 warn_at = current_time() + REQUEST_TIMEOUT_S
         await trio.sleep(RETRY_S)
     if not await trio.to_thread.run_sync(matches, password.encode(), node.policy.users[ROOT].password):
-        reason = "root already has another password; change it with `clientctl user passwd root`"
+        reason = "root already has a different password; change it with `clientctl user passwd root`"
         log.warning("an option has no effect", option="root-password", reason=reason)
 
 

@@ -84,7 +84,7 @@ class Server:
                     daemon.shutdown_requested, self.duties.fetcher.is_ready, self.core.links.is_removed
                 )
                 if daemon.shutdown_forced:
-                    log.info("stopping without handing over", name=self._config.name)
+                    log.info("stopping without transferring leadership", name=self._config.name)
                 elif daemon.shutdown_requested.is_set():
                     await self._hand_over("stopping")
                 elif self.duties.fetcher.is_ready.is_set():
@@ -157,10 +157,13 @@ class Server:
                 return
             try:
                 await self.services.members.change(change, current_time() + REQUEST_TIMEOUT_S)
-                log.info("the cluster knows this member's new addresses")
+                log.info("this member's new addresses have been published to the cluster")
                 return
             except Status as failed:
-                log.warning("the cluster does not know this member's new addresses yet", reason=failed.text)
+                log.warning(
+                    "this member's new addresses have not been published to the cluster yet",
+                    reason=failed.text,
+                )
                 await trio.sleep(REQUEST_TIMEOUT_S)
 
     async def _hand_over(self, event: str) -> None:

@@ -204,7 +204,7 @@ async def _has_left_store(node: Node, timeout_s: float) -> bool:
 
 def _without_closing(node: Node, *, restarts: bool) -> _Ending:
     if node.is_writer_hung:
-        log.error("the disk hangs: stopping without closing the data directory")
+        log.error("the disk is not responding: stopping without closing the data directory")
         return _Ending.FAILED
     log.warning("a read is still running: stopping without closing the data directory")
     return _Ending.FAILED if restarts else _Ending.STOPPED
@@ -273,7 +273,7 @@ def _upgrade(store: Store) -> None:
     rewrite(store, link_step)
     if versions:
         seconds = round(time.monotonic() - started_s, 1)
-        log.info("migrated the data of an earlier release", versions=versions, seconds=seconds)
+        log.info("migrated data from an earlier release", versions=versions, seconds=seconds)
 
 
 def _recover(store: Store, bump_revision: int | None) -> Recovered:
@@ -301,7 +301,7 @@ async def _serve_peers(
         elif not await trio.to_thread.run_sync(damage.take, error, store):
             raise
         elif damage.reason and not damage.lost:
-            log.error("a table is damaged: getting all data from the other members", reason=damage.reason)
+            log.error("a table is damaged: fetching all data from the other members", reason=damage.reason)
     if servers and servers[0].has_obsolete_data:
         damage.is_removed = may_rejoin(configuration)
     return servers[0].node if servers else None

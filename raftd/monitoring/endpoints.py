@@ -89,7 +89,7 @@ class NodeMonitoring:
     async def _joined(self) -> str:
         """Fail until a new or replaced member votes, so that a rolling operation waits for that."""
         me = self._membership and self._membership.cluster.member(self._store.identity.member_id)
-        return "the member does not vote yet" if me and me.role is MemberRole.JOINING else ""
+        return "the member is not a voter yet" if me and me.role is MemberRole.JOINING else ""
 
     async def _not_standing_aside(self) -> str:
         node = self._node
@@ -97,7 +97,7 @@ class NodeMonitoring:
         return f"the member {node.why_aside}" if node and is_aside else ""
 
     async def _not_stopping(self) -> str:
-        return "the node is about to stop" if self._node and self._node.is_leaving else ""
+        return "the node is shutting down" if self._node and self._node.is_leaving else ""
 
     def _collect(self) -> Iterator[Metric]:
         if self._metrics is not None:

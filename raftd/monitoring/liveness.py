@@ -20,7 +20,7 @@ def why_not_alive(store: Store, node: Node | None) -> str:
     formed. Call this on the Trio thread."""
     began = store.commit_began_s
     if began is not None and (took_s := time.monotonic() - began) > SYNC_OVERDUE_S:
-        return f"the disk hangs: a sync has been running for {took_s:.0f} s"
+        return f"the disk is not responding: a sync has been running for {took_s:.0f} s"
     if node is not None and node.is_running and (idle_s := current_time() - node.turned_at) > TURN_OVERDUE_S:
-        return f"the node has made no turn for {idle_s:.0f} s"
+        return f"the node's main loop has not run for {idle_s:.0f} s"
     return ""

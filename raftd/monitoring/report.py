@@ -107,7 +107,7 @@ class Reporter:
 
     def _contradictions(self) -> list[str]:
         cloned = map(self._membership.name_of, self._links.running_twice())
-        return [*self._node.contradictions, *(f"two nodes run as {name}" for name in cloned)]
+        return [*self._node.contradictions, *(f"two nodes are running as {name}" for name in cloned)]
 
     def _count_syncs(self) -> list[int]:
         return [count for _, count in self._store.log.commits.cumulative()]

@@ -374,7 +374,7 @@ class Applier:
                 while self._entries and not (self._has_failed or self._state.is_stalled):
                     self._apply_unbounded()
             except Exception as error:  # the next start meets this entry again, and reports it
-                log.warning("an entry could not be applied during the stop", reason=str(error))
+                log.warning("an entry could not be applied during shutdown", reason=str(error))
             last = self._state.close()
             if last is not None and not self._has_failed:
                 self._submit_flush(last)

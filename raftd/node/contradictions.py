@@ -10,17 +10,17 @@ from raftd.store import (
 from raftd.store.errors import SplitOff
 
 LOST_TEXT = (
-    "this member has lost entries of the log that it had acknowledged: its data directory is an older copy, "
-    "or the disk has lost writes"
+    "this member has lost log entries that it had acknowledged: its data directory is an older copy, or the "
+    "disk has lost writes"
 )
 OTHER_HISTORY_TEXT = (
-    "the other members lack committed entries that this one has: their data directories are older copies, "
-    "or their disks have lost writes. Nothing is deleted here. To continue with this member's data, stop "
-    "the others and start it with --force-new-cluster; to continue with theirs, run clientctl member "
-    "replace for it"
+    "the other members are missing committed entries that this one has: their data directories are older "
+    "copies, or their disks have lost writes. Nothing has been deleted here. To continue with this member's "
+    "data, stop the others and start it with --force-new-cluster; to continue with theirs, run clientctl "
+    "member replace for this member"
 )
 CONTRADICTION_EVENT = (
-    "a member runs twice or from an older copy, and writes may be lost: find it, and stop it"
+    "a member is running twice or from an older copy, and writes may be lost: find it and stop it"
 )
 
 

@@ -28,13 +28,13 @@ class Ailment(Enum):
     """Each value completes a sentence about a member, for logs and for `clientctl doctor`. Other members
     go by its name, in lower case."""
 
-    WRONG_DATA = "has data that differ from the others'"
-    FULL_DISK = "has a disk that is full, or nearly so"
-    SLOW_DISK = "has a disk that hangs or is very slow"
+    WRONG_DATA = "has data that differs from the other members'"
+    FULL_DISK = "has a disk that is full or nearly full"
+    SLOW_DISK = "has a disk that is stalled or very slow"
     STUCK_FLUSH = "cannot flush its tables"
-    BROKEN_PATH = "has a network path that passes heartbeats, but not its work"
+    BROKEN_PATH = "has a network path that carries heartbeats but not its other traffic"
     FAILING_DUTY = "has a background task that keeps failing"
-    LAGGING = "lags behind the others: it is catching up, or its network path or its processor is too slow"
+    LAGGING = "is lagging behind the others: it is catching up, or its network or CPU is too slow"
 
 
 _CAUSES: Final = (Ailment.SLOW_DISK, Ailment.STUCK_FLUSH, Ailment.BROKEN_PATH, Ailment.LAGGING)

@@ -110,10 +110,10 @@ class PageCache:
             self._next_remedy_at = current_time() + REMEDY_INTERVAL_S
             if not fits:
                 log.warning(
-                    "the database is being read from the disk, which slows requests down",
+                    "the database is being read from disk, which slows requests down",
                     size_mib=size_bytes // MIB,
                     memory_mib=memory_bytes // MIB,
-                    remedy="if this lasts, add memory, or compact and defragment",
+                    remedy="if this persists, add memory, or compact and defragment",
                 )
         self._is_thrashing = self._is_warm_up_due = False
         if fits and size_bytes > WARM_UP_CHUNK_BYTES:

@@ -121,9 +121,9 @@ class NodeOptions(TlsConfiguration):
     config_file: Path | None = option(
         "config-file", path, "File to read options from: TOML, or etcd's YAML.", default=None
     )
-    name: str = option("name", text, "This member's name in --initial-cluster.", default="default")
+    name: str = option("name", text, "This member's name, as listed in --initial-cluster.", default="default")
     data_dir: Path | None = option(
-        "data-dir", path, "Where term, vote, log and data are kept; NAME.raftd if not given.", default=None
+        "data-dir", path, "Directory for the Raft log and the data. Default: NAME.raftd.", default=None
     )
     listen_client_urls: tuple[str, ...] = option(
         "listen-client-urls",
@@ -134,7 +134,8 @@ class NodeOptions(TlsConfiguration):
     listen_client_http_urls: tuple[str, ...] = option(
         "listen-client-http-urls",
         urls,
-        "Further client addresses, which are not advertised. Every client address serves gRPC and HTTP.",
+        "Additional client addresses, which are not advertised. Every client address serves both gRPC and "
+        "HTTP.",
         default=(),
     )
     advertise_client_urls: tuple[str, ...] = option(
@@ -158,57 +159,60 @@ class NodeOptions(TlsConfiguration):
     initial_cluster: tuple[tuple[str, str], ...] = option(
         "initial-cluster",
         member_urls,
-        "Every member's name and peer address, NAME=URL separated by commas; this member alone if not "
-        "given. Used once, when the cluster forms.",
+        "The name and peer address of every member, as comma-separated NAME=URL pairs. Default: only this "
+        "member. Only used when the cluster is bootstrapped.",
         "NAME=URL,…",
         default=(),
     )
     initial_cluster_token: str = option(
         "initial-cluster-token",
         text,
-        "A name for the cluster: nodes with different tokens refuse each other. Used once.",
+        "A name for the cluster. Nodes with different tokens reject each other. Only used when the cluster "
+        "is bootstrapped.",
         default="raftd-cluster",
     )
     initial_cluster_state: str = option(
         "initial-cluster-state",
         choice("new", "existing"),
-        "new: form a cluster, or return to it; existing: an empty directory must not form one, unless it has "
-        "the file NEW-CLUSTER, which the node then deletes.",
+        "With new, the node bootstraps a cluster or rejoins its own. With existing, a node with an empty "
+        "data directory never bootstraps a cluster, unless the directory contains a file named NEW-CLUSTER, "
+        "which the node then deletes.",
         default="new",
     )
     auto_replace_after_s: float = option(
         "auto-replace-after",
         seconds_of,
-        "A node with an empty data directory replaces the member of its name once that has been silent for "
-        "this long; 0: never.",
+        "Let a node with an empty data directory replace the member of the same name once that member has "
+        "been unresponsive for this long. 0 disables automatic replacement.",
         "DURATION",
         default=30.0,
     )
     rejoin_if_removed: bool = option(
         "rejoin-if-removed",
         boolean,
-        "Once the cluster has removed this member, delete its data and wait to be added again, instead of "
+        "If this member is removed from the cluster, delete its data and wait to be added again, instead of "
         "exiting with status 3.",
         default=False,
     )
     force_new_cluster: bool = option(
         "force-new-cluster",
         boolean,
-        "Continue with this member alone, after the majority is permanently lost. Writes that only the "
-        "others had are lost.",
+        "Restart this member as a single-node cluster after the majority has been permanently lost. Writes "
+        "that only the other members had are lost.",
         default=False,
     )
     restore: Path | None = file_option(
         "restore",
-        "A snapshot of raftd or etcd with which a new cluster begins; the same file for each member. "
-        "Used once, at the first start. A member that has other data refuses to start.",
+        "Bootstrap a new cluster from this raftd or etcd snapshot. Use the same file for every member. Only "
+        "used at the first start. A member that already has other data refuses to start.",
     )
     bump_revision: int | None = option(
         "bump-revision",
         revision_bump,
-        "With --restore or --force-new-cluster: skip revisions, so that none is used twice and all watchers "
-        "reload. auto skips enough; a number needs --mark-compacted, and must exceed the lost revisions; 0 "
-        "keeps the revision and the history. Default: auto, but 0 for a snapshot of etcd.",
+        "With --restore or --force-new-cluster: move the revision forward, so that no revision is reused "
+        "and all watchers reload. auto picks a safe amount. A number requires --mark-compacted, and must "
+        "exceed the number of lost revisions. 0 keeps the revision and the history. Default: auto, or 0 for "
+        "an etcd snapshot.",
         "REVISIONS",
         default=None,
     )
@@ -221,84 +225,88 @@ class NodeOptions(TlsConfiguration):
     snapshot_count: int = option(
         "snapshot-count",
         or_default(integer(0, ANY_NUMBER), KEPT_ENTRIES),
-        "Entries that the log retains after they are flushed. A member that is further behind "
-        "gets a snapshot.",
+        "Number of log entries to retain after they have been flushed. A member that falls further behind "
+        "is sent a snapshot.",
         default=KEPT_ENTRIES,
     )
     quota_backend_bytes: int = option(
         "quota-backend-bytes",
         quota,
-        "The maximum size of this member's data; above it the cluster accepts no new data. "
-        "0 or less: limited only by the disk.",
+        "The maximum size of this member's data. Above it, the cluster rejects new data. With 0 or less, "
+        "the size is limited only by the disk.",
         "SIZE",
         default=0,
     )
     max_txn_operations: int = option(
         "max-txn-ops",
         or_default(integer(0, ANY_NUMBER), ADMITTED.max_txn_operations),
-        f"The maximum number of operations in a transaction; {LIMITS.max_txn_operations} at most.",
+        f"The maximum number of operations in a transaction, up to {LIMITS.max_txn_operations}.",
         "NUMBER",
         default=ADMITTED.max_txn_operations,
     )
     max_request_bytes: int = option(
         "max-request-bytes",
         or_default(size(0, ANY_NUMBER), ADMITTED.max_request_bytes),
-        f"The maximum size of a write request; {LIMITS.max_request_bytes} at most.",
+        f"The maximum size of a write request, up to {LIMITS.max_request_bytes}.",
         "SIZE",
         default=ADMITTED.max_request_bytes,
     )
     verify_data: bool = option(
         "verify-data",
         boolean,
-        "Before serving, read and check all of the data directory; status 3 when it is damaged.",
+        "Read and verify the whole data directory before serving, and exit with status 3 if it is damaged.",
         default=False,
     )
     heartbeat_interval_ms: int = option(
         "heartbeat-interval",
         milliseconds(1, 10_000),
-        "Time between a leader's heartbeats; up to twice that while idle. A bare number is milliseconds.",
+        "Interval between the leader's heartbeats, which may double while the cluster is idle. A number "
+        "without a unit is in milliseconds.",
         "DURATION",
         default=50,
     )
     election_timeout_ms: int = option(
         "election-timeout",
         milliseconds(1, ELECTION_TIMEOUT_MAX_MS),
-        "Time without a heartbeat until an election, up to twice that. A bare number is milliseconds. With a "
-        "heartbeat interval above 60ms, the default is ten heartbeats.",
+        "How long a follower waits for a heartbeat before it starts an election. The actual wait is up to "
+        "twice as long. A number without a unit is in milliseconds. If the heartbeat interval is above "
+        "60ms, the default is ten heartbeat intervals.",
         "DURATION",
         default=300,
     )
     leader_priority: int = option(
         "leader-priority",
         integer(-PRIORITY_MAX, PRIORITY_MAX),
-        "The leader hands over to a healthy member with a higher priority. Give an arbiter a negative one.",
+        "The leader transfers leadership to a healthy member that has a higher priority. Give an arbiter a "
+        "negative priority.",
         "NUMBER",
         default=0,
     )
     auto_compaction_mode: str = option(
         "auto-compaction-mode",
         choice("periodic", "revision"),
-        "What --auto-compaction-retention counts: time, or revisions.",
+        "Whether --auto-compaction-retention is measured in time or in revisions.",
         default="periodic",
     )
     auto_compaction_retention: str | None = option(
         "auto-compaction-retention",
         text,
-        "How much history the leader keeps: hours or a duration such as 7d, or with mode revision a "
-        "number of revisions; 0 keeps all. If not given: as much as the members have space for.",
+        "How much history to keep: a number of hours or a duration such as 7d, or a number of revisions if "
+        "the mode is revision. 0 keeps everything. Default: as much as the members have space for.",
         default=None,
     )
     auto_defrag_after_s: float = option(
         "auto-defrag-after",
         seconds_of,
-        "Defragment this member once most of its file has been free pages for this long; 0: never.",
+        "Defragment this member once most of its database file has been unused for this long. 0 disables "
+        "automatic defragmentation.",
         "DURATION",
         default=600.0,
     )
     corrupt_check_s: float = option(
         "corrupt-check-time",
         seconds_of,
-        "How often the leader compares the members' data; 0: never.",
+        "How often the leader compares the members' data. 0 disables the check.",
         "DURATION",
         default=12 * 3600.0,
     )
@@ -307,7 +315,8 @@ class NodeOptions(TlsConfiguration):
     slow_apply_s: float = option(
         "warning-apply-duration",
         seconds_of,
-        "Warn of entries that take longer than this to apply, and of reads that take as long; 0: none.",
+        "Log a warning when applying an entry or serving a read takes longer than this. 0 disables the "
+        "warning.",
         "DURATION",
         default=APPLY_S,
     )
@@ -317,9 +326,9 @@ class NodeOptions(TlsConfiguration):
     cert_file: Path | None = file_option(
         "cert-file", "This node's certificate for clients and proxies; enables TLS."
     )
-    key_file: Path | None = file_option("key-file", "The key of --cert-file.")
+    key_file: Path | None = file_option("key-file", "Private key for --cert-file.")
     trusted_ca_file: Path | None = file_option(
-        "trusted-ca-file", "The CAs that must have signed client and proxy certificates."
+        "trusted-ca-file", "CA certificates for verifying clients and proxies."
     )
     client_cert_auth: bool = option(
         "client-cert-auth",
@@ -332,17 +341,17 @@ class NodeOptions(TlsConfiguration):
         "client-crl-file", "Certificate revocation lists for clients and proxies."
     )
     peer_cert_file: Path | None = file_option(
-        "peer-cert-file", "This node's certificate for the other members, on both sides of a connection."
+        "peer-cert-file", "This node's certificate for connections to and from other members."
     )
-    peer_key_file: Path | None = file_option("peer-key-file", "The key of --peer-cert-file.")
+    peer_key_file: Path | None = file_option("peer-key-file", "Private key for --peer-cert-file.")
     peer_client_cert_file: Path | None = file_option(
-        "peer-client-cert-file", "A separate certificate for calling the other members."
+        "peer-client-cert-file", "A separate certificate for outgoing connections to other members."
     )
     peer_client_key_file: Path | None = file_option(
-        "peer-client-key-file", "The key of --peer-client-cert-file."
+        "peer-client-key-file", "Private key for --peer-client-cert-file."
     )
     peer_trusted_ca_file: Path | None = file_option(
-        "peer-trusted-ca-file", "The CAs that must have signed the other members' certificates."
+        "peer-trusted-ca-file", "CA certificates for verifying other members."
     )
     peer_client_cert_auth: bool = option(
         "peer-client-cert-auth",
@@ -355,7 +364,7 @@ class NodeOptions(TlsConfiguration):
     peer_allowed_names: tuple[str, ...] = option(
         "peer-cert-allowed-cn",
         listing(text),
-        "With ordinary peer certificates: the common names that members may have; any if not given.",
+        "With ordinary peer certificates: the common names that members may have. Default: any.",
         "NAME,…",
         default=(),
     )
@@ -374,27 +383,29 @@ class NodeOptions(TlsConfiguration):
     )
 
     enable_grpc_gateway: bool = option(
-        "enable-grpc-gateway", boolean, "Serve the API as JSON too, under /v3/.", default=True
+        "enable-grpc-gateway", boolean, "Also serve the API as JSON, under /v3/.", default=True
     )
     root_password: str = option(
         "root-password",
         password,
         "If authentication is disabled, enable it with this password for root before serving any client. "
-        "Other users can see flags, so prefer RAFTD_ROOT_PASSWORD_FILE, which names a file with it.",
+        "Flags are visible to other users of the machine, so it is safer to put the password in a file and "
+        "set RAFTD_ROOT_PASSWORD_FILE to its path.",
         default="",
         is_secret=True,
     )
     auth_token_ttl: str = option(
         "auth-token-ttl",
         _token_ttl,
-        "How long an unused token stays valid; a day at most. A bare number is seconds.",
+        "How long an unused token stays valid, up to one day. A number without a unit is in seconds.",
         "DURATION",
         default="",
     )
     auth_token: str = option(
         "auth-token",
         _token_kind,
-        "etcd's kind of tokens. Only its option ttl=DURATION counts, in place of --auth-token-ttl.",
+        "etcd's token type. Only its ttl=DURATION option is used, and it takes the place of "
+        "--auth-token-ttl.",
         "KIND,…",
         default="",
     )
@@ -410,7 +421,9 @@ class NodeOptions(TlsConfiguration):
     def not_obeyed(self) -> dict[str, str]:
         reasons = super().not_obeyed() | dict(self.corrections)
         if self.auth_token.startswith("jwt"):
-            reasons["auth-token"] = "tokens are raftd's own, and their time counts from their last use"
+            reasons["auth-token"] = (
+                "raftd uses its own tokens, whose lifetime is measured from their last use"
+            )
         return reasons
 
     @property

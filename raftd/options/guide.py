@@ -4,18 +4,13 @@ from typing import Final
 
 from raftd.shared.settings.configuration import Guide
 
-_EXAMPLES: Final = """
-# Start one node on 127.0.0.1:2379, store a key for a minute, and measure the node
-raftd --data-dir data &
-clientctl put greeting hello --ttl 60
-raftd-bench measure
-
-# Start a node on other ports
-raftd --listen-client-urls http://127.0.0.1:3379 --listen-peer-urls http://127.0.0.1:3380
-
-# See how to install and upgrade a cluster on several machines
-clientctl setup --help
-"""
+_EXAMPLES: Final = (
+    "\n# Start one node on 127.0.0.1:2379, store a key for a minute, and benchmark the node\nraftd "
+    "--data-dir data &\nclientctl put greeting hello --ttl 60\nraftd-bench measure\n\n# Start a node on "
+    "other ports\nraftd --listen-client-urls http://127.0.0.1:3379 --listen-peer-urls "
+    "http://127.0.0.1:3380\n\n# See how to install and upgrade a cluster on several machines\nclientctl "
+    "setup --help\n"
+)
 
 GUIDE: Final = Guide(
     examples=_EXAMPLES,

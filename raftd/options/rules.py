@@ -50,9 +50,9 @@ def _with_timers[C: NodeOptions](node: C) -> C:
             return node
         timeout_ms = min(DEFAULT_HEARTBEATS_PER_ELECTION_TIMEOUT * heartbeat_ms, ELECTION_TIMEOUT_MAX_MS)
     if heartbeat_ms < config.TICK_MS:
-        node = node.corrected("heartbeat-interval", f"the shortest is {config.TICK_MS}ms")
+        node = node.corrected("heartbeat-interval", f"the minimum is {config.TICK_MS}ms")
     if timeout_ms < ELECTION_TIMEOUT_MIN_MS:
-        node = node.corrected("election-timeout", f"the shortest is {ELECTION_TIMEOUT_MIN_MS}ms")
+        node = node.corrected("election-timeout", f"the minimum is {ELECTION_TIMEOUT_MIN_MS}ms")
     return replace(
         node,
         heartbeat_interval_ms=max(heartbeat_ms, config.TICK_MS),
@@ -63,7 +63,7 @@ def _with_timers[C: NodeOptions](node: C) -> C:
 def _with_peer_urls[C: NodeOptions](node: C) -> C:
     secure = tuple(filter(is_secure, node.listen_peer_urls))
     if secure and secure != node.listen_peer_urls:
-        reason = "any process could pose as a member at its plaintext URLs, so they are not served"
+        reason = "any process could impersonate a member at its plaintext URLs, so they are not served"
         node = replace(node.corrected("listen-peer-urls", reason), listen_peer_urls=secure)
     # As in etcd, --initial-cluster may name this member's address differently, such as by a host name.
     listed = tuple(url for name, url in node.initial_cluster if name == node.name)
@@ -116,7 +116,10 @@ def _with_reachable_client_urls[C: NodeOptions](node: C) -> C:
         else url
         for url in node.client_urls
     )
-    reason = f"other machines cannot reach its host, so the peer URL's is advertised: {','.join(urls)}"
+    reason = (
+        "other machines cannot reach its host, so the peer URL's host is advertised instead: "
+        f"{','.join(urls)}"
+    )
     return replace(node.corrected("advertise-client-urls", reason), advertise_client_urls=tuple(urls))
 
 
@@ -134,7 +137,9 @@ def unwise(node: NodeOptions) -> dict[str, str]:
     if node.peer_cert_file and not node.has_secure_peers:
         reasons["peer-cert-file"] = "it is not used, because the peer URLs are plaintext"
     elif node.peer_cert_file and not node.peer_client_cert_auth:
-        reasons["peer-client-cert-auth"] = "members are known by their certificates, so these are required"
+        reasons["peer-client-cert-auth"] = (
+            "members are identified by their certificates, so certificates are always required"
+        )
     if any(_host_of(url) in _ANY_HOST for url in node.peer_urls):
         reasons["initial-advertise-peer-urls"] = "other machines cannot reach its host, so no member can join"
     return reasons
@@ -149,15 +154,15 @@ def problems(node: NodeOptions, invalid: Collection[str]) -> Iterator[str]:
         least_ms = HEARTBEATS_PER_ELECTION_TIMEOUT * node.heartbeat_interval_ms
         if node.election_timeout_ms < least_ms:
             yield (
-                f"--election-timeout {node.election_timeout_ms} is not well above --heartbeat-interval "
-                f"{node.heartbeat_interval_ms}; give at least {least_ms}"
+                f"--election-timeout {node.election_timeout_ms} is too close to --heartbeat-interval "
+                f"{node.heartbeat_interval_ms}; use at least {least_ms}"
             )
     if {"bump-revision", "mark-compacted", "restore", "force-new-cluster"}.isdisjoint(invalid):
         yield from _restore_problems(node)
     try:
         _ = "auto-compaction-mode" in invalid or node.retention
     except ValueError as error:
-        yield f"--auto-compaction-retention {node.auto_compaction_retention}: give {error}"
+        yield (f"--auto-compaction-retention {node.auto_compaction_retention}: expected {error}")
     yield from problem_of(lambda: check_audit_log(node.audit_log))
     if _MEMBER_FLAGS.isdisjoint(invalid):
         yield from _address_problems(node)
@@ -168,9 +173,9 @@ def problems(node: NodeOptions, invalid: Collection[str]) -> Iterator[str]:
 
 def _restore_problems(node: NodeOptions) -> Iterator[str]:
     if node.bump_revision != BUMP_REVISION_AUTO and bool(node.bump_revision) != node.mark_compacted:
-        yield "--bump-revision and --mark-compacted go together; give both or neither"
+        yield ("--bump-revision and --mark-compacted must be used together; specify both or neither")
     if node.bump_revision and node.restore is None and not node.force_new_cluster:
-        yield "--bump-revision is for --restore or --force-new-cluster; give one of them, or remove it"
+        yield ("--bump-revision requires --restore or --force-new-cluster; add one of them, or remove it")
 
 
 def _address_problems(node: NodeOptions) -> Iterator[str]:
@@ -197,7 +202,9 @@ def _address_problems(node: NodeOptions) -> Iterator[str]:
     ):
         for url in urls:
             if not socket_path(url) and (_host_of(url) in _ANY_HOST or not urlsplit(url).port):
-                yield f"{flag}: nobody can reach {url}; give a host and a port"
+                yield (
+                    f"{flag}: {url} is not an address that others can connect to; specify a host and a port"
+                )
 
 
 def _member_problems(node: NodeOptions) -> Iterator[str]:
@@ -207,10 +214,10 @@ def _member_problems(node: NodeOptions) -> Iterator[str]:
         yield f"--name {node.name} is not in --initial-cluster ({names}); correct one of them"
     for name, url in node.initial_cluster:
         if urls.count(url) > 1:
-            yield f"--initial-cluster has {url} twice; no two members share one"
+            yield f"--initial-cluster lists {url} twice; each member needs its own URL"
         elif name == node.name and url not in node.peer_urls:
             yield (
-                f"--initial-cluster has {name} at {url}, but --initial-advertise-peer-urls is "
+                f"--initial-cluster lists {name} at {url}, but --initial-advertise-peer-urls is "
                 f"{','.join(node.peer_urls)}; correct one of them"
             )
 

@@ -156,13 +156,17 @@ class Introductions:
         same cluster."""
         name = call.identity.name if call.identity else request.name
         if name != request.name:
-            raise Status(errors.PERMISSION_DENIED, f"the certificate is of {name}, not of {request.name}")
+            raise Status(
+                errors.PERMISSION_DENIED, f"the certificate belongs to {name}, not to {request.name}"
+            )
         if request.is_enquiry:
             cluster_id = self._cluster.cluster_id if self._cluster else self._cluster_id() or 0
             return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id)
         if refusal := self._objection(request):
             event = (
-                "a node without data asks" if refusal.reason in _EXISTS else "a node of another cluster asks"
+                "the request came from a node without data"
+                if refusal.reason in _EXISTS
+                else "the request came from a node of another cluster"
             )
             # A node that waits to rejoin cannot tell whether the caller has data: the last member asks too.
             if refusal.reason is not Reason.WAITING_TO_REJOIN:
@@ -251,7 +255,7 @@ class Introductions:
             if missing and current_time() >= warn_at:
                 warn_at = math.inf
                 reasons = [self._reasons[name] for name in missing if name in self._reasons]
-                event = "a new cluster needs all its members"
+                event = "bootstrapping a new cluster requires all its members"
                 log.warning(event, missing=missing, reasons=reasons, remedy=self._remedy(replies))
             if missing:
                 await self._wait_for_any(missing)
@@ -272,7 +276,10 @@ class Introductions:
     def _remedy(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> str:
         """Return the advice for founders that wait."""
         if self._needed_founders(replies):
-            return f"they only join: create {NEW_CLUSTER_FILE} in their data directories, and restart them"
+            return (
+                f"they will only join an existing cluster: create {NEW_CLUSTER_FILE} in their data "
+                "directories, and restart them"
+            )
         if self._token == self.token:
             return "start them, open their peer ports, or correct --initial-cluster on all nodes"
         return 'restore and start them, or see "Restore without a dead machine" in the restore guide'
@@ -281,7 +288,7 @@ class Introductions:
         """Return the cluster that this node forms with all the others. Raises FormationRefused."""
         if self.has_seen_cluster:
             raise ClusterExists(
-                "a member of an existing cluster expects another data directory at this address"
+                "a member of an existing cluster expects a different data directory at this address"
             )
         founders = [self._me]
         for reply in replies.values():
@@ -385,12 +392,14 @@ class Introductions:
                 refusal = ClusterExists if failed.reason in _EXISTS else FormationRefused
                 raise refusal(failed.text) from failed
             if is_refusal(failed) and failed.text != self._reasons.get(name):
-                log.warning("a member refuses this node, or is refused", peer=name, reason=failed.text)
+                log.warning(
+                    "a member rejected this node, or was rejected by it", peer=name, reason=failed.text
+                )
             self._reasons[name] = failed.text
             return None
         self._reasons.pop(name, None)
         if reply.name != name:
             raise FormationRefused(
-                f"{address} is {reply.name} and not {name}: --initial-cluster names the wrong address"
+                f"{address} is {reply.name} and not {name}: --initial-cluster has the wrong address"
             )
         return reply

@@ -73,7 +73,9 @@ def decode(batch: bytes) -> list[raft.Message]:
     try:
         decoded = [message for field in _fields_of(batch) for message in _messages.decode(field)]
     except (DecodeError, msgspec.DecodeError, ValueError, RecursionError) as error:
-        raise MalformedMessage(f"it is no list of messages that this version knows: {error}") from None
+        raise MalformedMessage(
+            f"it is not a list of messages that this version understands: {error}"
+        ) from None
     return [tuple.__new__(_KINDS_BY_SHAPE[type(item)], msgspec.structs.astuple(item)) for item in decoded]
 
 

@@ -81,4 +81,6 @@ def check_removal(removed: Removed, own: ClusterIdentity | None) -> None:
     """Raise StoreRefused unless a removal proves that the cluster has all of this node's writes. `own` is the
     membership in its data; None if that is lost, so that the cluster could not tell whether it was forced."""
     if own is None or own.payload_format < FORKS_LEVEL:
-        raise StoreRefused(f"{removed.text}: move its data directory aside, and start it empty") from None
+        raise StoreRefused(
+            f"{removed.text}: move its data directory aside, and start it with an empty one"
+        ) from None

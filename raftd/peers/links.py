@@ -72,7 +72,9 @@ that a member which it has left out seems to be removed."""
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
 
-_RUNS_TWICE_EVENT = "two nodes seem to run as one member: stop the one with a copy of the data directory"
+_RUNS_TWICE_EVENT = (
+    "two nodes appear to be running as the same member: stop the one that has a copy of the data directory"
+)
 
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 COMMANDS = _PEER["Commands"]
@@ -528,10 +530,10 @@ class PeerLinks:
                 for key in ("cluster", "sender", "receiver", "format")
             }
         except ValueError:
-            raise self._refuse("a peer stream without the metadata raftd nodes send") from None
+            raise self._refuse("the peer stream is missing the metadata that raftd nodes send") from None
         if fields["format"] != config.PEER_FORMAT:
             raise self._refuse(
-                f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions do not fit"
+                f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions are incompatible"
             )
         if fields["sender"] in self._removed:  # after --force-new-cluster, it has the former cluster id
             if fields["cluster"] != self._identity.cluster_id:
@@ -547,7 +549,7 @@ class PeerLinks:
         members_index = metadata.get(_MEMBERS_KEY, "")
         peer = self._peer_for(fields["sender"], members_index)
         if call.identity is not None and peer.name and call.identity.name != peer.name:
-            raise self._refuse(f"{call.identity} cannot speak for node {peer.name}")
+            raise self._refuse(f"{call.identity} is not allowed to act as node {peer.name}")
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if peer.is_too_old:

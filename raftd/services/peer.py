@@ -113,7 +113,7 @@ class PeerService:
         deadline = current_time() + request.remaining_ms / 1000
         if request.action in _NON_MEMBER_ACTIONS and request.cluster_token:
             if call.identity is not None and call.identity.name != request.name:
-                text = f"the certificate is of {call.identity.name}, not of {request.name}"
+                text = f"the certificate belongs to {call.identity.name}, not to {request.name}"
                 raise Status(errors.PERMISSION_DENIED, text)
             if request.cluster_token != self._introductions.token:
                 request.replace_after_ms = 0  # a namesake from another cluster

@@ -105,7 +105,7 @@ def _read_of_unknown_size(
         if refuses_large:
             raise errors.FETCH_SEPARATELY.status()
         if config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
-            size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"
+            size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's memory limit"
             raise errors.reply_too_large(size).status()
         raise errors.REPLY_TOO_LARGE.status()
 

@@ -134,7 +134,7 @@ def _decode_command(
     """Validate a request from a session stream, and return it in its logged form: the key and the value of a
     plain put, or else no key and the request. Raises Status."""
     if (kind == _REGISTER) != (session == 0):
-        raise Status(errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only")
+        raise Status(errors.INVALID_ARGUMENT, "session 0 is only for commands that register a session")
     if kind == _PUT and (put := plain_put(serialized)) is not None:
         check_plain_put(put[0], put[1], limits)
         check_size(len(serialized), limits)

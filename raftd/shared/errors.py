@@ -229,7 +229,7 @@ class OwnError(Error):
 
 def reply_too_large(limit: str) -> Error:
     """Return the error for a read whose reply would exceed `limit`, such as "512 MiB"."""
-    advice = "ask for pages, each after the last key of the one before"
+    advice = "request it in pages, each starting after the last key of the previous page"
     text = f"raftd: the reply would be larger than {limit}: {advice}"
     return OwnError(RESOURCE_EXHAUSTED, text, Reason.REPLY_TOO_LARGE)
 

@@ -4,10 +4,10 @@ import signal
 from typing import Final
 
 _LIKELY_CAUSES: Final = {
-    "SIGKILL": "probably for lack of memory (see `sudo dmesg`)",
-    "SIGBUS": "probably because a file was cut short or its disk has failed",
-    "SIGXFSZ": "because a file has exceeded `ulimit -f`",
-    "SIGXCPU": "because it has exceeded `ulimit -t`",
+    "SIGKILL": "probably because the machine ran out of memory (see `sudo dmesg`)",
+    "SIGBUS": "probably because a file was truncated or its disk has failed",
+    "SIGXFSZ": "because a file exceeded `ulimit -f`",
+    "SIGXCPU": "because it exceeded `ulimit -t`",
 }
 
 

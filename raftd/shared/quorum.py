@@ -128,8 +128,8 @@ def how_to_get_a_leader(reports: Reports, quorum: Quorum, running: Set[str] = fr
     if len(quorum.voters) - len(empty) < quorum.needed:
         return f"put back the old disks of {', '.join(empty)}, or {survivor}"
     if len(quorum.voters) - len(empty) - len(down) < quorum.needed:
-        return f"start {', '.join(down)}; only if a majority has lost its data for good, {survivor}"
-    return 'check that the nodes reach each other\'s peer ports; see "no leader" in the runbook'
+        return f"start {', '.join(down)}; only if a majority has permanently lost its data, {survivor}"
+    return 'check that the nodes can reach each other\'s peer ports; see "no leader" in the runbook'
 
 
 def _takes_part(reports: Reports, member_id: int) -> bool:

@@ -26,8 +26,8 @@ def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> 
     """If lmdb is not installed, raise `error` with one line that says how to get it for `subject`."""
     if find_spec("lmdb") is None:
         raise error(
-            f"{subject} needs lmdb, which comes with raftd only on Python 3.15: use that, or install "
-            f"a C compiler and run: {pip_install('lmdb >= 3.1, < 4')}"
+            f"{subject} needs lmdb, which is only installed with raftd on Python 3.15: use that version, or "
+            f"install a C compiler and run: {pip_install('lmdb >= 3.1, < 4')}"
         )
 
 

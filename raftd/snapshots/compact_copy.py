@@ -42,7 +42,7 @@ class Copy:
 def check_disk_space(store: Store) -> None:
     """Raise Status if there is not enough disk space for another copy of the data."""
     if missing := missing_bytes(store, store.data.used_bytes()):
-        text = f"raftd: a snapshot needs {(missing >> 20) + 1} MiB more of free disk space on the node"
+        text = f"raftd: a snapshot needs {(missing >> 20) + 1} MiB more free disk space on the node"
         raise Status(errors.RESOURCE_EXHAUSTED, text)
 
 
@@ -76,7 +76,7 @@ async def empty_change_buffer(node: Node, store: Store) -> AsyncIterator[None]:
         earlier_flush, deadline = node.applier.flush, current_time() + MERGE_WAIT_S
         while (earlier_flush and earlier_flush is node.applier.flush) or not store.change_buffer.is_empty:
             if current_time() >= deadline:
-                raise Status(errors.UNAVAILABLE, "raftd: the tables are still being flushed: ask again")
+                raise Status(errors.UNAVAILABLE, "raftd: the tables are still being flushed: retry later")
             await trio.sleep(POLL_S)
         yield
 

@@ -27,7 +27,7 @@ log = get_logger()
 
 _BUSY = errors.Error(errors.UNAVAILABLE, "raftd: this node is already replacing its data")
 _AWAY = errors.Error(
-    errors.FAILED_PRECONDITION, "raftd: another member is away, and this one would have to restart"
+    errors.FAILED_PRECONDITION, "raftd: another member is unavailable, and this one would have to restart"
 )
 COMPACTION_WAIT_S: Final = 30.0
 """How long a defragmentation waits for a compaction to finish."""

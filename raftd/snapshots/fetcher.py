@@ -90,7 +90,7 @@ class SnapshotFetcher:
         if reason != self._last_reason:
             self._last_reason = reason
             log.warning(
-                "fetching a snapshot: trying again", reason=reason, received_bytes=self.received_bytes
+                "could not fetch the snapshot; retrying", reason=reason, received_bytes=self.received_bytes
             )
 
     async def _fetch(self, leader: int) -> None:
@@ -131,7 +131,7 @@ class SnapshotFetcher:
         """Raise Status unless the rest of the snapshot fits on the disk."""
         left_bytes = self.size_bytes - self.received_bytes
         if missing := await trio.to_thread.run_sync(missing_bytes, self._store, left_bytes):
-            text = f"raftd: the snapshot needs {(missing >> 20) + 1} MiB more of free disk space"
+            text = f"raftd: the snapshot needs {(missing >> 20) + 1} MiB more free disk space"
             raise Status(errors.RESOURCE_EXHAUSTED, text)
 
     async def _stage(self) -> None:
@@ -157,7 +157,7 @@ class SnapshotFetcher:
         # From now on, retain the entries after the snapshot, however many more this node applies.
         with trimming.pinned_unless_failed(self, head.last_included_index):
             await trio.to_thread.run_sync(stage)
-        log.info("a snapshot is complete", index=head.last_included_index)
+        log.info("finished fetching a snapshot", index=head.last_included_index)
         self.is_ready.set()
 
 

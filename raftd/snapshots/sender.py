@@ -136,7 +136,7 @@ class CopySender:
             last_term = self._node.tables.term_at(copy.last_index)
             if last_term is None:
                 await _delete(copy)
-                raise Status(errors.UNAVAILABLE, "raftd: the copy is too old: ask again")
+                raise Status(errors.UNAVAILABLE, "raftd: the copy is too old: request a new snapshot")
         trimming.pin(self, copy.last_index)
         copy_id = secrets.randbits(63) + 1
         self._offered = _Offered(copy_id, copy, last_term, awake_time())

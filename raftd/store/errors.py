@@ -27,9 +27,9 @@ class SplitOff(StoreRefused):
 
     def __init__(self) -> None:
         super().__init__(
-            "this member has served apart from the rest of its cluster, as after a return to an older copy "
-            "of its disk. It may have writes that the others lack, so nothing is deleted: run "
-            '`clientctl deliver --replace NAME`, or see "has served apart" in the runbook'
+            "this member has served apart from the rest of its cluster, for example after its disk was "
+            "rolled back to an older copy. It may have writes that the others are missing, so nothing has "
+            'been deleted: run `clientctl deliver --replace NAME`, or see "has served apart" in the runbook'
         )
 
 

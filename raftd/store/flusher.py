@@ -91,7 +91,7 @@ class Flusher:
                 with self._store.storage_errors:
                     self._store.undo_flush()
                 self._write(job, give_way)
-                log.info("the disk has space again: the tables are flushed")
+                log.info("the disk has space again: the tables have been flushed")
                 return
             except DiskFull:
                 if is_last:

@@ -147,7 +147,7 @@ def install_staged(directory: Path) -> None:
         if not is_present(ready):
             return
         if not _is_for_this_member(directory):
-            log.warning("a staged snapshot of another member is discarded", file=str(ready))
+            log.warning("discarding a staged snapshot that belongs to another member", file=str(ready))
             ready.unlink()
             return
         # The old file's lock and size files would be wrong for the new one, so remove them first.

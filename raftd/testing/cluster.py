@@ -121,7 +121,7 @@ class Member:
                     if isinstance(error := ended.exception(), Exception):
                         raise without_groups(error)
                     raise RuntimeError(f"node {member.name} exited before it was ready")
-            raise TimeoutError(f"node {self.name} does not serve after {START_S:g} s")
+            raise TimeoutError(f"node {self.name} is still not serving after {START_S:g} s")
 
     @property
     def cluster_id(self) -> int:
@@ -180,7 +180,7 @@ class Cluster:
         self._keeps_directory = directory is not None
         if are_threads_replaced():
             raise RuntimeError(
-                "servers need real threads: gevent or eventlet have replaced those of this process"
+                "servers need real threads: gevent or eventlet has monkey-patched threading in this process"
             )
         raise_soft_limit()
         self._ports = PortGuard()
@@ -255,7 +255,7 @@ class Cluster:
                 if len(leaders) == 1:
                     return leaders[0]
                 await trio.sleep(config.TICK_MS / 1000)
-        raise TimeoutError("no majority of the nodes is running")
+        raise TimeoutError("too few nodes are running for a quorum")
 
     def client(self, **options: Any) -> Client:
         """Return a new `clientctl.sync.Client`, which is closed with the cluster."""

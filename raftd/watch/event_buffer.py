@@ -35,8 +35,8 @@ HUGE_BATCH_CHANGES: Final = 100_000
 class RevisionTooLarge(Exception):
     def __init__(self, revision: int) -> None:
         super().__init__(
-            f"raftd: the events of revision {revision} exceed this node's memory: watch fewer keys, from a "
-            "later revision, or without prev_kv"
+            f"raftd: the events of revision {revision} do not fit in this node's memory: watch fewer keys, "
+            "start from a later revision, or leave out prev_kv"
         )
 
 

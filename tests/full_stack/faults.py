@@ -215,7 +215,7 @@ class Faults:
 
     @means("is rolled back to that copy", feature=SCRIPTED)
     def roll_back(self, server: Server) -> None:
-        self._cluster.story.expected_errors += ("data are damaged",)
+        self._cluster.story.expected_errors += ("the data is damaged: asking",)
         server.put_back(self._copies[server.name], server.options)
         server.start()
 

@@ -14,7 +14,7 @@ from tests.full_stack.system.world import World
 
 PADDING = "%"
 """Large values are filled up with it."""
-TOLD_EVENTS = ("restarting from the snapshot", "the members have changed", "leases expired")
+TOLD_EVENTS = ("restarting from the snapshot", "the membership has changed", "leases expired")
 """Of the servers' logs."""
 
 
@@ -48,7 +48,7 @@ class Story:
         self.report = Report(heading)
         self.began = 0.0
         self.leaders: list[str] = []
-        self.expected_errors: tuple[str, ...] = ("the disk hangs",)
+        self.expected_errors: tuple[str, ...] = ("the disk is not responding",)
         """The beginnings of errors in the servers' logs that faults explain."""
         self._world = world
         self._with_log = with_log

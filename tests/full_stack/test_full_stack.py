@@ -61,14 +61,14 @@ def test_a_leader_hands_over_and_servers_end_within_5_s() -> None:
 @pytest.mark.slow
 def test_nodes_with_empty_disks_replace_themselves() -> None:
     story = simulate("--replay", STORIES / "lost_disks.txt", "--log")
-    signs = ("has replaced a silent member", "n3 is refused with its old disk", "but no quorum")
+    signs = ("has replaced an unresponsive member", "n3 is refused with its old disk", "but no quorum")
     assert [sign for sign in signs if sign not in story] == []
 
 
 @pytest.mark.slow
 def test_members_replace_themselves_one_at_a_time() -> None:
     replay = ("--replay", STORIES / "two_lost_disks.txt")
-    assert simulate(*replay, "--log").count("has replaced a silent member") == 2
+    assert simulate(*replay, "--log").count("has replaced an unresponsive member") == 2
     story = simulate(*replay, "--bug", "two-members-replace-themselves-at-once", status=1)
     assert "FAILED: two members are replaced at once" in story
 

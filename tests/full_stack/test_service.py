@@ -206,7 +206,7 @@ def test_a_wrong_mtu_at_all_members_is_named_and_causes_no_election(tmp_path):
     faults = [f"1 n1 {fault.format(9)}" for fault in broken(ALL_PEER_PATHS, "small-only")]
     story = replay(tmp_path, *faults, "2 plain-at-p1 puts a with 10 KiB", "12 plain-at-p1 reads a")
     during = story.partition("puts a with 10 KiB")[2].partition("plain-at-p1 reads a")[0]
-    assert "passes heartbeats, but not its work" in during
+    assert "carries heartbeats but not its other traffic" in during
     assert not re.search("role changed|standing aside", during)
 
 

@@ -26,8 +26,8 @@ from raftd.shared.lineage import Lineage
 from raftd.store import ClusterIdentity, Recovered, Removed, Store
 
 REMOVED_TEXT = (
-    f"{log_events.MEMBER_REMOVED}: to use the machine again, run `clientctl deliver --replace "
-    "NAME`, or begin with an empty data directory and run `clientctl member add`"
+    f"{log_events.MEMBER_REMOVED}: to reuse the machine, run `clientctl deliver --replace NAME`, or start "
+    "with an empty data directory and run `clientctl member add`"
 )
 
 

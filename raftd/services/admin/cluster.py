@@ -226,8 +226,8 @@ def _check_same_transport(cluster: ClusterIdentity, update: rpc_pb2.MemberUpdate
     }
     if others and cluster.member(update.ID) and others.isdisjoint(map(is_secure, update.peerURLs)):
         text = (
-            "raftd: members with and without TLS cannot reach each other; instead of updating them, "
-            "stop all members, change the peer URLs in their settings, and start them again"
+            "raftd: members with and without TLS cannot reach each other; instead of updating them one by "
+            "one, stop all members, change the peer URLs in their settings, and start them again"
         )
         raise Status(errors.INVALID_ARGUMENT, text, Outcome.NOT_DONE)
 

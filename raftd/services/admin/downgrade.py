@@ -30,7 +30,7 @@ def refusal(request: Request) -> Status:
     if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
         return errors.DOWNGRADE_TARGET.not_done()
     text = (
-        f"raftd: etcd {major}.{minor - 1} cannot open this data: run `clientctl snapshot save FILE`, and "
-        "`etcdutl snapshot restore FILE` there"
+        f"raftd: etcd {major}.{minor - 1} cannot open this data: run `clientctl snapshot save FILE` here, "
+        "and then `etcdutl snapshot restore FILE` on the etcd machines"
     )
     return Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE)

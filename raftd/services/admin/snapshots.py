@@ -38,7 +38,8 @@ class Snapshots:
         unapplied = await self._unary.read_latest(flushed, call.deadline)
         if unapplied is not None:
             log.warning(
-                "a snapshot is saved without a quorum: it may lack writes", unapplied_entries=unapplied
+                "saving a snapshot without a quorum: it may be missing recent writes",
+                unapplied_entries=unapplied,
             )
         async with self._making:
             file, left_bytes = await trio.to_thread.run_sync(self._make)

@@ -66,7 +66,10 @@ class Passwords:
         """Hash a password, in the Base64 form used in etcd's requests. Raises Status."""
         data = password.encode()
         if len(data) > PASSWORD_BYTES_MAX:
-            text = f"raftd: a password has at most {PASSWORD_BYTES_MAX} bytes, this one has {len(data)}"
+            text = (
+                f"raftd: a password can be at most {PASSWORD_BYTES_MAX} bytes long, but this one is "
+                f"{len(data)}"
+            )
             raise Status(errors.INVALID_ARGUMENT, text)
         hashed_password = await trio.to_thread.run_sync(
             lambda: bcrypt.hashpw(data, bcrypt.gensalt(HASH_ROUNDS)), limiter=self._limiter

@@ -91,7 +91,7 @@ class KeyQueues:
 
         def warn(key: bytes) -> None:
             shown = {"name": lock_recipe.quoted(name), "key": lock_recipe.quoted(key)}
-            log.warning("a lock waits for a key below its name that is no claim to it", **shown)
+            log.warning("a lock is waiting for an unrelated key under its prefix", **shown)
 
         try:
             return await lock_recipe.wait_for_turn(

@@ -23,4 +23,4 @@ def has_share(held: int, total: int, bound: int) -> bool:
 def limit_reached(limit: str) -> Status:
     """Return the error for a client that is above its share of a limit. It begins with etcd's text."""
     code, text = errors.TOO_MANY_REQUESTS
-    return Status(code, f"{text}: this client holds too much of the limit of {limit}", Outcome.NOT_DONE)
+    return Status(code, f"{text}: this client exceeds its share of the limit of {limit}", Outcome.NOT_DONE)

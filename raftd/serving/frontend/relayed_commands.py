@@ -15,7 +15,7 @@ from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 _NO_REGISTRATION: Final = errors.Error(
-    errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only"
+    errors.INVALID_ARGUMENT, "session 0 is only for commands that register a session"
 )
 
 

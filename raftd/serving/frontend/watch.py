@@ -181,7 +181,7 @@ class WatchFrontend(ABC):
         total = self._ticket.account.admission.watches + self._extra_watches()
         if has_share(self._ticket.client.watches, total, budgets.WATCHES):
             return ""
-        return f"raftd: too many watches: this client holds too much of the limit of {budgets.WATCHES}"
+        return f"raftd: too many watches: this client exceeds its share of the limit of {budgets.WATCHES}"
 
     def _wake_writer(self) -> None:
         self._filled.set()

@@ -37,7 +37,7 @@ PARSED_INLINE_BYTES: Final = SMALL_BYTES
 PARSER_THREADS: Final = 2
 """They share the GIL, so the second one only keeps other bodies from waiting for a very large one."""
 _WRONG_METHOD: Final = errors.Error(errors.UNIMPLEMENTED, "Method Not Allowed")
-_NO_V2: Final = "etcd's v2 API is not served; use a client for v3\n"
+_NO_V2: Final = "etcd's v2 API is not served; use a v3 client\n"
 
 
 class Gateway:

@@ -108,7 +108,7 @@ def _message(value: Any, kind: type[Message]) -> Message:
     if value is None:
         return kind()
     if not isinstance(value, dict):
-        raise ValueError("a JSON object is expected")
+        raise ValueError("expected a JSON object")
     message = kind()
     _fill(message, value, 1)
     return message
@@ -121,7 +121,7 @@ def _fill(message: Message, members: dict[str, Any], depth: int) -> None:
     drops invalid characters, which would write to the wrong key, and it is slow for a large transaction.
     """
     if depth > DEPTH_MAX:
-        raise ValueError(f"objects are nested more than {DEPTH_MAX} deep")
+        raise ValueError(f"objects are nested more than {DEPTH_MAX} levels deep")
     fields = _fields_by_json_name(message.DESCRIPTOR)
     others: dict[str, Any] = {}
     oneofs: set[str] = set()
@@ -150,7 +150,7 @@ def _fill_nested(container: Any, field: Any, content: Any, depth: int) -> None:
     objects = _list(field.name, content) if field.is_repeated else [content]
     for members in objects:
         if not isinstance(members, dict):
-            raise ValueError(f"{field.name}: a JSON object is expected")
+            raise ValueError(f"{field.name}: expected a JSON object")
         nested = container.add() if field.is_repeated else container
         nested.SetInParent()
         _fill(nested, members, depth)
@@ -164,7 +164,7 @@ def _fields_by_json_name(descriptor: Any) -> dict[str, Any]:
 
 def _list(name: str, content: Any) -> list[Any]:
     if not isinstance(content, list):
-        raise ValueError(f"{name}: a list is expected")
+        raise ValueError(f"{name}: expected a list")
     return content
 
 
@@ -181,7 +181,7 @@ def _check_enum_names(field: Any, content: Any) -> None:
 def _decoded(name: str, item: Any) -> bytes:
     """Decode base64 in the standard or the URL-safe alphabet, with or without padding."""
     if not isinstance(item, str):
-        raise ValueError(f"{name}: a string in base64 is expected")
+        raise ValueError(f"{name}: expected a base64 string")
     digits = item.removesuffix("=").removesuffix("=").replace("-", "+").replace("_", "/")
     try:
         return a2b_base64(digits, strict_mode=True, padded=False)

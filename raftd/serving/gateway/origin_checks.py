@@ -45,7 +45,7 @@ def check_site(headers: Mapping[str, str], allowed: Collection[str]) -> None:
         scheme, _, authority = origin.partition("://")
         is_own = not origin or authority == host or (scheme == "https" and _hostname(origin) in allowed)
     if not is_own:
-        raise _refusal("a page of another site must not call this one")
+        raise _refusal("cross-origin requests are not allowed")
 
 
 def _hostname(url: str) -> str:

@@ -108,7 +108,7 @@ def run[C: Configuration](
     replace_standard_error()
     if not __debug__:
         return _print_error(
-            program, "python -O removes the checks that guard the data; run without it", EXIT_USAGE
+            program, "python -O removes the checks that protect the data; run without it", EXIT_USAGE
         )
     try:
         given = sys.argv[1:] if arguments is None else arguments
@@ -163,10 +163,11 @@ def _log_start(program: str, configuration: Configuration) -> None:
     for flag, reason in configuration.ignored.items():
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
     for flag, reason in configuration.not_obeyed().items():
-        structlog.get_logger().warning("an option cannot be obeyed as given", option=flag, reason=reason)
+        structlog.get_logger().warning("an option cannot be applied as specified", option=flag, reason=reason)
     if version := event_loop.untested_trio():
         structlog.get_logger().warning(
-            "the fast event loop is off, because it was not tested with this Trio: calls are slower",
+            "the fast event loop is disabled, because it has not been tested with this version of Trio: "
+            "calls will be slower",
             trio=version,
             remedy=pip_install(f"trio=={event_loop.TESTED_TRIO_VERSION}"),
         )

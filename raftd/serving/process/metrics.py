@@ -74,7 +74,7 @@ def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
     )
     about = "When a certificate in use expires, in seconds since 1970."
     yield gauges("raftd_certificate_expires_seconds", about, "certificate", _expiries(counted, "certificate"))
-    about = "When a file's newest authority expires, in seconds since 1970."
+    about = "When the newest CA certificate in a file expires, in seconds since 1970."
     yield gauges("raftd_authority_expires_seconds", about, "authority", _expiries(counted, "authority"))
 
 
@@ -91,7 +91,7 @@ def of_traffic(admission: FairAdmission) -> Iterator[Metric]:
     traffic = admission.traffic
     labels = ["grpc_type", "grpc_service", "grpc_method"]
     started = CounterMetricFamily("grpc_server_started", "Calls started.", labels=labels)
-    about = "Calls completed, by status code: gRPC, JSON and the operations of sessions alike."
+    about = "Calls completed, by status code. Includes gRPC calls, JSON requests and session operations."
     handled = CounterMetricFamily("grpc_server_handled", about, labels=[*labels, "grpc_code"])
     received = CounterMetricFamily("grpc_server_msg_received", "Messages received.", labels=labels)
     sent = CounterMetricFamily("grpc_server_msg_sent", "Messages sent.", labels=labels)
@@ -128,11 +128,11 @@ def _by_api_version(traffic: Traffic) -> Metric:
 def _of_clients(admission: FairAdmission) -> Iterator[Metric]:
     """Totals only: metrics need no credentials, so they name no client and no key."""
     clients = admission.clients
-    about = "Requests refused for their credentials, their permissions or a limit."
+    about = "Requests rejected because of their credentials, their permissions or a limit."
     yield counter("raftd_client_refusals_total", about, clients.refusals)
-    about = "Calls and batches of busy clients that waited for their turn."
+    about = "Calls and batches from busy clients that had to wait for their turn."
     yield counter("raftd_client_requests_queued_total", about, admission.lanes.delayed)
-    about = "Connections closed because their client had too many."
+    about = "Connections closed because their client had too many open."
     yield counter("raftd_client_connections_evicted_total", about, admission.evicted)
     about = "Requests slower than --warning-unary-request-duration."
     yield counter("raftd_slow_requests_total", about, clients.slow.count)
@@ -168,7 +168,7 @@ class _Families:
         yield from self._families
         about = "Log lines dropped because their reader was too slow or gone."
         yield counter("raftd_log_lines_dropped_total", about, LogOutput.dropped_lines)
-        about = "Unexpected errors, each of which has ended only a call, a connection or another piece."
+        about = "Unexpected errors that were contained, and ended only a single call, connection or task."
         counts = {piece: contained_errors[piece] for piece in get_args(Piece)}
         yield counters("raftd_unexpected_errors_total", about, "piece", counts)
         about = "The longest CPU time for which the event loop was blocked in the last one to two minutes."

@@ -231,14 +231,14 @@ class Monitoring:
         return 200, content_type, body
 
     def _own_metrics(self) -> Iterator[Metric]:
-        about = "How late the event loop runs its timers; a measure of overload."
+        about = "How late the event loop runs its timers, which indicates overload."
         yield histogram("raftd_loop_lag_seconds", about, self._lag)
         # These two are gauges only because a counter's name would get the suffix "_total".
         yield gauge(
             "etcd_server_health_success", "Requests for /health that succeeded.", self._health_successes
         )
         yield gauge("etcd_server_health_failures", "Requests for /health that failed.", self._health_failures)
-        about = "Checks of /livez and /readyz, by their result."
+        about = "Checks of /livez and /readyz, by result."
         checks = CounterMetricFamily("etcd_server_healthchecks", about, labels=["type", "name", "status"])
         for labels, count in self._check_results.items():
             checks.add_metric(labels, count)

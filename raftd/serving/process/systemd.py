@@ -70,7 +70,7 @@ class ServiceManager:
             if not reason:
                 self._notify("WATCHDOG=1")
             elif failures == 2:  # the first may only show that the whole process was paused
-                structlog.get_logger().error("the watchdog gets no sign of life", reason=reason)
+                structlog.get_logger().error("not notifying the systemd watchdog", reason=reason)
             await trio.sleep(min(CHECK_S, self._watchdog_interval_s) if reason else self._watchdog_interval_s)
 
     async def retry_unsent(self) -> None:

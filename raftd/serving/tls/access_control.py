@@ -56,7 +56,7 @@ _LONG_AGO: Final = datetime.fromtimestamp(0, UTC)
 _ANY_CLIENT: Final = Identity("", Role.ETCD_CLIENT, "")
 
 
-_UNTRUSTED: Final = "its authority may no longer be trusted; reconnect"
+_UNTRUSTED: Final = "its CA may no longer be trusted; reconnect"
 
 
 class VerifiedCertificate(bytes):
@@ -131,8 +131,8 @@ class Guard:
         """Log a warning if clients have full access without an administrator's certificate."""
         if self.certificates is None or self._needs_identity:
             return
-        who = "all with a certificate of --trusted-ca-file" if self._needs_certificates else "all"
-        log.warning("clients may do everything while authentication is off", clients=who)
+        who = "everyone with a certificate signed by --trusted-ca-file" if self._needs_certificates else "all"
+        log.warning("clients have full access while authentication is disabled", clients=who)
 
     def admits_address(self, host: str, *, is_balanced: bool = False) -> bool:
         """True if a TCP connection from this IP address may be served. Logs a refusal."""
@@ -142,7 +142,7 @@ class Guard:
             is_restricted = bool(self._networks) or is_balanced
         else:
             is_restricted = not (self._needs_certificates or self.has_users())
-            reason += ", authentication is not known to be on, and there is no --trusted-ca-file"
+            reason += ", authentication is not known to be enabled, and there is no --trusted-ca-file"
         if not is_restricted or allows(self._networks, host):
             return True
         self.refused_connection(reason, host)
@@ -159,7 +159,7 @@ class Guard:
                 user = str(value)
         if self.certificates is None:
             if claimed is not None:
-                raise self._refuse(path, "an identity is claimed without a certificate", claimed=claimed)
+                raise self._refuse(path, "an identity was claimed without a certificate", claimed=claimed)
             return None
         subject = _ANY_CLIENT
         # Without client certificates, a proxy cannot identify itself either, and is an ordinary client.
@@ -212,7 +212,7 @@ class Guard:
         if reason and not held.problem:
             reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
         if not reason and _is_revoked(held, own):
-            return "it is revoked"
+            return "it has been revoked"
         return reason or (_UNTRUSTED if self.has_lost_trust(certificate) else "")
 
     def expelled(self, path: str, certificate: bytes, reason: str) -> Status:
@@ -254,7 +254,9 @@ class Guard:
             raise self._refuse(path, str(error), caller, claimed=claimed) from None
         is_ours = identity.cluster == caller.cluster or identity.role is Role.ETCD_CLIENT
         if not is_ours or identity.role not in CLIENT_ROLES:
-            raise self._refuse(path, "a proxy calls for clients of its cluster", caller, claimed=claimed)
+            raise self._refuse(
+                path, "a proxy may only make calls for clients of its own cluster", caller, claimed=claimed
+            )
         return identity
 
     def _refuse(self, path: str, reason: str, identity: Identity | None = None, **more: object) -> Status:

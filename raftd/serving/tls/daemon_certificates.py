@@ -23,7 +23,8 @@ class DaemonCertificates:
         self.plaintext_networks = [str(network) for network in networks]
         if networks:
             get_logger().warning(
-                "plaintext is allowed: anybody on these networks can read the traffic, and pose as a member",
+                "plaintext is allowed: anyone on these networks can read the traffic and impersonate a "
+                "member",
                 networks=",".join(self.plaintext_networks),
             )
         self._in_use = {counter: reloader for counter, reloader in by_counter.items() if reloader is not None}

@@ -38,7 +38,7 @@ class PeerRules:
             return ""
         if canonical_host(host) in addresses or await _resolves_to(names, host):
             return ""
-        return f"it does not name the address {host}, from which the connection comes"
+        return f"it does not include the address {host}, which the connection comes from"
 
 
 def _alternative_names(certificate: x509.Certificate) -> tuple[set[str], list[str]]:

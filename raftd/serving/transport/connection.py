@@ -193,7 +193,7 @@ class ServedConnection:
         return bool(stalled)
 
     def evict(self) -> None:
-        self._http2.leave(text="this client holds too much of the limit of open connections")
+        self._http2.leave(text="this client exceeds its share of the limit on open connections")
         self.close()
 
     def ping_if_silent(self) -> None:
@@ -285,7 +285,7 @@ class ServedConnection:
             if port.guard is not None:
                 call.identity = port.guard.admit(request.path, self.certificate, request.metadata)
             if not grpc.is_compression(request.compression):
-                raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
+                raise Status(UNIMPLEMENTED, f"unsupported compression {request.compression!r}")
             if port.refuses_all or (port.refuses_streams and route.method.is_open_ended):
                 raise port.calls.refusal()
         except Status as refused:
@@ -336,7 +336,7 @@ class ServedConnection:
         if call.request is None and len(messages) == 1:
             call.request = messages[0]
         elif messages or (ended and call.request is None):
-            self._refuse(stream, Status(INTERNAL, "this method takes one message"))
+            self._refuse(stream, Status(INTERNAL, "this method accepts only one message"))
             return
         if ended and call.request is not None and not call.has_begun:
             self._open(call)

@@ -184,7 +184,7 @@ async def listen(
         try:
             host, port = split_address(checked_address(address))
         except ValueError:
-            raise OSError(errno.EINVAL, "not of the form host:port") from None
+            raise OSError(errno.EINVAL, "not in the form host:port") from None
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         absent: OSError | None = None
         for family, (ip, _, *rest) in dict.fromkeys((family, where) for family, _, _, _, where in found):
@@ -231,7 +231,7 @@ def _remove_stale_socket(path: str) -> None:
     """Remove the socket file that a killed server has left. Other files, and sockets in use, stay."""
     with suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
         if not stat.S_ISSOCK(os.lstat(path).st_mode):
-            raise OSError(errno.EEXIST, "a file that is not a socket has that name")
+            raise OSError(errno.EEXIST, "a file with that name already exists and is not a socket")
         probe.setblocking(False)
         if probe.connect_ex(path) == errno.ECONNREFUSED:
             os.unlink(path)

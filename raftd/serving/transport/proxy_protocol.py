@@ -32,7 +32,7 @@ async def read_header(connected: socket.socket) -> tuple[str, int] | None:
     has none, as that of a health check. Raises ValueError with the reason for a refusal, or OSError."""
     head = await _receive_exactly(connected, PREFIX_BYTES)
     if not begins_header(head):
-        raise ValueError("it is in --proxy-protocol-networks, but sends no PROXY header")
+        raise ValueError("it is in --proxy-protocol-networks, but did not send a PROXY header")
     if head == _V1_PREFIX:
         while not head.endswith(b"\n") and len(head) < _V1_BYTES_MAX:
             arrived = await _receive(connected, _V1_BYTES_MAX - len(head), socket.MSG_PEEK)

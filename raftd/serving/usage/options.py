@@ -12,7 +12,7 @@ def slow_request_option() -> float:
     return option(
         "warning-unary-request-duration",
         seconds_of,
-        "Log requests that take longer than this; 0: none.",
+        "Log requests that take longer than this. 0 disables the warning.",
         "DURATION",
         default=UNARY_REQUEST_S,
     )
@@ -22,7 +22,8 @@ def audit_log_option() -> Path | None:
     return option(
         "audit-log",
         lambda value: Path(value) if value else None,
-        "Append a JSON line to this file for each change, sign-in and refusal of this server's clients.",
+        "Append a JSON line to this file for every change, login and rejected request from this server's "
+        "clients.",
         "FILE",
         default=None,
     )
@@ -38,6 +39,6 @@ def check_audit_log(path: Path | None) -> None:
         is_writable = os.path.isdir(path.parent) and os.access(path.parent, os.W_OK)
     if not is_writable:
         raise ConfigurationError(
-            f"--audit-log {path} cannot be written; give a regular file in a directory that exists and that "
-            "this user may write to"
+            f"--audit-log {path} cannot be written; specify a regular file in an existing directory that "
+            "this user can write to"
         )

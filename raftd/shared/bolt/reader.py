@@ -72,7 +72,7 @@ class BoltFile:
         for name, value in self._bucket_rows():
             if name == bucket:
                 if len(value) < BUCKET.size:
-                    raise NotBolt(f"bucket {bucket!r} is cut off")
+                    raise NotBolt(f"bucket {bucket!r} is truncated")
                 if root := BUCKET.unpack_from(value)[0]:
                     for begin, end in self._leaves(root):
                         yield _leaf_rows(self._data, begin, end)
@@ -106,7 +106,7 @@ class BoltFile:
         begin = page * self.page_bytes
         seen = seen or bytearray(self._end // self.page_bytes)
         if not 0 <= begin <= self._end - self.page_bytes or seen[page]:
-            raise NotBolt(f"page {page} is not there")
+            raise NotBolt(f"page {page} is missing")
         seen[page] = True
         number, kind, count, overflow = HEAD.unpack_from(self._data, begin)
         end = begin + (1 + overflow) * self.page_bytes
@@ -133,7 +133,7 @@ def _leaf_rows(
     rows = []
     at, step = begin + HEAD.size, LEAF_ELEMENT.size
     if at > end or (elements_end := at + HEAD.unpack_from(data, begin)[2] * step) > end:
-        raise NotBolt("a page is cut off")
+        raise NotBolt("a page is truncated")
     for flags, offset, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(data[at:elements_end]):
         key_at = at + offset
         value_at = key_at + key_bytes

@@ -59,4 +59,4 @@ def scratch_map(directory: Path | None = None, *, has_large_values: bool = False
             yield ScratchMap(database)
     except sqlite3.OperationalError as error:
         code = errno.ENOSPC if error.sqlite_errorcode == sqlite3.SQLITE_FULL else errno.EIO
-        raise OSError(code, f"a temporary file has failed: {error}") from None
+        raise OSError(code, f"cannot use a temporary file: {error}") from None

@@ -41,7 +41,7 @@ class ExpectedServer(NamedTuple):
         try:
             found = await _identify(channel)
         except StreamEnded:
-            raise self._failure(Status, "it has not named its cluster") from None
+            raise self._failure(Status, "it did not identify its cluster") from None
         except Status as failed:
             raise self._failure(Status, failed.text, failed.copy()) from None
         if not found.cluster_id:

@@ -4,7 +4,7 @@ from typing import Final
 
 HEAD_BYTES: Final = 512
 """How much of a file `is_compressed` needs."""
-COMPRESSED: Final = "is compressed or an archive; unpack it first, and give the unpacked file"
+COMPRESSED: Final = "is compressed or an archive; unpack it first, and use the unpacked file"
 
 _MAGIC_NUMBERS: Final = (
     b"\x1f\x8b",  # gzip

@@ -79,4 +79,4 @@ def read_varint(message: bytes, at: int) -> tuple[int, int]:
         if byte < 0x80:
             return value, at
         shift += 7
-    raise ValueError("a number does not end")
+    raise ValueError("truncated varint")

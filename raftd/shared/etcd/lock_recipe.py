@@ -28,7 +28,8 @@ class Obstructed(Exception):
     def __init__(self, name: bytes, key: bytes) -> None:
         super().__init__(
             f"{quoted(name)} would wait forever for the key {quoted(key)}, which has no lease: every key "
-            "below the name of a lock or an election counts as a holder. Move it, or choose another name"
+            "under the prefix of a lock or an election counts as a holder. Move the key, or choose another "
+            "name"
         )
 
 

@@ -109,7 +109,7 @@ class ClientConnection(Connection[Response]):
         stream = self.streams.get(number)
         if stream is None:
             if self._is_idle(number):
-                raise Failure(ErrorCode.PROTOCOL_ERROR, f"an answer on stream {number}, which is not open")
+                raise Failure(ErrorCode.PROTOCOL_ERROR, f"a response on stream {number}, which is not open")
             self._idle_frames += 1
             return
         response = block.content
@@ -128,7 +128,7 @@ class ClientConnection(Connection[Response]):
         elif response.code is not None:
             self._finish(stream, response.code, response.text, response.metadata)
         elif stream.is_answered:
-            self._finish(stream, UNKNOWN, "the server has sent no status", response.metadata)
+            self._finish(stream, UNKNOWN, "the server did not send a status", response.metadata)
         else:
             self._finish(stream, *_meaning(response), ())
 
@@ -159,7 +159,7 @@ class ClientConnection(Connection[Response]):
         if flags & frames.END_STREAM and self._events:
             last = self._events[-1]
             if type(last) is Received and last.ended:
-                self._finish(last.stream, UNKNOWN, "the server has sent no status", ())
+                self._finish(last.stream, UNKNOWN, "the server did not send a status", ())
 
     def _is_idle(self, number: int) -> bool:
         return number > self.last_stream or number % 2 == 0
@@ -169,7 +169,7 @@ def meaning_of_reset(code: int) -> tuple[int, str]:
     """Return the status of a call whose stream was reset."""
     if code in _CODES_OF_RESETS:
         return _CODES_OF_RESETS[ErrorCode(code)], "the server ended the call"
-    return INTERNAL, f"the server ended the call with error {code} of HTTP/2"
+    return INTERNAL, f"the server ended the call with HTTP/2 error {code}"
 
 
 def _meaning(response: Response) -> tuple[int, str]:

@@ -165,7 +165,7 @@ class Connection[T]:
             begin = end
             number &= frames.STREAM_MAX
             if self._block is not None and kind != frames.CONTINUATION:
-                raise Failure(ErrorCode.PROTOCOL_ERROR, "a header block is interrupted")
+                raise Failure(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
             if kind == frames.DATA:
                 self._take_data(number, flags, payload)
             elif kind == frames.HEADERS:
@@ -227,7 +227,9 @@ class Connection[T]:
         if messages or ended:
             stream.untaken_bytes += sum(map(len, messages))
             if stream.untaken_bytes > self._untaken_bytes_max:
-                self._refuse(stream, RESOURCE_EXHAUSTED, "the decompressed messages are too large together")
+                self._refuse(
+                    stream, RESOURCE_EXHAUSTED, "the total size of the decompressed messages is too large"
+                )
                 return
             self._events.append(Received(stream, messages, ended))
         elif stream.ungranted_bytes > STREAM_GRANT_BYTES:
@@ -246,7 +248,7 @@ class Connection[T]:
             payload = _without_padding(payload)
         if flags & frames.WITH_PRIORITY:
             if len(payload) < 5:
-                raise Failure(ErrorCode.FRAME_SIZE_ERROR, "a priority is incomplete")
+                raise Failure(ErrorCode.FRAME_SIZE_ERROR, "truncated priority field")
             if int.from_bytes(payload[:4], "big") & frames.STREAM_MAX == number:
                 raise Failure(ErrorCode.PROTOCOL_ERROR, f"stream {number} depends on itself")
             payload = payload[5:]
@@ -260,7 +262,7 @@ class Connection[T]:
         if kind == frames.WINDOW_UPDATE:
             self._take_window(number, payload)
         elif kind == frames.PING:
-            _check(number == 0 and len(payload) == 8, len(payload) != 8, "a ping is malformed")
+            _check(number == 0 and len(payload) == 8, len(payload) != 8, "malformed PING frame")
             if flags & frames.ACK:
                 self._events.append(Ponged())
             else:
@@ -272,7 +274,7 @@ class Connection[T]:
         elif kind == frames.CONTINUATION:
             self._take_continuation(number, flags, payload)
         elif kind == frames.GOAWAY:
-            _check(number == 0 and len(payload) >= 8, len(payload) < 8, "a goodbye is malformed")
+            _check(number == 0 and len(payload) >= 8, len(payload) < 8, "malformed GOAWAY frame")
             last, code = (int.from_bytes(payload[at : at + 4], "big") for at in (0, 4))
             self._events.append(
                 GoingAway(last & frames.STREAM_MAX, code, payload[8:].decode("utf-8", "replace"))
@@ -280,7 +282,7 @@ class Connection[T]:
         elif kind == frames.PRIORITY:
             self._take_priority(number, payload)
         elif kind == frames.PUSH_PROMISE:
-            raise Failure(ErrorCode.PROTOCOL_ERROR, "an unsolicited push")
+            raise Failure(ErrorCode.PROTOCOL_ERROR, "unexpected PUSH_PROMISE frame")
         # Frames of unknown types are extensions, and are skipped.
 
     def _take_ping(self, payload: bytes) -> None:
@@ -295,12 +297,12 @@ class Connection[T]:
 
     def _take_priority(self, number: int, payload: bytes) -> None:
         """Validate a PRIORITY frame, which is otherwise ignored."""
-        _check(number != 0, False, "a priority without a stream")
+        _check(number != 0, False, "PRIORITY frame without a stream")
         if len(payload) == 5 and int.from_bytes(payload[:4], "big") & frames.STREAM_MAX != number:
             return
         code = ErrorCode.PROTOCOL_ERROR if len(payload) == 5 else ErrorCode.FRAME_SIZE_ERROR
         if self._is_idle(number):  # an idle stream must not be reset
-            raise Failure(code, "a priority is malformed")
+            raise Failure(code, "malformed PRIORITY frame")
         self._reset_number(number, code)
 
     def _take_continuation(self, number: int, flags: int, payload: bytes) -> None:
@@ -309,15 +311,15 @@ class Connection[T]:
         _, first_flags, parts = self._block
         parts.append(payload)
         if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
-            raise Failure(ErrorCode.ENHANCE_YOUR_CALM, "a header block without end")
+            raise Failure(ErrorCode.ENHANCE_YOUR_CALM, "header block is too long")
         if flags & frames.END_HEADERS:
             self._block = None
             self._headers(number, bool(first_flags & frames.END_STREAM), self._blocks.read(b"".join(parts)))
 
     def _take_reset(self, number: int, payload: bytes) -> None:
-        _check(number != 0 and len(payload) == 4, len(payload) != 4, "a reset is malformed")
+        _check(number != 0 and len(payload) == 4, len(payload) != 4, "malformed RST_STREAM frame")
         if self._is_idle(number):
-            raise Failure(ErrorCode.PROTOCOL_ERROR, f"a reset of stream {number}, which was never open")
+            raise Failure(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM for stream {number}, which was never opened")
         if (stream := self._forget(number)) is not None:
             self._resets += 1
             self._events.append(Reset(stream, int.from_bytes(payload, "big")))
@@ -325,7 +327,7 @@ class Connection[T]:
     def _take_settings(self, number: int, flags: int, payload: bytes) -> None:
         is_acknowledgement = bool(flags & frames.ACK)
         wrong_size = len(payload) % 6 != 0 or (is_acknowledgement and len(payload) != 0)
-        _check(number == 0 and not wrong_size, wrong_size, "settings are malformed")
+        _check(number == 0 and not wrong_size, wrong_size, "malformed SETTINGS frame")
         if is_acknowledgement:
             return
         # Use only the last value of a repeated setting, because each can cost a walk over all streams.
@@ -342,34 +344,36 @@ class Connection[T]:
     def _set(self, name: int, value: int) -> None:
         if name == Setting.INITIAL_WINDOW_SIZE:
             if value > frames.STREAM_MAX:
-                raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "an initial window over the maximum")
+                raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "the initial window size exceeds the maximum")
             change, self.outgoing.stream_window = value - self.outgoing.stream_window, value
             self._idle_frames += len(self.streams)
             for stream in self.streams.values():
                 stream.window += change  # which may make it negative
                 if stream.window > frames.STREAM_MAX:
-                    raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "a stream's window over the maximum")
+                    raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "a stream's window exceeds the maximum")
         elif name == Setting.MAX_FRAME_SIZE:
             if not frames.FRAME_BYTES_MIN <= value <= frames.FRAME_BYTES_MAX:
-                raise Failure(ErrorCode.PROTOCOL_ERROR, f"frames of at most {value} bytes")
+                raise Failure(ErrorCode.PROTOCOL_ERROR, f"invalid maximum frame size {value}")
             self.outgoing.frame_bytes = value
         elif name == Setting.ENABLE_PUSH and value > 1:
             raise Failure(ErrorCode.PROTOCOL_ERROR, "invalid value for SETTINGS_ENABLE_PUSH")
 
     def _take_window(self, number: int, payload: bytes) -> None:
-        _check(len(payload) == 4, True, "a window is malformed")
+        _check(len(payload) == 4, True, "malformed WINDOW_UPDATE frame")
         more = int.from_bytes(payload, "big") & frames.STREAM_MAX
         if number == 0:
             self.outgoing.window += more
             if more == 0 or self.outgoing.window > frames.STREAM_MAX:
                 code = ErrorCode.FLOW_CONTROL_ERROR if more else ErrorCode.PROTOCOL_ERROR
-                raise Failure(code, "the connection's window grows by nothing, or over the maximum")
+                raise Failure(code, "the connection's window increment is zero, or exceeds the maximum")
             for sender in self.outgoing.share_window():
                 self._after_sending(sender)
             return
         if (stream := self.streams.get(number)) is None:
             if self._is_idle(number):
-                raise Failure(ErrorCode.PROTOCOL_ERROR, f"a window for stream {number}, which is not open")
+                raise Failure(
+                    ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE for stream {number}, which is not open"
+                )
             return
         stream.window += more
         if more == 0 or stream.window > frames.STREAM_MAX:

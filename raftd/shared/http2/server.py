@@ -56,7 +56,7 @@ class ServerConnection(Connection[Request]):
             size = min(len(self._preface), len(data))
             if data[:size] != self._preface[:size]:
                 self._events = []
-                self._fail(Failure(ErrorCode.PROTOCOL_ERROR, "no preface of HTTP/2"))
+                self._fail(Failure(ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"))
                 return self._events
             self._preface, data = self._preface[size:], data[size:]
         return super().receive(data)
@@ -149,12 +149,15 @@ class ServerConnection(Connection[Request]):
             self._take_trailers(self.streams[number], ended, block.content)
             return
         if number % 2 == 0:
-            raise Failure(ErrorCode.PROTOCOL_ERROR, f"a client opens stream {number}, which is a server's")
+            raise Failure(
+                ErrorCode.PROTOCOL_ERROR,
+                f"the client opened stream {number}, but even IDs are reserved for the server",
+            )
         if number <= self.last_stream:
             # Either the trailers of a call that has ended meanwhile, or a reused stream id, which is an
             # error.
             if not ended or not block.content.is_trailers:
-                raise Failure(ErrorCode.STREAM_CLOSED, f"stream {number} is opened again")
+                raise Failure(ErrorCode.STREAM_CLOSED, f"stream {number} was opened twice")
             self._idle_frames += 1
             return
         self.last_stream = number

@@ -148,7 +148,7 @@ def host_names(value: str) -> tuple[str, ...]:
     for name in names:
         is_ipv6 = name.count(":") > 1
         if name != "*" and not is_ipv6 and any(character in name for character in ":/* "):
-            raise ValueError("host names without scheme, port or wildcard, or * alone")
+            raise ValueError("host names without a scheme, port or wildcard, or just *")
     return names
 
 
@@ -213,15 +213,16 @@ class Configuration:
     listen_metrics_urls: tuple[str, ...] = option(
         "listen-metrics-urls",
         listing(url),
-        "Addresses to serve /metrics, /livez, /readyz and /health on: http for anybody, https with the "
-        "client port's certificates. On loopback, proxyd adds its status page. Port 0 picks a free one.",
+        "Addresses to serve /metrics, /livez, /readyz and /health on. An http address is open to anyone, "
+        "and an https address uses the client port's certificates. On a loopback address, proxyd also "
+        "serves its status page. Port 0 picks a free port.",
         default=(),
     )
     host_whitelist: tuple[str, ...] = option(
         "host-whitelist",
         host_names,
-        "Host names that plain HTTP requests may use besides localhost and IP addresses, such as that of a "
-        "reverse proxy; * allows all.",
+        "Host names that plain HTTP requests may use in addition to localhost and IP addresses, such as the "
+        "name of a reverse proxy. * allows all.",
         "NAME,…",
         default=(),
     )
@@ -229,8 +230,9 @@ class Configuration:
     max_concurrent_streams: int = option(
         "max-concurrent-streams",
         integer(0, 2**32 - 1),
-        "Calls that one gRPC client connection may have open, and all JSON clients together; further ones "
-        "wait. A proxy with its own certificate is exempt. 0: only the server's own limits apply.",
+        "Maximum number of concurrent calls per gRPC client connection, and for all JSON clients combined. "
+        "Further calls wait. A proxy with its own certificate is exempt. With 0, only the server's own "
+        "limits apply.",
         "NUMBER",
         default=0,
     )
@@ -300,7 +302,7 @@ def load[C: Configuration](
                 problems.append(f"{given[flag].where} must be {error}{shown}")
         elif _is_required(declared):
             alternatives = f"set {variable(program, flag)}, or {flag} in the --config-file"
-            problems.append(f"--{flag} is missing; give it, or {alternatives}")
+            problems.append(f"--{flag} is missing; specify it, or {alternatives}")
     if any(_is_required(declared) and declared.name not in values for declared in fields.values()):
         raise ConfigurationError("\n".join(problems))
     configuration = kind(ignored=sources.ignored, given=given, **values).completed()
@@ -372,9 +374,10 @@ def _help(program: str, about: str, kind: type[Configuration]) -> str:
         parts.append("\n".join([f"{heading}:", *(_option_help(program, declared) for declared in options)]))
     parts.append("This program:\n  -h, --help\n      Show this help.\n  --version\n      Show the version.")
     sources = (
-        "Each flag may also be an environment variable or, without its leading dashes, a key in the TOML "
-        "file. A flag takes precedence over a variable, a variable over the file, the file over the default. "
-        f"A variable such as {variable(program, 'default-log-level')} changes only the default."
+        "Each flag can also be set as an environment variable or, without its leading dashes, as a key in "
+        "the TOML file. Flags take precedence over variables, variables over the file, and the file over "
+        f"the defaults. A variable such as {variable(program, 'default-log-level')} changes only the "
+        "default."
     )
     return "\n\n".join([*parts, _wrapped(sources)])
 

@@ -75,7 +75,9 @@ def read_yaml(file: Path) -> dict[str, Any]:
         _refuse_invisible(file, text, 1)  # the likely cause
         raise ConfigurationError(f"--config-file {file} is not valid YAML: {_one_line(error)}") from None
     if len(documents) > 1:
-        raise ConfigurationError(f"--config-file {file} has several documents; remove the --- between them")
+        raise ConfigurationError(
+            f"--config-file {file} contains several documents; remove the --- between them"
+        )
     found = documents[0] if documents else {}
     if not isinstance(found, dict):
         raise ConfigurationError(f"--config-file {file} has no keys with values")
@@ -86,7 +88,7 @@ def _refuse_invisible(file: Path, text: str, first_line: int) -> None:
     for number, line in enumerate(text.split("\n"), first_line):
         if stray := next((it for it in line if not (it.isascii() or it.isprintable())), None):
             what = f"{unicodedata.name(stray, 'character').lower()} (U+{ord(stray):04X})"
-            raise ConfigurationError(f"--config-file {file} has a {what} in line {number}; retype it")
+            raise ConfigurationError(f"--config-file {file} has a {what} on line {number}; retype it")
 
 
 def as_written(value: object) -> str:

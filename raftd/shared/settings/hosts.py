@@ -29,7 +29,7 @@ def split_address(address: str) -> tuple[str, int]:
     """Return the host of HOST:PORT, without brackets, and the port. Raises ValueError if there is no port."""
     host, _, port = address.rpartition(":")
     if not (port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535):
-        raise ValueError(f"{port!r} is not a port")
+        raise ValueError(f"{port!r} is not a valid port")
     return host.strip("[]"), int(port)
 
 

@@ -234,7 +234,7 @@ class Sources:
         is_waived = any(environ.get(name) for name in self._foreign.waivers)
         prefixes = [self._program] if is_waived else [self._program, self._foreign.prefix]
         self.problems += [
-            f"{name} is empty; set it, or unset it to do without"
+            f"{name} is empty; give it a value, or unset it"
             for flag, option in self._options.items()
             if option.is_secret and flag not in self.given
             for prefix in prefixes

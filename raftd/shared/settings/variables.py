@@ -21,7 +21,7 @@ def value_in_file(name: str, environ: Mapping[str, str]) -> str:
         with open(path, "rb") as file:
             data = file.read(VALUE_BYTES_MAX + 1)
         if len(data) > VALUE_BYTES_MAX:
-            problem = f"it has more than {VALUE_BYTES_MAX} bytes"
+            problem = f"it is larger than {VALUE_BYTES_MAX} bytes"
         elif value := decode_text(data).rstrip("\r\n"):
             return value
         else:
@@ -30,7 +30,9 @@ def value_in_file(name: str, environ: Mapping[str, str]) -> str:
         problem = str(error.strerror)
     except UnicodeError:
         problem = "it is not UTF-8 text"
-    raise ConfigurationError(f"{name} names {path}: {problem}; give a readable file that holds the value")
+    raise ConfigurationError(
+        f"{name} points to {path}: {problem}; specify a readable file that contains the value"
+    )
 
 
 def is_service_link(name: str, value: str) -> bool:

@@ -32,7 +32,7 @@ def blocks_of(path: Path, content: bytes, kind: bytes) -> list[bytes]:
     try:
         return pem_blocks(content, kind)
     except UnicodeError:
-        raise CertificateRefused(f"{path} {NOT_UTF_8}, in PEM") from None
+        raise CertificateRefused(f"{path} {NOT_UTF_8} in PEM format") from None
     except ValueError as error:
         raise CertificateRefused(f"{path} is damaged: {error}; copy it again") from None
 
@@ -50,7 +50,7 @@ def read_private(path: Path, *, trusts_directory: bool) -> bytes:
             mode = mode_if_exposed(file.fileno(), trusts_group=True)
             if mode and not (trusts_directory and is_in_private_directory(path)):
                 raise CertificateRefused(
-                    f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or take a "
+                    f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or generate a "
                     "new key if others had access"
                 )
             return file.read()

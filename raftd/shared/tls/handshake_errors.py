@@ -7,18 +7,18 @@ from raftd.shared.errors import PERMISSION_DENIED, UNAUTHENTICATED, Status
 from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
 
 _WORDS: Final = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side showed no certificate",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side did not present a certificate",
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
     "HTTP_REQUEST": "the other side does not speak TLS",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the other side says that our certificate has expired",
-    "TLSV1_ALERT_UNKNOWN_CA": "the other side does not know our certificate's authority",
+    "TLSV1_ALERT_UNKNOWN_CA": "the other side does not trust the CA that signed our certificate",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "the other side says that our certificate lacks a key usage",
-    "TLSV1_ALERT_PROTOCOL_VERSION": "the two sides allow no common version of TLS",
-    "UNSUPPORTED_PROTOCOL": "the two sides allow no common version of TLS",
+    "TLSV1_ALERT_PROTOCOL_VERSION": "the two sides have no TLS version in common",
+    "UNSUPPORTED_PROTOCOL": "the two sides have no TLS version in common",
 }
 _CERT_HAS_EXPIRED: Final = 10
 """OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED."""
-_KEY_ID_ADVICE: Final = "if a trusted authority has signed it, reissue it with authorityKeyIdentifier"
+_KEY_ID_ADVICE: Final = "if it was signed by a trusted CA, reissue it with authorityKeyIdentifier"
 _ADVICE: Final = {
     "certificate signature failure": _KEY_ID_ADVICE,
     "self-signed certificate": _KEY_ID_ADVICE,

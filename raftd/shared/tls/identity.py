@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 SCHEME: Final = "raftd"
-_WANTED: Final = f"exactly one URI {SCHEME}://CLUSTER/ROLE/NAME is needed"
+_WANTED: Final = f"exactly one URI {SCHEME}://CLUSTER/ROLE/NAME is required"
 
 IDENTITY_METADATA: Final = "raftd-client"
 """The metadata key with which proxyd names the client that it calls for. Nodes trust it only with a proxy's
@@ -73,7 +73,7 @@ class Identity:
             raise ValueError(f"{uri!r} has none of the roles {', '.join(_ROLES_IN_URIS)}")
         identity = cls(cluster, Role(role), name)
         if str(identity) != uri:  # require the canonical form, so that texts can be compared
-            raise ValueError(f"{uri!r} should be written {identity}")
+            raise ValueError(f"{uri!r} should be written as {identity}")
         return identity
 
     @classmethod

@@ -22,9 +22,13 @@ def flaws_of(
     key_id = _extension(certificate, x509.AuthorityKeyIdentifier)
     if key_id is None or key_id.key_identifier is None:
         if certificate.subject == certificate.issuer and not _is_self_signed(certificate):
-            yield "it has the name of its authority, and passes for self-signed; reissue it with another name"
+            yield (
+                "it has the same name as its CA, so it looks self-signed; reissue it with a different name"
+            )
         elif certificate.issuer in ambiguous_names(authorities):
-            yield f"it does not say which of the authorities of one name has signed it; {_WITH_KEY_ID}"
+            yield (
+                f"several CAs have the same name, and it does not say which of them signed it; {_WITH_KEY_ID}"
+            )
     usage = _extension(certificate, x509.KeyUsage)
     if usage and not (
         usage.digital_signature or usage.key_agreement or (usage.key_encipherment and not is_client)
@@ -52,8 +56,8 @@ def ambiguity_in(authorities: Sequence[x509.Certificate]) -> str:
     """Return a warning about the certificates that these authorities have signed; empty if there is none."""
     names = ", ".join(name.rfc4514_string() for name in ambiguous_names(authorities))
     return names and (
-        f"several authorities are named {names}, so a certificate that lacks its authority's key id may be "
-        f"refused; if one is, {_WITH_KEY_ID}"
+        f"several CAs are named {names}, so a certificate without its CA's key ID may be rejected; if that "
+        f"happens, {_WITH_KEY_ID}"
     )
 
 

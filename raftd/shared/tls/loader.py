@@ -156,7 +156,10 @@ def load(
         flaws.append(f"{files.authorities}: {ambiguity}")
     protocols = files.protocols.usable_with(is_rsa_key=isinstance(certificate.public_key(), RSAPublicKey))
     if protocols.oldest != files.protocols.oldest:
-        flaws.append(f"{files.certificate}: none of --cipher-suites fits its key, so only TLS 1.3 is allowed")
+        flaws.append(
+            f"{files.certificate}: none of --cipher-suites is compatible with its key, so only TLS 1.3 is "
+            "allowed"
+        )
     credentials = TlsCredentials(chain, key, authorities, protocols)
     with _tried(files.certificate, files.authorities, credentials):
         distrust = try_credentials(credentials)
@@ -302,7 +305,7 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
         with _parsed(path, f"certificate {len(certificates) + 1}"):
             certificates.append(x509.load_pem_x509_certificate(block))
     if not certificates:
-        raise CertificateRefused(f"{path} holds no certificate in PEM")
+        raise CertificateRefused(f"{path} does not contain a PEM certificate")
     return certificates
 
 
@@ -326,12 +329,16 @@ def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key:
     try:
         private = serialization.load_pem_private_key(key, password=None)
     except ValueError, TypeError, UnsupportedAlgorithm:
-        raise CertificateRefused(f"{key_path} holds no unencrypted PEM key") from None
+        raise CertificateRefused(f"{key_path} does not contain an unencrypted PEM key") from None
     form = (serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     if private.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):
         copied = not os.access(key_path, os.R_OK)
-        remedy = "restart: systemd hands over keys at a start only" if copied else "give the two together"
-        raise CertificateRefused(f"{key_path} is not the key of {path}; {remedy}")
+        remedy = (
+            "restart the service: systemd only passes keys to it at startup"
+            if copied
+            else "use a matching certificate and key"
+        )
+        raise CertificateRefused(f"{key_path} is not the key for {path}; {remedy}")
 
 
 def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> None:
@@ -340,7 +347,7 @@ def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> Non
             raise NotValidYet(f"{path}: {why}; is this machine's clock behind?")
         raise CertificateRefused(
             f"{path}: {why}; renew it (if clientctl issued it: sudo systemctl start raftd-renewal, on the "
-            "machine that has the authorities)"
+            "machine that has the CAs)"
         )
 
 
@@ -351,7 +358,9 @@ def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> Non
         return  # no restriction
     if _PURPOSES[usage] not in purposes and ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE not in purposes:
         side = "the server's" if usage is Usage.SERVING else "the client's"
-        raise CertificateRefused(f"{path} is not made for {side} side of a connection; give another one")
+        raise CertificateRefused(
+            f"{path} cannot be used for {side} side of a connection; use a different certificate"
+        )
 
 
 def _flaws(
@@ -359,7 +368,7 @@ def _flaws(
 ) -> list[str]:
     found = [flaws_of(certificate, authorities, is_client=usage is Usage.CALLING) for usage in usages]
     return [
-        f"{path} may be refused by OpenSSL, and so by raftd: {flaw}"
+        f"{path} may be rejected by OpenSSL, and therefore by raftd: {flaw}"
         for flaw in dict.fromkeys(itertools.chain(*found))
     ]
 
@@ -380,11 +389,13 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
             listed = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
             issuer, numbers = listed.issuer.public_bytes(), [revoked.serial_number for revoked in listed]
         except PARSE_ERRORS:
-            raise CertificateRefused(f"{path} is not a list of revoked certificates in PEM or DER") from None
+            raise CertificateRefused(
+                f"{path} is not a certificate revocation list in PEM or DER format"
+            ) from None
         if (
             signer := next((authority for authority in authorities if _is_signed_by(listed, authority)), None)
         ) is None:
-            raise CertificateRefused(f"{path} is not signed by one of the trusted authorities")
+            raise CertificateRefused(f"{path} is not signed by one of the trusted CAs")
         versions.append(version := version_of(listed, signer))
         own = Revoked(frozenset((issuer, number) for number in numbers), version.issued_s)
         by_authority[version.issuer] = by_authority[version.issuer].joined(own)

@@ -19,7 +19,7 @@ from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of, suite_names, tls_version
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
-_HOW_TO_MAKE: Final = "(clientctl certs init makes the certificates)"
+_HOW_TO_MAKE: Final = "(clientctl certs init creates the certificates)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,29 +48,29 @@ class TlsConfiguration(Configuration):
     plaintext_networks: Networks = option(
         "plaintext-networks",
         parse_networks,
-        "Allow plaintext to and from these networks, besides loopback; private means all private ranges. "
-        "Anybody there can read the traffic, and pose as a member. They may also use TLS without a client "
-        "certificate while authentication is off.",
+        "Allow plaintext traffic to and from these networks, in addition to loopback. private means all "
+        "private address ranges. Anyone on these networks can read the traffic and impersonate a member. "
+        "While authentication is disabled, they can also use TLS without a client certificate.",
         "CIDR,…",
         default=(),
     )
     tls_min_version: str = option(
         "tls-min-version",
         tls_version,
-        "The oldest version of TLS to allow: TLS1.2 or TLS1.3.",
+        "The minimum TLS version: TLS1.2 or TLS1.3.",
         default="TLS1.2",
     )
     tls_max_version: str = option(
         "tls-max-version",
         tls_version,
-        "The newest version of TLS to allow: TLS1.2 or TLS1.3.",
+        "The maximum TLS version: TLS1.2 or TLS1.3.",
         default="TLS1.3",
     )
     cipher_suites: tuple[str, ...] = option(
         "cipher-suites",
         suite_names,
-        "The cipher suites to allow with TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; Python's "
-        "defaults if not given.",
+        "The cipher suites to allow with TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256. Default: "
+        "Python's cipher suites.",
         "SUITE,…",
         default=(),
     )
@@ -98,7 +98,10 @@ class TlsConfiguration(Configuration):
     def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
         protocols, _ = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
         if protocols.newest < protocols.oldest:
-            yield "--tls-max-version excludes all that --tls-min-version and --cipher-suites allow; raise it"
+            yield (
+                "--tls-max-version excludes everything that --tls-min-version and --cipher-suites allow; "
+                "raise it"
+            )
 
 
 def file_option(flag: str, about: str) -> Path | None:
@@ -127,7 +130,9 @@ def certificate_files(
             f"--{given} is given without --{' and --'.join(missing)}; TLS needs all three"
         )
     if revoked is not None:
-        raise ConfigurationError(f"--{revoked_flag} is given without --{' and --'.join(missing)}; give all")
+        raise ConfigurationError(
+            f"--{revoked_flag} is given without --{' and --'.join(missing)}; specify all of them"
+        )
     return None
 
 
@@ -165,14 +170,14 @@ def url_problems(
     if there are no plaintext `networks`. `needed` are the flags that supply certificates."""
     together = ", ".join(f"--{name}" for name in needed)
     if not has_certificates and (secure := ",".join(filter(is_secure, urls))):
-        yield f"--{flag} has {secure}, which needs certificates; give {together} {_HOW_TO_MAKE}"
+        yield (f"--{flag} has {secure}, which needs certificates; specify {together} {_HOW_TO_MAKE}")
     if not networks and (exposed := _exposed(urls)):
-        remedy = f"write {_secured(exposed)}"
+        remedy = f"use {_secured(exposed)}"
         if not has_certificates:
-            remedy = f"give {together} and an https:// address {_HOW_TO_MAKE}"
+            remedy = f"specify {together} and an https:// address {_HOW_TO_MAKE}"
         yield (
-            f"--{flag} has {','.join(exposed)}: plaintext is for loopback addresses only; {remedy}, or name "
-            "the networks that you trust with --plaintext-networks"
+            f"--{flag} has {','.join(exposed)}: plaintext is for loopback addresses only; {remedy}, or list "
+            "the networks that you trust in --plaintext-networks"
         )
 
 
@@ -189,7 +194,7 @@ def dialed_url_problems(
         yield from url_problems(flag, urls, needed, networks, has_certificates=False)
         yield from outside_url_problems(flag, urls, networks)
     elif plaintext := [url for url in urls if not is_secure(url)]:
-        yield f"--{flag} has {','.join(plaintext)}, but --{needed[0]} is given; write {_secured(plaintext)}"
+        yield (f"--{flag} has {','.join(plaintext)}, but --{needed[0]} is given; use {_secured(plaintext)}")
 
 
 def outside_url_problems(flag: str, urls: Sequence[str], networks: Networks) -> Iterator[str]:

@@ -27,12 +27,12 @@ def pem_blocks(content: bytes, kind: bytes = b"") -> list[bytes]:
             while not block[-1].startswith(b"-----END"):
                 block.append(next(lines, b"-----END"))
             if not block[-1].startswith(end):
-                raise ValueError(f"block {len(blocks) + 1} is cut off")
+                raise ValueError(f"block {len(blocks) + 1} is truncated")
             blocks.append(b"\n".join([*block[:-1], end, b""]))
             if not blocks[-1].isascii():
-                raise ValueError(f"block {len(blocks)} has a character that is not ASCII")
+                raise ValueError(f"block {len(blocks)} contains a non-ASCII character")
         elif line.startswith(b"-----END %b" % REVOCATION_LIST) and kind == REVOCATION_LIST:
-            raise ValueError(f"block {len(blocks) + 1} has no beginning")
+            raise ValueError(f"block {len(blocks) + 1} has no BEGIN line")
     return blocks
 
 

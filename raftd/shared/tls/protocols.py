@@ -11,6 +11,8 @@ TLS_1_3: Final = ssl.TLSVersion.TLSv1_3
 _VERSIONS: Final = {"TLS1.2": TLS_1_2, "TLS1.3": TLS_1_3}
 _SUITE: Final = re.compile(
     r"TLS_(?P<exchange>ECDHE_RSA|ECDHE_ECDSA|RSA)_WITH_"
+    r""
+    r""
     r"(?:AES_(?P<bits>128|256)_(?P<mode>GCM_SHA256|GCM_SHA384|CBC_SHA|CBC_SHA256)|CHACHA20_POLY1305(_SHA256)?)"
 )
 _SUITES_OF_1_3: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
@@ -47,7 +49,7 @@ def suite_names(value: str) -> tuple[str, ...]:
     suites = tuple(value.upper().replace(",", " ").split())
     for suite in suites:
         if not (suite in _SUITES_OF_1_3 or _SUITE.fullmatch(suite) or _WEAK_SUITE.fullmatch(suite)):
-            raise ValueError(f"names of cipher suites as etcd has them; {suite} is none")
+            raise ValueError(f"cipher suite names as used by etcd; {suite} is not one")
     return suites
 
 

@@ -64,7 +64,8 @@ class Certificates:
         # Members trust one another's certificates, so they usually trust their own.
         if self.material.distrust and set(self._usages) == set(Usage):
             log.warning(
-                f"{files.authorities} does not vouch for {files.certificate}: members may refuse each other",
+                f"{files.certificate} cannot be verified with {files.authorities}: members may reject each "
+                "other",
                 reason=self.material.distrust,
             )
 
@@ -171,7 +172,8 @@ class Certificates:
         if end - now >= min(AUTHORITY_WARNING, RENEWAL_DUE * (end - start)):
             return ""
         return (
-            f"authority {self._files.authorities} {'expires' if end > now else 'expired'} at {as_text(end)}"
+            f"CA certificate {self._files.authorities} {'expires' if end > now else 'expired'} at "
+            f"{as_text(end)}"
         )
 
     @property
@@ -179,8 +181,8 @@ class Certificates:
         if not (count := self.material.revocations.unlisted):
             return ""
         return (
-            f"{NOT_RELOADED}: {self._files.revoked} lacks {count} of the revocations in force, which a "
-            "restart would end; install the current list"
+            f"{NOT_RELOADED}: {self._files.revoked} is missing {count} of the revocations in force, which "
+            "would be lifted by a restart; install the current list"
         )
 
     @property
@@ -216,8 +218,8 @@ class Certificates:
         if files.authorities is None:
             given, _, missing = files.flags
             raise CertificateRefused(
-                f"--{given} is given without --{missing}; TLS needs all three, because "
-                f"{files.certificate} is for {material.identity}, whose clients have such names, too"
+                f"--{given} is given without --{missing}; TLS needs all three, because {files.certificate} "
+                f"is for {material.identity}, whose clients also have raftd identities"
             )
         return material
 
@@ -226,12 +228,12 @@ class Certificates:
         if (material.identity is None) is not (self.material.identity is None):
             change = "no identity any more" if material.identity is None else "an identity now"
             raise CertificateRefused(
-                f"{self._files.certificate} has {change}, which changes who may call; restart if that is "
+                f"{self._files.certificate} has {change}, which changes who may connect; restart if that is "
                 "intended"
             )
         if material.distrust and not self.material.distrust:
             raise CertificateRefused(
-                f"{self._files.authorities} would no longer vouch for {self._files.certificate} "
+                f"{self._files.certificate} could no longer be verified with {self._files.authorities} "
                 f"({material.distrust}); correct one of them, or restart if that is intended"
             )
         return material

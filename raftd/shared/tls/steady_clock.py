@@ -30,7 +30,7 @@ class SteadyWallClock:
         if abs(jump_s) >= JUMP_S:
             if self._jumped_at_s is None:
                 self._jumped_at_s = now_s
-                log.warning("the clock of this machine has jumped", seconds=round(jump_s))
+                log.warning("the system clock has jumped", seconds=round(jump_s))
             if now_s - self._jumped_at_s < JUMP_ACCEPTED_S:
                 return
         self._booted_s, self._jumped_at_s = booted_s, None

@@ -251,7 +251,7 @@ def deadline_exceeded() -> Status:
 
 
 def client_left() -> Status:
-    return Status(CANCELLED, "the client has left")
+    return Status(CANCELLED, "the client disconnected")
 
 
 @lru_cache(maxsize=CACHE_ENTRIES)

@@ -230,8 +230,8 @@ def refuse_etcd_data(directory: Path) -> None:
     """Raise `StoreRefused` if an etcd has run in the directory. Raises OSError."""
     if ETCD_DIRECTORY in os.listdir(directory) and not is_fresh_restore(directory / ETCD_DIRECTORY):
         raise StoreRefused(
-            f"data directory {directory} holds the data of an etcd: name an empty directory, "
-            "and import the data with --restore and a file from `etcdctl snapshot save`"
+            f"data directory {directory} contains etcd data: specify an empty directory, and import the "
+            "data with --restore and a file from `etcdctl snapshot save`"
         )
 
 

@@ -77,14 +77,14 @@ class FenceMark:
                 if not is_present(self._directory / LOG_FILE):
                     # There is no stale data to read back, but an empty directory may mean a missing disk.
                     raise Fenced(
-                        f"data directory {self._directory} is empty since a storage error "
+                        f"data directory {self._directory} is empty after a storage error "
                         f"({reason.strip()}): mount its disk, or, if the disk or the data were replaced, "
-                        f"remove the mark {path}"
+                        f"remove the marker file {path}"
                     )
                 raise Fenced(
-                    f"data directory {self._directory} is fenced since a storage error ({reason.strip()}): "
-                    "check the disk and reboot this machine, or continue without this member; "
-                    f"the mark {path} counts until the reboot"
+                    f"data directory {self._directory} is fenced after a storage error ({reason.strip()}): "
+                    "check the disk and reboot this machine, or continue without this member; the marker "
+                    f"file {path} stays in effect until the reboot"
                 )
             path.unlink()
 

@@ -42,8 +42,9 @@ class FileSize:
         if found_bytes < self._known_bytes:
             os.close(self._descriptor)
             raise Damaged(
-                f"{self._database} is {found_bytes} bytes long, but was {self._known_bytes}: it was cut "
-                "short or replaced; put the whole directory back as it was, or continue without this member"
+                f"{self._database} is {found_bytes} bytes long, but was {self._known_bytes}: it was "
+                "truncated or replaced; put the whole directory back as it was, or continue without this "
+                "member"
             )
         with refused_on_error(directory):
             # The directory's path may lead to another member's files later.

@@ -72,7 +72,11 @@ class StorageErrors:
                     return disk_full(self._directory, error)
                 reason = f"{type(error).__name__}: {error}"
                 path = self._mark.write(reason)
-                remark = f"marked by {path}" if path else "no mark could be written: do not start it again"
+                remark = (
+                    f"marked by {path}"
+                    if path
+                    else "the marker file could not be written: do not start this node again"
+                )
                 self._fenced = Fenced(
                     f"data directory {self._directory} is fenced by a storage error ({reason}); "
                     f"check the disk and reboot this machine, or continue without this member ({remark})"

@@ -67,8 +67,8 @@ def check_format(version: Any) -> None:
     """Refuse data of another format version. Call this only after the checksum has been verified."""
     if version != FORMAT:
         raise StoreRefused(
-            f"the data has format version {version!r}, this program reads version {FORMAT}: "
-            "start the program that wrote it"
+            f"the data has format version {version!r}, but this program reads version {FORMAT}: use the "
+            "release that wrote it"
         )
 
 

@@ -145,7 +145,7 @@ def test_renewed_certificates(machine: Machine) -> None:
 
     renew()
     refused = reload(machine, "raftd@t1", "certificates not reloaded: the old ones stay in use")
-    assert "restart: systemd hands over keys at a start only" in refused[-1]["RAFTD_REASON"]
+    assert "restart the service: systemd only passes keys to it at startup" in refused[-1]["RAFTD_REASON"]
     machine.run(*operator, "/opt/raftd/venv/share/raftd/rolling-restart.sh", "raftd@t1")
     pid = machine.shown("raftd@t1", "MainPID")
 

@@ -96,7 +96,7 @@ async def test_the_server_logs_why_tls_refused_a_client(cluster: LocalCluster, t
     cases: list[tuple[str, TlsCredentials | None]] = [
         ("certificate has expired", shown(issue(authority, valid=period(-2, -1), purposes=(CALLING,)))),
         ("certificate is not yet valid", shown(issue(authority, valid=period(1, 2), purposes=(CALLING,)))),
-        ("the other side showed no certificate", TlsCredentials(authorities=authorities)),
+        ("the other side did not present a certificate", TlsCredentials(authorities=authorities)),
         ("the other side does not speak TLS", None),
     ]
     for reason, showing in cases:
@@ -124,7 +124,7 @@ async def test_a_revoked_client_loses_what_it_has_open(cluster: LocalCluster, ta
         assert ended.value.code == errors.UNAUTHENTICATED
         assert "revoked" in ended.value.text
     assert (await put_as(cluster.address(target), shown)).code == errors.UNAUTHENTICATED
-    assert "it is revoked" in cluster.log(target)
+    assert "it has been revoked" in cluster.log(target)
 
 
 @pytest.mark.parametrize(("target", "role"), [("n1", Role.NODE), ("p1", Role.PROXY)])
@@ -212,19 +212,19 @@ async def test_a_node_refuses_files_that_are_not_right(directory: Path) -> None:
         (directory / path).write_bytes(content)
     cases = {
         "it expired at": {"cert_file": f"{directory}/old.crt", "key_file": f"{directory}/old.key"},
-        "is not the key of": {"key_file": f"{made}/n2/server.key"},
-        "and this is node n2; give its own certificate": {"name": "n2"},
-        "and --initial-cluster-token is green": {"initial_cluster_token": "green"},
-        "and this is node n1; give its own": {
+        "is not the key for": {"key_file": f"{made}/n2/server.key"},
+        "but this is node n2; use its own certificate": {"name": "n2"},
+        "but --initial-cluster-token is green": {"initial_cluster_token": "green"},
+        "but this is node n1; use its own": {
             "cert_file": f"{made}/p1/server.crt",
             "key_file": f"{made}/p1/server.key",
         },
-        "is not made for the server's side": {
+        "cannot be used for the server's side": {
             "cert_file": f"{made}/alice/client.crt",
             "key_file": f"{made}/alice/client.key",
         },
-        "is not signed by one of the trusted authorities": {"client_crl_file": f"{made}/n1/peer.crl"},
-        "holds no certificate in PEM": {"trusted_ca_file": f"{made}/n1/server.key"},
+        "is not signed by one of the trusted CAs": {"client_crl_file": f"{made}/n1/peer.crl"},
+        "does not contain a PEM certificate": {"trusted_ca_file": f"{made}/n1/server.key"},
         "No such file or directory": {"peer_key_file": f"{made}/n1/nothing.key"},
     }
     for reason, changed in cases.items():
@@ -256,8 +256,8 @@ async def test_a_proxy_refuses_files_that_are_not_right(directory: Path) -> None
         return await said("proxyd", [part for pair in argv.items() for part in pair])
 
     client = {"cert": f"{made}/alice/client.crt", "key": f"{made}/alice/client.key"}
-    assert "and this is a proxy; give a proxy's certificate" in await changed(**client)
+    assert "but this is a proxy; use a proxy certificate" in await changed(**client)
     node = {"cert_file": f"{made}/n1/server.crt", "key_file": f"{made}/n1/server.key"}
-    assert "and this is a proxy; give a proxy's certificate" in await changed(**node)
+    assert "but this is a proxy; use a proxy certificate" in await changed(**node)
     (made / "p1" / "client.key").chmod(0o604)
     assert "client.key is accessible to others (mode 0604)" in await changed()

@@ -333,7 +333,7 @@ async def test_peer_port(cluster: LocalCluster) -> None:
             )
     assert (refused.value.code, refused.value.text) == (
         errors.PERMISSION_DENIED,
-        "the certificate is of n2, not of n3",
+        "the certificate belongs to n2, not to n3",
     )
 
 

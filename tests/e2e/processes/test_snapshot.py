@@ -159,7 +159,7 @@ async def test_clientctl_begins_members_with_a_snapshot(saved, tmp_path):
         assert await hash_at(members.address("n2"), revision) == expected
     said = await run_python(*restore, str(tmp_path / "n1"))
     assert (said.status, said.stderr.count("\n")) == (3, 1), said
-    assert "n1 has the data of a member: give an empty one" in said.stderr
+    assert "n1 already contains a member's data: use an empty directory" in said.stderr
 
 
 async def test_members_that_begin_differently_refuse_each_other(saved, tmp_path):

@@ -14,7 +14,7 @@ from tests.harness.histories.check import check
 
 DAMAGE = "damaged"
 """A word of the errors that only a fault which takes synced data may cause."""
-COUNTED_EVENTS = ("fetching a snapshot", "data are damaged: asking the cluster for a new place")
+COUNTED_EVENTS = ("fetching a snapshot", "the data is damaged: asking to rejoin the cluster as a new member")
 
 
 async def settle(cluster: Cluster, watchers: Watchers) -> None:

@@ -163,7 +163,7 @@ class Year:
 
         await self._until("a verified backup", is_backed_up)
         events = (
-            "has replaced a silent member",
+            "has replaced an unresponsive member",
             "compacted the oldest",
             "defragmented",
             "certificates reloaded",

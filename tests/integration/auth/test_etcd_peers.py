@@ -98,7 +98,7 @@ async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_pa
         (PeerRules(), [], "10.0.0.1", ""),
         (PeerRules(), ["10.0.0.1"], "::ffff:10.0.0.1", ""),
         (PeerRules(), ["10.0.0.1", "localhost"], "127.0.0.1", ""),
-        (PeerRules(), ["10.0.0.1", "localhost"], "10.0.0.2", "does not name the address"),
+        (PeerRules(), ["10.0.0.1", "localhost"], "10.0.0.2", "does not include the address"),
         (PeerRules(checks_address=False), ["10.0.0.1"], "10.0.0.2", ""),
         (PeerRules(common_names=("a", "m1")), [], "10.0.0.1", ""),
         (PeerRules(common_names=("m",)), [], "10.0.0.1", "--peer-cert-allowed-cn"),
@@ -157,7 +157,7 @@ async def test_members_may_have_one_certificate_for_each_direction(tmp_path, aut
             name = member.configuration.name
             both = with_peer_certificate(member.configuration, authority)
             authority.issue(name, {"CN": "server"}, hosts=["127.0.0.1"], purposes=(SERVING,))
-            with pytest.raises(CertificateRefused, match="not made for the client's side"):
+            with pytest.raises(CertificateRefused, match="cannot be used for the client's side"):
                 Security(both)
             authority.issue(f"{name}-client", {"CN": "client"}, hosts=["127.0.0.1"], purposes=(CALLING,))
             member.configuration = replace(

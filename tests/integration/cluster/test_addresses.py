@@ -70,7 +70,7 @@ async def test_clients_of_v2_are_not_told_that_their_key_is_absent(tmp_path):
     async with serving(tmp_path, 1) as members:
         for method in ("GET", "PUT"):
             answer = await http.get(members.all[0].address, "/v2/keys/lock", method=method)
-            assert (answer.status, answer.text) == (404, "etcd's v2 API is not served; use a client for v3\n")
+            assert (answer.status, answer.text) == (404, "etcd's v2 API is not served; use a v3 client\n")
 
 
 def test_no_writable_directory_is_needed_besides_the_data(monkeypatch):

@@ -99,7 +99,7 @@ def test_malformed_messages_are_named(messages: object, reason: str) -> None:
 
 def test_arrays_without_end_are_malformed() -> None:
     """Hazard 28: the decoder gives up with an error of its own kind."""
-    with pytest.raises(MalformedMessage, match="no list of messages"):
+    with pytest.raises(MalformedMessage, match="not a list of messages"):
         decode(peer_pb2.Batch(messages=b"\x91" * 100_000).SerializeToString())
 
 

@@ -190,7 +190,7 @@ async def test_nothing_is_fetched_onto_a_full_disk(
     with opened(tmp_path / "data") as store:
         fetcher = SnapshotFetcher(store, Leader(copy, []))
         monkeypatch.setattr(Store, "free_bytes", lambda self: config.SNAPSHOT_SPARE_BYTES - 1)
-        with pytest.raises(Status, match=r"the snapshot needs \d+ MiB more of free disk space"):
+        with pytest.raises(Status, match=r"the snapshot needs \d+ MiB more free disk space"):
             await fetcher._fetch(1)
 
 

@@ -202,11 +202,11 @@ async def test_a_broken_stream_is_reported() -> None:
 @pytest.mark.parametrize(
     ("metadata", "reason"),
     [
-        ({}, "without the metadata"),
+        ({}, "missing the metadata"),
         ({"cluster": "78"}, "cluster ID mismatch"),
         ({"receiver": "3"}, "this is node 1, not 3"),
         ({"sender": "9"}, "node 9 is not a member"),
-        ({"format": "1"}, "the versions do not fit"),
+        ({"format": "1"}, "the versions are incompatible"),
     ],
 )
 async def test_strangers_are_refused_and_counted(metadata: dict[str, str], reason: str) -> None:

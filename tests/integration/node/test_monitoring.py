@@ -89,7 +89,7 @@ async def test_a_node_that_is_about_to_stop_is_not_ready(tmp_path: Path) -> None
         member = (await members.followers())[0]
         async with pages(member) as address:
             member.node.leave()
-            assert "[-]not_stopping failed: the node is about to stop" in (await get(address, "/readyz")).text
+            assert "[-]not_stopping failed: the node is shutting down" in (await get(address, "/readyz")).text
             assert (await get(address, "/livez")).status == 200
 
 

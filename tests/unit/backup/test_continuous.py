@@ -355,7 +355,7 @@ async def test_a_restore_leaves_a_node_with_data_alone(client, backup, tmp_path)
         await client.put("key", "of the backup")
     with Cluster(directory=tmp_path / "used") as cluster:
         await trio.to_thread.run_sync(lambda: cluster.client().put("key", "of the node"))
-    with pytest.raises(StoreRefused, match="has the data of a member"):
+    with pytest.raises(StoreRefused, match="already contains a member's data"):
         fill_directory(backup.restore()[0], tmp_path / "used" / "n1")
     with Cluster(directory=tmp_path / "used") as cluster:
         async with Client(cluster.endpoints, timeout=BOUND_S) as used:

@@ -92,7 +92,7 @@ async def test_a_smaller_restore_does_not_start_beside_the_old_cluster(tmp_path,
         member.may_be_refused = True
         members.start(member)
         await member.ended.wait()
-        assert "where a cluster still runs" in member.refusal.text
+        assert "where a cluster is still running" in member.refusal.text
 
 
 async def test_a_restored_node_does_not_give_way_to_the_old_cluster(tmp_path):
@@ -112,7 +112,7 @@ async def test_a_restored_node_does_not_give_way_to_the_old_cluster(tmp_path):
 def test_a_restore_in_etcds_default_directory_is_not_overlooked(tmp_path, snapshot, monkeypatch):
     monkeypatch.chdir(tmp_path)
     restore(snapshot, "default.etcd")
-    with pytest.raises(StoreRefused, match=r"give --data-dir .*default\.etcd"):
+    with pytest.raises(StoreRefused, match=r"use --data-dir .*default\.etcd"):
         refuse_overlooked_restore(NodeConfiguration())
     refuse_overlooked_restore(NodeConfiguration(data_dir=tmp_path / "default.etcd"))
 
@@ -145,5 +145,5 @@ def test_a_directory_that_etcd_has_used_is_refused(tmp_path, snapshot):
         file.seek(-written % 8 + written)
         entry = b"\x08\x02" + bytes(6)
         file.write(len(entry).to_bytes(8, "little") + entry)
-    with pytest.raises(StoreRefused, match="holds the data of an etcd"):
+    with pytest.raises(StoreRefused, match="contains etcd data"):
         _open_store(NodeConfiguration(data_dir=tmp_path / "data"))

@@ -102,7 +102,7 @@ def test_the_rows_do_not_depend_on_the_batches(tmp_path, monkeypatch, batch_rows
 def test_a_revision_that_is_malformed_or_out_of_order_is_refused(tmp_path, second):
     first = (3).to_bytes(8) + b"_" + bytes(8)
     write_snapshot(tmp_path / "snapshot", {b"key": [(first, b""), (second, b"")]})
-    with pytest.raises(NotRestorable, match="not a revision, or is out of order"):
+    with pytest.raises(NotRestorable, match="not a valid revision, or is out of order"):
         restored(tmp_path / "snapshot")
 
 

@@ -115,8 +115,8 @@ ENDS = {
     "404 with a body": (headers(block=status(b"404")) + data(b"no"), UNIMPLEMENTED, "HTTP status 404"),
     "503": (headers(flags=ENDED, block=status(b"503")), UNAVAILABLE, "HTTP status 503"),
     "a page": (headers(block=status(b"200", (b"content-type", b"text/html"))), UNKNOWN, "text/html"),
-    "no trailers": (HEAD + data(message(b"a"), flags=frames.END_STREAM), UNKNOWN, "no status"),
-    "no status": (HEAD + headers(flags=ENDED, block=encoded(((b"a", b"b"),))), UNKNOWN, "no status"),
+    "no trailers": (HEAD + data(message(b"a"), flags=frames.END_STREAM), UNKNOWN, "not send a status"),
+    "no status": (HEAD + headers(flags=ENDED, block=encoded(((b"a", b"b"),))), UNKNOWN, "not send a status"),
     "half a message": (HEAD + data(message(b"abc")[:-1]) + END, INTERNAL, "incomplete"),
     "after 103": (headers(block=status(b"103")) + HEAD + END, 0, ""),
 }

@@ -306,7 +306,7 @@ async def test_a_call_ends_with_its_clients_permissions(autojump_clock: MockCloc
     def admit(path: str) -> Identity:
         asked.append(path)
         if len(asked) > 2:
-            raise Status(errors.UNAUTHENTICATED, "the certificate: it is revoked")
+            raise Status(errors.UNAUTHENTICATED, "the certificate: it has been revoked")
         return Identity("c", Role.CLIENT, "alice")
 
     watch = Exchange(setting, "POST", "/v3/watch", b'{"create_request": {}}', admit=admit)

@@ -49,7 +49,7 @@ def test_endpoints_from_the_environment() -> None:
         (["--endpoints", "[::1]:1", "--endpoint", "n2:1"], "unknown flag --endpoint"),
         (
             ["--endpoints", ",".join(f"[::1]:{port}" for port in range(1, MAX_ENDPOINTS + 2))],
-            f"at most {MAX_ENDPOINTS} are watched",
+            f"at most {MAX_ENDPOINTS} are supported",
         ),
     ],
 )

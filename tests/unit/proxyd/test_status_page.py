@@ -140,7 +140,7 @@ async def test_the_quorum_is_judged_as_by_doctor(autojump_clock, setting):
     setting.cluster.nodes[3].muted = True
     assert await quorum() == ("can tolerate 0 more failures", 2, "")
     setting.cluster.elect(0, term=2)
-    assert await quorum() == ("has no quorum", 2, "check that the nodes reach each other's peer ports")
+    assert await quorum() == ("has no quorum", 2, "check that the nodes can reach each other's peer ports")
     setting.cluster.nodes[2].kill()
     assert await quorum() == ("has no quorum", 1, "start n2, n3")
 

@@ -402,7 +402,7 @@ async def test_a_lone_client_may_use_the_whole_limit(
     client = WatchClient(setting)
     answers = [await client.create(b"%d" % (number * are_distinct)) for number in range(accepted + 1)]
     assert [it.watch_id for it in answers] == [*range(accepted), -1]
-    assert answers[-1].cancel_reason.endswith("this client holds too much of the limit of 20")
+    assert answers[-1].cancel_reason.endswith("this client exceeds its share of the limit of 20")
 
 
 async def test_malformed_requests_end_the_stream(autojump_clock: MockClock, setting: Setting) -> None:

@@ -60,7 +60,7 @@ def test_damage_is_noticed_or_harmless(tmp_path):
 
 @pytest.mark.parametrize(
     ("layout", "offset", "field", "reason"),
-    [(HEAD, 0, 2, "a page is cut off"), (LEAF_ELEMENT, HEAD.size, 3, "a row extends beyond its page")],
+    [(HEAD, 0, 2, "a page is truncated"), (LEAF_ELEMENT, HEAD.size, 3, "a row extends beyond its page")],
     ids=["number of rows", "length of a value"],
 )
 def test_a_leaf_yields_nothing_from_beyond_its_page(tmp_path, layout, offset, field, reason):

@@ -144,7 +144,7 @@ def test_wrong_flags(arguments: list[str], complaint: str) -> None:
 
 def test_a_missing_option_lists_all_its_sources() -> None:
     assert refusal() == (
-        "--data-dir is missing; give it, or set RAFTD_DATA_DIR, or data-dir in the --config-file"
+        "--data-dir is missing; specify it, or set RAFTD_DATA_DIR, or data-dir in the --config-file"
     )
 
 

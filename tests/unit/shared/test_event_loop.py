@@ -301,7 +301,7 @@ sys.exit(daemon.run(NodeConfiguration, "raftd", "", main))
 def test_a_daemon_logs_that_it_has_no_fast_path(has_fast_path):
     command = [sys.executable, "-c", DAEMON, trio.__version__]
     log = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=BOUND_S)
-    assert ("the fast event loop is off" in log) != has_fast_path
+    assert ("the fast event loop is disabled" in log) != has_fast_path
 
 
 def test_the_current_time_is_that_of_the_current_run():

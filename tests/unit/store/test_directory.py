@@ -167,7 +167,7 @@ def test_other_files_stay_and_are_named_in_the_log(tmp_path: Path) -> None:
 
 def test_the_directory_of_an_etcd_is_named_as_that(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
-    assert "holds the data of an etcd" in refusal(tmp_path)
+    assert "contains etcd data" in refusal(tmp_path)
 
 
 def test_the_root_of_a_file_system_of_its_own_is_taken(tmp_path: Path) -> None:

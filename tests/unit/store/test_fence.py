@@ -39,7 +39,7 @@ def test_a_failed_sync_fences(tmp_path: Path, file: str, error: str) -> None:
     assert f"marked by {directory / 'FENCED'}" in text
     assert "durable 20" not in failed.stdout
     again = refusal(directory)
-    assert f"data directory {directory} is fenced since a storage error" in again
+    assert f"data directory {directory} is fenced after a storage error" in again
     assert "check the disk and reboot this machine, or continue without this member" in again
     assert str(directory / "FENCED") in again
 
@@ -131,7 +131,7 @@ def test_the_refusal_explains_what_to_do_after_replacing_the_disk(tmp_path: Path
         pass
     shutil.rmtree(directory)
     mark_path = FenceMark(directory, runtime).write("error")
-    assert f"if the disk or the data were replaced, remove the mark {mark_path}" in refusal(directory)
+    assert f"if the disk or the data were replaced, remove the marker file {mark_path}" in refusal(directory)
     mark_path.unlink()
     with open_store(directory):
         pass

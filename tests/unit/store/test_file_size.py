@@ -30,7 +30,7 @@ def test_a_file_that_was_cut_short_is_refused(directory: Path, lost_pages: int, 
     database = directory / file
     size = database.stat().st_size
     os.truncate(database, size - lost_pages * 4096)
-    with pytest.raises(StoreRefused, match=f"bytes long, but was {size}: it was cut short"):
+    with pytest.raises(StoreRefused, match=f"bytes long, but was {size}: it was truncated"):
         open_member(directory)
 
 
@@ -70,7 +70,7 @@ def test_an_older_copy_that_is_shorter_is_refused(tmp_path: Path, directory: Pat
             write(store, *entries[first : first + 50])
     shutil.copy(copy, directory / file)
     with pytest.raises(
-        StoreRefused, match=r"it was cut short or replaced|put the whole directory back as it was"
+        StoreRefused, match=r"it was truncated or replaced|put the whole directory back as it was"
     ):
         open_member(directory)
 

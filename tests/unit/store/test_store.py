@@ -187,7 +187,7 @@ def test_a_newer_format_is_refused_and_left_alone(tmp_path: Path) -> None:
         with opened.begin(write=True, db=opened.open_db(b"meta")) as transaction:
             transaction.put(b"identity", record)
     with pytest.raises(
-        StoreRefused, match=f"format version {FORMAT + 1}, this program reads version {FORMAT}"
+        StoreRefused, match=f"format version {FORMAT + 1}, but this program reads version {FORMAT}"
     ):
         open_store(directory)
     with raw(directory, "log.mdb") as opened:

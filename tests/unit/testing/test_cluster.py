@@ -114,7 +114,7 @@ def test_a_minority_has_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
             while etcd.leader:  # the third one may lead until it misses the others
                 pass
 
-        with pytest.raises(TimeoutError, match="no majority"):
+        with pytest.raises(TimeoutError, match="too few nodes are running"):
             follow_the_leader()
 
 

@@ -215,7 +215,7 @@ class Server:
                 return connection
             if isinstance(failure := connection.failure, Status):
                 raise not_connected(self.address, Reason.CONNECTION_FAILED, failure.text, failure.details)
-            raise failure or ConnectionResetError("the other side has hung up")
+            raise failure or ConnectionResetError("the other side closed the connection")
         except BaseException:
             if connection is not None:
                 connection.close()

@@ -186,7 +186,7 @@ class DialedConnection:
         if waiting.failure is not None:
             raise waiting.failure
         if waiting.reply is None:
-            raise Status(UNAVAILABLE, "the server has sent no reply")
+            raise Status(UNAVAILABLE, "the server did not send a reply")
         return waiting.reply
 
     async def stream(
@@ -209,7 +209,7 @@ class DialedConnection:
         while self.takes_calls and not self._http2.can_open_stream:
             await self._slots.park()
         if not self.takes_calls:
-            raise NotTaken(UNAVAILABLE, "the connection takes no more calls", Outcome.NOT_DONE)
+            raise NotTaken(UNAVAILABLE, "the connection is not accepting new calls", Outcome.NOT_DONE)
         block = self._block(path, tuple(metadata.items()) if metadata else ())
         if deadline != float("inf"):
             block += encoded([timeout_header(max(0.0, deadline - current_time()))])
@@ -272,7 +272,7 @@ class DialedConnection:
             if stream.id > event.last_stream:
                 self._http2.reset(stream, ErrorCode.CANCEL)
                 self._finish(
-                    stream, NotTaken(UNAVAILABLE, "the server takes no more calls", Outcome.NOT_DONE)
+                    stream, NotTaken(UNAVAILABLE, "the server is not accepting new calls", Outcome.NOT_DONE)
                 )
 
     def _finish(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
@@ -380,7 +380,7 @@ def status_of_trailers(code: int, text: str, metadata: Metadata) -> Status:
 
 def _status_of_reset(code: int) -> Status:
     if code == ErrorCode.REFUSED_STREAM:
-        return NotTaken(UNAVAILABLE, "the server takes no more calls", Outcome.NOT_DONE)
+        return NotTaken(UNAVAILABLE, "the server is not accepting new calls", Outcome.NOT_DONE)
     return status_of_trailers(*meaning_of_reset(code), ())
 
 

@@ -135,7 +135,7 @@ async def test_any_command_warns_of_a_certificate_that_only_etcd_accepts(servers
 
 def test_a_server_warns_of_authorities_of_one_name(servers):
     log = (servers[0].folder / "raftd.log").read_text()
-    assert "ca.crt: several authorities are named CN=rotated" in log
+    assert "ca.crt: several CAs are named CN=rotated" in log
 
 
 @pytest.mark.parametrize("case", OF_SERVERS)

@@ -127,7 +127,7 @@ async def test_a_wiped_member_waits_until_it_is_let_in(cluster: LocalCluster, tm
     kept = Path(record.data_dir).rename(tmp_path / "kept")
     wiped = process.start([*record.argv, "--auto-replace-after=0"], tmp_path / "log")
     try:
-        await until_text(tmp_path / "log", "replace it by `clientctl member replace n1`")
+        await until_text(tmp_path / "log", "replace it with `clientctl member replace n1`")
         async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
             await client.put(b"k", b"v")
     finally:

@@ -112,6 +112,6 @@ async def test_a_node_waits_only_for_members_that_may_restart(tmp_path, monkeypa
         async with second.server.duties.fetcher.writing:
             with monkeypatch.context() as impatient:
                 impatient.setattr("raftd.snapshots.defragmenter.PEERS_WAIT_S", 0.3)
-                with pytest.raises(Status, match="another member is away"):
+                with pytest.raises(Status, match="another member is unavailable"):
                     await first.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
         await first.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())

@@ -71,7 +71,7 @@ async def test_a_member_that_lags_is_not_handed_over_to(tmp_path, quick, monkeyp
         monkeypatch.setattr("raftd.duties.leader_priority.PRIORITY_STABLE_S", 0.0)
         with structlog.testing.capture_logs() as log:
             await until(lambda: other.node.is_leader)
-        handed_to = {line["member"] for line in log if line["event"].startswith("handing over")}
+        handed_to = {line["member"] for line in log if line["event"].startswith("transferring leadership")}
         assert handed_to == {f"{other.node.raft.node_id:x}"}
 
 

@@ -107,7 +107,7 @@ async def test_a_wrong_address_is_named() -> None:
         for newcomer in (one, two, three):
             newcomer.members["n1"], newcomer.members["n2"] = newcomer.members["n2"], newcomer.members["n1"]
         text = await refused(three)
-        assert "--initial-cluster names the wrong address" in text
+        assert "--initial-cluster has the wrong address" in text
 
     await among([one, two, three], act)
 

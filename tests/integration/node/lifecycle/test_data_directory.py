@@ -94,7 +94,7 @@ async def test_a_joining_member_is_not_ready_until_it_votes(tmp_path, monkeypatc
             monitoring.show(second.node, second.server.services.metrics, second.server.membership)
             assert await monitoring.pages.health(b"") == (
                 503,
-                '{"health":"false","reason":"joined: the member does not vote yet"}',
+                '{"health":"false","reason":"joined: the member is not a voter yet"}',
             )
         await until(lambda: member_id in second.server.membership.cluster.voters)
         assert (await monitoring.pages.health(b""))[0] == 200

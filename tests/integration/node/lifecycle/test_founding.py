@@ -116,7 +116,7 @@ async def test_a_snapshot_in_the_configuration_founds_no_cluster(tmp_path):
         await crash(member)
         shutil.rmtree(member.configuration.directory)
         member.configuration = replace(member.configuration, restore=snapshot, **EXISTING)
-        assert "belongs to no cluster" in await refusal_of(members, member)
+        assert "does not belong to a cluster" in await refusal_of(members, member)
 
 
 async def test_a_founder_that_is_rebuilt_while_the_others_wait_is_asked_again(tmp_path):

@@ -190,7 +190,7 @@ async def test_a_refusal_lists_everything_as_it_was_spelt(addresses, monkeypatch
     done = await run_python("raftd", *arguments)
     assert done.status == 2
     assert len(done.stderr.splitlines()) == 6, done.stderr
-    assert all(text in done.stderr for text in (*names, "chmod 600", "holds the data of an etcd"))
+    assert all(text in done.stderr for text in (*names, "chmod 600", "contains etcd data"))
     assert os.listdir("data") == ["member"]
 
 

@@ -49,7 +49,9 @@ def test_a_node_does_not_start_empty_beside_the_data_of_an_etcd(tmp_path, monkey
     (tmp_path / "default.etcd/member/snap").mkdir(parents=True)
     refuse_overlooked_restore(NodeConfiguration())
     (tmp_path / "default.etcd/member/snap/db").touch()
-    with pytest.raises(StoreRefused, match=r"data of an etcd: .* --data-dir default\.raftd to start empty"):
+    with pytest.raises(
+        StoreRefused, match=r"contains etcd data: .* --data-dir default\.raftd to start empty"
+    ):
         refuse_overlooked_restore(NodeConfiguration())
     for meant in (
         {"data_dir": tmp_path / "new"},
@@ -65,5 +67,5 @@ def test_a_node_does_not_start_empty_beside_the_data_of_an_etcd(tmp_path, monkey
 def test_a_new_node_does_not_start_beside_a_directory_that_it_cannot_read(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "default.etcd").symlink_to("default.etcd")
-    with pytest.raises(StoreRefused, match="may hold a restored snapshot"):
+    with pytest.raises(StoreRefused, match="may contain a restored snapshot"):
         refuse_overlooked_restore(NodeConfiguration())

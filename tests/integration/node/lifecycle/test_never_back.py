@@ -63,7 +63,7 @@ def test_a_node_that_0_4_0_has_restored_still_knows_its_snapshot(tmp_path):
     unpack(TESTS / "releases/6f72f750-restored.tar.xz", tmp_path)
     with Store.open(tmp_path / "restored", tables=TABLES) as store, capture_logs() as log:
         restore_store(store, tmp_path / "backup.db")
-        assert "it was used at the first start" in log[-1]["event"]
+        assert "it was already applied when this node first started" in log[-1]["event"]
         with pytest.raises(StoreRefused, match="was not restored from"):
             restore_store(store, tmp_path / "absent.db")
 
@@ -78,7 +78,7 @@ async def test_a_joining_member_says_that_restore_was_used_only_if_it_was(tmp_pa
         store.join(CLUSTER, 1)
         restore_store(store, snapshot)
     assert "no effect" in log[-1]["event"]
-    assert ("it was used" in log[-1]["event"]) == is_restored
+    assert ("it was already applied" in log[-1]["event"]) == is_restored
 
 
 @pytest.mark.parametrize("source", [None, "this cluster", "an earlier cluster"])

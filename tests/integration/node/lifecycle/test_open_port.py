@@ -44,6 +44,6 @@ async def test_the_cluster_decides_and_not_a_node_without_a_quorum(autojump_cloc
     if has_users:
         await require_users(configured(**OPEN), node, latest_policy)
     else:
-        with pytest.raises(ConfigurationError, match=r"anybody could use https://0\.0\.0\.0:2379"):
+        with pytest.raises(ConfigurationError, match=r"anyone could use https://0\.0\.0\.0:2379"):
             await require_users(configured(**OPEN), node, latest_policy)
     assert len(asked) >= 3

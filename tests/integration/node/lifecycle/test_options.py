@@ -80,11 +80,11 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ),
         (
             "--election-timeout 249",
-            "--election-timeout 249 is not well above --heartbeat-interval 50; give at least 250",
+            "--election-timeout 249 is too close to --heartbeat-interval 50; use at least 250",
         ),
         (
             "--heartbeat-interval 100 --election-timeout 300",
-            "--election-timeout 300 is not well above --heartbeat-interval 100; give at least 500",
+            "--election-timeout 300 is too close to --heartbeat-interval 100; use at least 500",
         ),
         ("--heartbeat-interval 0", "--heartbeat-interval must be a duration from 1ms to 10s, not '0'"),
         ("--election-timeout fast", "--election-timeout must be a duration from 1ms to 50s, not 'fast'"),
@@ -98,18 +98,20 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ),
         (
             "--listen-peer-urls https://127.0.0.1:2380",
-            "--listen-peer-urls has https://127.0.0.1:2380, which needs certificates; give --peer-cert-file, "
-            "--peer-key-file, --peer-trusted-ca-file (clientctl certs init makes the certificates)",
+            "--listen-peer-urls has https://127.0.0.1:2380, which needs certificates; specify "
+            "--peer-cert-file, "
+            "--peer-key-file, --peer-trusted-ca-file (clientctl certs init creates the certificates)",
         ),
         (
             "--listen-client-urls http://10.0.0.1:2379",
-            "--listen-client-urls has http://10.0.0.1:2379: plaintext is for loopback addresses only; give "
-            "--cert-file, --key-file, --trusted-ca-file and an https:// address (clientctl certs init makes "
-            "the certificates), or name the networks that you trust with --plaintext-networks",
+            "--listen-client-urls has http://10.0.0.1:2379: plaintext is for loopback addresses "
+            "only; specify "
+            "--cert-file, --key-file, --trusted-ca-file and an https:// address (clientctl certs init creates "
+            "the certificates), or list the networks that you trust in --plaintext-networks",
         ),
         (
             f"{PEER_FILES} --initial-advertise-peer-urls https://127.0.0.1:2380",
-            "--listen-peer-urls has http://127.0.0.1:2380, but --peer-cert-file is given; write "
+            "--listen-peer-urls has http://127.0.0.1:2380, but --peer-cert-file is given; use "
             "https://127.0.0.1:2380",
         ),
         (
@@ -135,7 +137,8 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ),
         (
             f"--name n1 --initial-cluster {THREE} --advertise-client-urls http://127.0.0.1:0",
-            "--advertise-client-urls: nobody can reach http://127.0.0.1:0; give a host and a port",
+            "--advertise-client-urls: http://127.0.0.1:0 is not an address that others can connect to; "
+            "specify a host and a port",
         ),
         (
             "--advertise-client-urls http://127.0.0.1:2380",
@@ -153,7 +156,7 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ),
         (
             "--name n1 --initial-cluster n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2380",
-            "--initial-cluster has http://127.0.0.1:2380 twice; no two members share one",
+            "--initial-cluster has http://127.0.0.1:2380 twice; each member needs its own URL",
         ),
         (
             "--name n1 --initial-cluster n1=http://127.0.0.1:9999",

@@ -81,7 +81,7 @@ async def test_a_former_member_that_lists_only_itself_says_how_to_found_a_cluste
         member.may_be_refused = True
         await emptied(members, member)
         await until(lambda: member.ended.is_set() or member.process.is_ready.is_set())
-        assert member.refusal.text.endswith(f"to found a new cluster, delete {tmp_path}/n1/FORMER-MEMBER")
+        assert member.refusal.text.endswith(f"to bootstrap a new cluster, delete {tmp_path}/n1/FORMER-MEMBER")
         (tmp_path / "n1/FORMER-MEMBER").unlink()
         await start(members, member)
 
@@ -132,7 +132,7 @@ async def test_a_damaged_member_that_was_left_out_keeps_what_it_has(tmp_path, ha
             await add(survivor, other)
         harm(other)
         assert await is_refused_with_its_data(members, other)
-        assert "nothing is deleted" in other.refusal.text
+        assert "nothing has been deleted" in other.refusal.text
 
 
 @pytest.mark.parametrize("harm", [bool, lose_log, damage_tables])

@@ -30,16 +30,16 @@ FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
     ("cluster", "situation", "writers", "reason"),
     [
         (CLUSTER, {}, (1, 2), ""),
-        (CLUSTER, {}, (1, 3), "n2, which does not write"),
-        (CLUSTER, {}, (2, 3), "n1, which does not write"),
-        (CLUSTER, {"reachable": (1, 2)}, (1,), "n2, which does not write"),
+        (CLUSTER, {}, (1, 3), "n2, which is not writing"),
+        (CLUSTER, {}, (2, 3), "n1, which is not writing"),
+        (CLUSTER, {"reachable": (1, 2)}, (1,), "n2, which is not writing"),
         (CLUSTER, {"out_of_space": (2,)}, (1, 2), "n2, which has an alarm"),
         (CLUSTER, {"corrupt": (2,)}, (1, 2), "n2, which has an alarm"),
         (CLUSTER, {"out_of_space": (0,)}, (1, 2), ""),
         (CLUSTER, {"out_of_space": (1, 2, 3)}, (1, 2), ""),
         (CLUSTER, {"corrupt": (1, 2), "reachable": (1, 2)}, (1, 2), ""),
         (FIVE, {}, (1, 2, 4), ""),
-        (FIVE, {}, (1, 2, 3), "n4, which does not write"),
+        (FIVE, {}, (1, 2, 3), "n4, which is not writing"),
     ],
 )
 def test_whether_n3_may_be_removed(cluster, situation, writers, reason):

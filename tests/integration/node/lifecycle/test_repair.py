@@ -159,7 +159,7 @@ async def test_the_only_member_with_the_newest_data_keeps_them(tmp_path: Path) -
         with trio.fail_after(BOUND_S):
             await follower.ended.wait()
         assert follower.refusal is not None
-        assert "Nothing is deleted" in follower.refusal.text
+        assert "Nothing has been deleted" in follower.refusal.text
         assert not any("anew" in said for said in follower.process.told)
         assert (follower.configuration.directory / "data.mdb").exists()
 
@@ -256,7 +256,7 @@ async def test_a_member_is_not_replaced_while_its_node_runs(tmp_path: Path) -> N
             await leader.server.duties.changes.execute(request, trio.current_time() + BOUND_S)
         await one.stop()
         request.id = 5
-        with pytest.raises(Status, match="nothing is deleted"):
+        with pytest.raises(Status, match="nothing has been deleted"):
             await leader.server.duties.changes.execute(request, trio.current_time() + BOUND_S)
         assert len(other.node.raft.voters) == 3
 

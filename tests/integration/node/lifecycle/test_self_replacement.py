@@ -46,10 +46,10 @@ def test_a_learner_stays_a_learner() -> None:
         ({}, 60_000, "silent for 60 s"),
         ({"replace_after_ms": 60_000}, 1, "silent for 60 s"),
         ({"reachable": (1, 2, 3), "replace_after_ms": 1}, 1, "silent for"),
-        ({"replace_after_ms": 0}, 30_000, "replace it by `clientctl member replace n3`"),
-        ({}, 0, "replace it by `clientctl member replace n3`"),
-        ({"reachable": (1,)}, 30_000, "majority of the members is healthy"),
-        ({"corrupt": (2,)}, 30_000, "majority of the members is healthy"),
+        ({"replace_after_ms": 0}, 30_000, "replace it with `clientctl member replace n3`"),
+        ({}, 0, "replace it with `clientctl member replace n3`"),
+        ({"reachable": (1,)}, 30_000, "majority of the members are healthy"),
+        ({"corrupt": (2,)}, 30_000, "majority of the members are healthy"),
     ],
 )
 def test_the_node_waits(situation: dict, asked_ms: int, reason: str) -> None:
@@ -157,4 +157,4 @@ async def test_a_namesake_from_another_cluster_replaces_nobody(tmp_path: Path) -
         lost.configuration = replace(lost.configuration, **other)
         with capture_logs() as lines, trio.fail_after(BOUND_S):
             members.start(lost)
-            await until(lambda: any("replace it by" in line.get("reason", "") for line in lines))
+            await until(lambda: any("replace it with" in line.get("reason", "") for line in lines))

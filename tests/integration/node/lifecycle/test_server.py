@@ -74,7 +74,9 @@ async def test_an_empty_directory_forms_no_existing_cluster(tmp_path: Path, port
     """Hazard 77: --initial-cluster-state existing is the promise that the data is there."""
     (alone,) = configurations(tmp_path, ports, 1)
     existing = replace(alone, initial_cluster_state="existing")
-    with pytest.raises(StoreRefused, match="belongs to no cluster, and --initial-cluster-state is existing"):
+    with pytest.raises(
+        StoreRefused, match="does not belong to a cluster, and --initial-cluster-state is existing"
+    ):
         await startup.run(existing, Process())
     (again,) = configurations(tmp_path / "again", ports, 1)
     assert await run_until_ready(again) == shell.EXIT_OK
@@ -85,7 +87,7 @@ async def test_forcing_a_new_cluster_is_refused_without_data(tmp_path: Path, por
     """The disk may be missing, or the name of the directory be wrong."""
     (alone,) = configurations(tmp_path, ports, 1)
     with pytest.raises(
-        StoreRefused, match="belongs to no cluster that --force-new-cluster could continue with"
+        StoreRefused, match="does not belong to a cluster, so --force-new-cluster has no data"
     ):
         await startup.run(replace(alone, force_new_cluster=True), Process())
 
@@ -292,7 +294,7 @@ async def test_a_lone_member_of_three_is_alive(tmp_path: Path, monkeypatch: pyte
         assert last.process.why_not_alive() == ""
         # Both bounds can trip.
         monkeypatch.setattr("raftd.monitoring.liveness.TURN_OVERDUE_S", -1.0)
-        assert "has made no turn" in last.process.why_not_alive()
+        assert "main loop has not run" in last.process.why_not_alive()
 
 
 @pytest.mark.interpreted
@@ -317,7 +319,7 @@ async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> Non
             await until(is_hanging.is_set)
             assert member.process.why_not_alive() == ""
             patch.setattr("raftd.monitoring.liveness.SYNC_OVERDUE_S", 0.0)
-            assert "the disk hangs: a sync has been running" in member.process.why_not_alive()
+            assert "the disk is not responding: a sync has been running" in member.process.why_not_alive()
             proceed.set()
             await until(lambda: store.commit_began_s is None)
             assert member.process.why_not_alive() == ""

@@ -57,7 +57,7 @@ async def test_a_watch_is_cancelled_rather_than_exceed_the_memory(tmp_path, monk
     async with serving(tmp_path, 1) as members, Client([members.all[0].address]) as client:
         revision = await fill_and_delete(client)
         async with client.watch("k", prefix=True, prev_kv=True, start_revision=revision) as watch:
-            with pytest.raises(WatchCanceled, match="exceed this node's memory"):
+            with pytest.raises(WatchCanceled, match="do not fit in this node's memory"):
                 await watch.receive()
 
 

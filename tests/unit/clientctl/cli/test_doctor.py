@@ -72,7 +72,9 @@ def test_a_warning_gets_the_remedy_for_its_kind_whatever_its_words(kind, remedy)
 def test_a_failing_task_and_refused_certificates_are_problems():
     found = healthy()
     found.nodes[2].failing_tasks["Leases.run"] = "KeyError"
-    found.proxies["p:1"].warnings.append("certificates not reloaded: ca.crt holds no certificate in PEM")
+    found.proxies["p:1"].warnings.append(
+        "certificates not reloaded: ca.crt does not contain a PEM certificate"
+    )
     found.proxies["p:1"].warning_kinds.append("not-reloaded")
     problems = {problem.problem: problem for problem in diagnose(found).problems}
     assert problems.pop("its background task Leases.run keeps failing with KeyError").subject == "n2"

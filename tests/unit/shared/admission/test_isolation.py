@@ -270,7 +270,7 @@ async def test_leaked_watches_leave_some_for_others(server, via, monkeypatch):
         async with bad.stream(WATCH) as leak, good.stream(WATCH) as stream:
             reasons = await watches(leak, 70)
             assert reasons[:50] == [""] * 50
-            assert all("this client holds too much of the limit" in reason for reason in reasons[50:])
+            assert all("this client exceeds its share of the limit" in reason for reason in reasons[50:])
             assert await watches(stream, 3) == [""] * 3
             assert sorted(client.watches for client in admission.clients.by_name.values())[-2:] == [3, 50]
         await until(lambda: not any(client.watches for client in admission.clients.by_name.values()))

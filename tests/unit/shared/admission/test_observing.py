@@ -251,7 +251,7 @@ async def test_an_audit_log_that_cannot_be_written_says_how_much_is_missing(tmp_
     await audit._flush()
     path.parent.mkdir()
     path.write_text('{"torn')
-    audit.add(*record, Status(errors.CANCELLED, "the client has left"))
+    audit.add(*record, Status(errors.CANCELLED, "the client disconnected"))
     await audit._flush()
     _, gap, line = path.read_text().splitlines()
     assert (json.loads(gap)["dropped"], json.loads(line)["result"], audit.dropped) == (1, "unknown", 1)

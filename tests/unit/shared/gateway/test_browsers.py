@@ -28,7 +28,7 @@ from tests.support.nodes.via import a_server
     ],
 )
 def test_which_sites_are_refused(headers, is_refused):
-    with pytest.raises(Status, match="another site") if is_refused else nullcontext():
+    with pytest.raises(Status, match="cross-origin") if is_refused else nullcontext():
         check_site(headers, ["keys.example.org", "*"])
 
 
@@ -49,7 +49,7 @@ def test_which_hosts_are_refused(host, allowed, is_refused):
 
 @pytest.mark.parametrize("value", ["https://example.org", "example.org:443", "*.example.org"])
 def test_the_whitelist_takes_only_names(value):
-    with pytest.raises(ValueError, match="without scheme, port or wildcard"):
+    with pytest.raises(ValueError, match="without a scheme, port or wildcard"):
         host_names(value)
 
 

@@ -281,7 +281,7 @@ def test_help_may_be_cut_off(program: Path) -> None:
 def test_it_refuses_to_run_without_assertions(program: Path) -> None:
     ended = run(program, python=("-O",))
     assert ended.returncode == 2
-    assert ended.stderr == "demo: python -O removes the checks that guard the data; run without it\n"
+    assert ended.stderr == "demo: python -O removes the checks that protect the data; run without it\n"
 
 
 class Systemd:
@@ -330,7 +330,7 @@ async def test_the_watchdog_is_fed_for_as_long_as_the_loop_turns(program: Path, 
 async def test_an_unhealthy_daemon_stops_watchdog_pings_and_says_why(program: Path, systemd: Systemd) -> None:
     environ = {"NOTIFY_SOCKET": systemd.address, "WATCHDOG_USEC": "40000"}
     async with systemd, running(program, "--deed", "ail", **environ) as it:
-        await it.logged("the watchdog gets no sign of life")
+        await it.logged("not notifying the systemd watchdog")
         assert it.lines[-1]["reason"] == "a sync is overdue"
         it.process.send_signal(signal.SIGTERM)
         assert await it.process.wait() == 0

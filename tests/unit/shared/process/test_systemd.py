@@ -42,7 +42,7 @@ async def test_a_busy_systemd_gets_the_latest_notification_of_each_kind_later(tm
 async def test_a_process_that_was_paused_pings_as_soon_as_it_works(autojump_clock, monkeypatch):
     manager, pinged_at = ServiceManager({"WATCHDOG_USEC": "30000000"}), []
     monkeypatch.setattr(manager, "_notify", lambda _: pinged_at.append(trio.current_time()))
-    reasons = iter(["the node has made no turn for 20 s"])
+    reasons = iter(["the node's main loop has not run for 20 s"])
     with trio.move_on_after(10):
         await manager.ping_watchdog(lambda: next(reasons, ""))
     assert pinged_at == [0.5, 8.0]

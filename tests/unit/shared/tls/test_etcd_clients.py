@@ -168,7 +168,7 @@ def test_the_risk_is_in_the_log(made: EtcdAuthority, asks: bool) -> None:
         guard(certificates(made, asks=asks)).warn_if_unrestricted()
         guard(certificates(made, uri="raftd://t/node/n1")).warn_if_unrestricted()
     [line] = logs
-    assert line["clients"] == ("all with a certificate of --trusted-ca-file" if asks else "all")
+    assert line["clients"] == ("everyone with a certificate signed by --trusted-ca-file" if asks else "all")
 
 
 async def test_a_revoked_client_loses_what_it_has_open(made: EtcdAuthority) -> None:
@@ -179,9 +179,9 @@ async def test_a_revoked_client_loses_what_it_has_open(made: EtcdAuthority) -> N
     assert port.why_not(alice) == ""
     made.revoke(revoked, x509.load_pem_x509_certificate(alice))
     await used.reload()
-    assert port.why_not(alice) == "it is revoked"
+    assert port.why_not(alice) == "it has been revoked"
     with structlog.testing.capture_logs() as logs:
-        assert port.expelled(PUT, alice, "it is revoked").code == errors.UNAUTHENTICATED
+        assert port.expelled(PUT, alice, "it has been revoked").code == errors.UNAUTHENTICATED
     assert logs[0]["identity"] == "etcd-client:alice"
 
 

@@ -117,7 +117,7 @@ async def test_no_revocation_list_is_skipped(listener, between):
     path.write_bytes(first + between + second)
     assert len(start(listener.files).material.revocations.serials) == 1
     path.write_bytes(first + b"\n" + second.partition(b"\n")[2])
-    await assert_refused(listener, path, "block 2 has no beginning")
+    await assert_refused(listener, path, "block 2 has no BEGIN line")
 
 
 @pytest.mark.parametrize("file", ["certificate", "key", "authorities"])
@@ -146,7 +146,7 @@ def test_a_member_that_does_not_trust_its_own_certificate_says_so(tmp_path):
     )
     with structlog.testing.capture_logs() as log:
         start(files, list(Usage))
-    assert [f"{files.authorities} does not vouch for" in line["event"] for line in log] == [True]
+    assert [f"cannot be verified with {files.authorities}" in line["event"] for line in log] == [True]
 
 
 class WeakTool(Tool):
@@ -173,7 +173,7 @@ async def test_files_that_no_longer_belong_together_need_a_restart(tmp_path, usa
     write_files(tmp_path, issue(signer), authority_pem(trusted))
     await certificates.reload()
     assert certificates.material is before
-    assert f"{files.authorities} would no longer vouch for {files.certificate}" in next(
+    assert f"{files.certificate} could no longer be verified with {files.authorities}" in next(
         iter(certificates.warnings)
     )
     assert start(files, usages).material != before

@@ -163,7 +163,7 @@ async def test_a_revoked_client_keeps_no_connection(
                     if answer := http2.data_to_send():
                         await stream.send_all(answer)
         [line] = [line for line in logs if line["event"] == "TLS handshake failed"]
-        assert line["reason"] == "it is revoked"
+        assert line["reason"] == "it has been revoked"
         assert line["peer"].startswith("ipv4:127.0.0.1:")
 
 
@@ -298,7 +298,7 @@ async def test_bad_new_files_change_nothing(listener: Listener, tmp_path: Path) 
     assert listener.certificates.material is before
     [line] = logs
     assert line["event"] == "certificates not reloaded: the old ones stay in use"
-    assert "is not the key of" in line["reason"]
+    assert "is not the key for" in line["reason"]
 
 
 @pytest.mark.parametrize("removed", ["theirs", "another", "none"])
