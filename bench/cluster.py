@@ -102,8 +102,8 @@ class Launcher:
                         nursery.start_soon(until_healthy, proxy.client_url, dial)
         except trio.TooSlowError:
             raise LaunchFailed(
-                f"not all servers are ready, after idling for {START_TIMEOUT_S:.0f} s; the logs are in "
-                f"{self._directory}"
+                f"some servers are still not ready after {START_TIMEOUT_S:.0f} s without progress; the logs "
+                f"are in {self._directory}"
             ) from None
 
     async def _until_serves(self, node: NodeRecord, dial: Dial) -> None:
@@ -165,7 +165,7 @@ def reason_in(log: Path, offset: int) -> str:
         lines = file.read().decode(errors="replace").split("\n")
     lines = [line.strip() for line in lines if line.strip()]
     plain = [line for line in lines if not line.startswith("{")]
-    return (plain or lines or ["it wrote nothing"])[-1]
+    return (plain or lines or ["its log is empty"])[-1]
 
 
 def _summary(record: ClusterRecord) -> str:
@@ -176,7 +176,7 @@ def _summary(record: ClusterRecord) -> str:
     endpoint = parse_endpoint((record.proxies or record.nodes)[0].client_url)
     tls = record.tls
     flags = f" --cacert {tls.cacert} --cert {tls.cert} --key {tls.key}" if tls else ""
-    hint = f"All serve. Try: clientctl --endpoints {endpoint}{flags} put greeting hello"
+    hint = f"All servers are ready. Try: clientctl --endpoints {endpoint}{flags} put greeting hello"
     # A browser normally has no client certificate, so the page is only suggested without TLS.
     pages = (
         [] if tls else [f"Watch it in a browser: {proxy.client_url}/status" for proxy in record.proxies[:1]]
@@ -264,7 +264,7 @@ def launch(
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
     required=True,
-    help="Holds data, logs and cluster.json; reuse it to restart the same cluster.",
+    help="Directory for the data, the logs and cluster.json. Reuse it to restart the same cluster.",
 )
 @click.option(
     "--tls/--plaintext",

@@ -86,13 +86,13 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
 @click.option(
     "--third",
     metavar="PROGRAM",
-    help="Also load a third cluster, which is started and called like etcd: etcd itself as a control, "
-    "or, without --production, another build of raftd.",
+    help="Also benchmark a third cluster, which is started and called in the same way as etcd. It can be "
+    "etcd itself, as a control, or (without --production) another build of raftd.",
 )
 @click.option(
     "--quick",
     is_flag=True,
-    help="A short run without the steady state: about ten minutes instead of an hour.",
+    help="A short run without the steady-state rows, which takes about ten minutes instead of an hour.",
 )
 @click.option(
     "--production",
@@ -124,24 +124,24 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     "--peer-load",
     "peer_load_command",
     metavar="COMMAND",
-    help="A compiled load generator with etcdload's flags and JSON.",
+    help="A compiled load generator that has the same flags and JSON output as etcdload.",
 )
 @click.option(
-    "--peer-load-only", is_flag=True, help="Leave out the Python generator wherever --peer-load can run."
+    "--peer-load-only", is_flag=True, help="Skip the Python generator wherever --peer-load can be used."
 )
 @click.option(
     "--task",
     "wanted",
     multiple=True,
     metavar="TEXT",
-    help="Only the rows whose names contain this; may be repeated.",
+    help="Run only the rows whose names contain this text. May be repeated.",
 )
 @click.option(
     "--way",
     "ways",
     multiple=True,
     type=click.Choice([path.name for path in ACCESS_PATHS if path.system != "third"]),
-    help="Only this access path, beside etcd; may be repeated.",
+    help="Run only this access path, in addition to etcd. May be repeated.",
 )
 @click.option("--rounds", type=click.IntRange(1, 1000), help=_with_defaults("Runs of each row", "rounds"))
 @click.option(
@@ -166,7 +166,7 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     type=click.IntRange(1, config.PROCESSES_MAX),
     default=2,
     show_default=True,
-    help="Generator processes for 2 clients and more.",
+    help="Number of generator processes for rows with two or more clients.",
 )
 @ROUND_TRIP_OPTION
 @ETCD_COMPARISON_OPTIONS
@@ -258,7 +258,9 @@ def _check_combination(flags: CompareFlags, *, has_peer_load: bool) -> None:
     if flags["peer_load_only"] and not has_peer_load:
         raise click.UsageError("--peer-load-only needs --peer-load")
     if flags["production"] and (not has_peer_load or flags.get("round_trip_ms")):
-        raise click.UsageError("--production needs --peer-load with etcdload, and has no --round-trip")
+        raise click.UsageError(
+            "--production needs --peer-load with etcdload, and cannot be used with --round-trip"
+        )
     if flags.get("sync_delay_ms") and not flags["production"]:
         raise click.UsageError("--sync-delay needs --production")
     if (flags["random_keys"] or flags["write_iops"]) and not flags["production"]:
@@ -269,7 +271,7 @@ def _planned(made: Path, binary: str, flags: CompareFlags, guard: PortGuard) -> 
     programs: dict[System, str] = {"etcd": binary}
     if third := flags["third"]:
         if not (program := binary if third == "etcd" else shutil.which(third)):
-            raise ClusterFailed(f"--third: no program {third}")
+            raise ClusterFailed(f"--third: cannot find the program {third}")
         programs["third"] = program
     for system in ("raftd", *programs):
         (made / system).mkdir()

@@ -314,7 +314,7 @@ class Comparison:
             self.peer_load if access_path.stock and self.peer_load and self.peer_load.can(workload) else None
         )
         if task.is_production and peer_load is None:
-            raise LoadFailed("--production needs a --peer-load with etcdload's flag -rate")
+            raise LoadFailed("--production needs a --peer-load that supports etcdload's -rate flag")
         if peer_load is None or not (task.prefers_peer_load or self.peer_load_only):
             await trio.sleep(config.COMPARE_PAUSE_S)
             processes = min(self.processes, task.clients)

@@ -71,7 +71,7 @@ async def clientctl(endpoint: str, *arguments: str) -> str:
     with fail_after_idle(STEP_BOUND_S):
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode != 0:
-        raise DemonstrationFailed(f"clientctl ended with {done.returncode}: {done.stderr.decode().strip()}")
+        raise DemonstrationFailed(f"clientctl exited with {done.returncode}: {done.stderr.decode().strip()}")
     printed: str = done.stdout.decode()
     for line in printed.splitlines():
         say(line)
@@ -127,7 +127,7 @@ async def start_up_ms(endpoint: str) -> float:
 
 
 async def demonstrate(directory: Path) -> None:
-    step("Three nodes and a proxy, real processes on loopback")
+    step("Starting three nodes and a proxy, as real processes on loopback")
     async with running_cluster(directory) as cluster:
         for entry in cluster.record.processes:
             say(f"{entry.name}  pid {entry.pid:<8} {entry.client_url}")
@@ -155,7 +155,7 @@ async def kill_the_leader(cluster: ClusterUnderTest, probe: Probe) -> float:
     """Kill the leader under load and restart it. Return the longest gap between acknowledged puts, in ms."""
     await probe.until_served_since(time.time() + config.FAILOVER_LEAD_S)
     leader = await cluster.until_steady(math.inf, config.FAILOVER_ENTRIES_BEHIND)
-    step(f"{probe.rate:g} puts per second, and the leader {leader} is killed with SIGKILL")
+    step(f"Killing the leader {leader} with SIGKILL during {probe.rate:g} puts per second")
     fault, killed_at = Kill(), time.time()
     fault.inject(cluster, leader)
     await probe.until_served_since(killed_at + config.FAILOVER_TRAIL_S)
@@ -164,10 +164,10 @@ async def kill_the_leader(cluster: ClusterUnderTest, probe: Probe) -> float:
     gap_ms = (gap[1] - gap[0]) * 1000
     say(f"longest time without an acknowledged put: {gap_ms:.0f} ms")
 
-    step(f"{leader} comes back and catches up, while the puts continue")
+    step(f"{leader} restarts and catches up while the puts continue")
     await fault.heal(cluster, leader)
     successor, statuses = await cluster.steady_state(math.inf, config.FAILOVER_ENTRIES_BEHIND)
-    say(f"{successor} leads now")
+    say(f"{successor} is now the leader")
     say(
         "applied index  "
         + "  ".join(f"{name} {statuses[name].raftAppliedIndex}" for name in sorted(statuses))
@@ -185,7 +185,7 @@ async def check_the_puts(client: Client, probe: Probe) -> None:
 
 
 async def bring_a_folder_back(client: Client, proxy: str, directory: Path) -> None:
-    step("A folder is deleted and its history compacted; it comes back from the continuous backup")
+    step("Deleting a folder, compacting its history, and restoring it from the continuous backup")
     url, log = str(directory / "backup"), directory / "backup.log"
     await client.put("config/colour", "green")
     await client.put("config/size", "large")
@@ -197,7 +197,7 @@ async def bring_a_folder_back(client: Client, proxy: str, directory: Path) -> No
         with fail_after_idle(STEP_BOUND_S):
             while not list(await trio.Path(url).glob(f"*/*.{VERIFIED}")):
                 if uploader.poll() is not None:
-                    raise DemonstrationFailed(f"the backup has ended: {await trio.Path(log).read_text()}")
+                    raise DemonstrationFailed(f"the backup has stopped: {await trio.Path(log).read_text()}")
                 await trio.sleep(0.05)
         await clientctl(proxy, "del", "--prefix", "config/")
         await clientctl(proxy, "compaction", str((await client.get("config/")).header.revision))
@@ -213,7 +213,7 @@ async def show_figures(proxy: str, gap_ms: float) -> None:
     for line in aligned(("", "clients", "per second", "p50 ms", "p99 ms"), rows).splitlines():
         say(line)
     say(f"longest gap after SIGKILL of the leader: {gap_ms:.0f} ms")
-    say(f"a whole `clientctl get`, process start to end: {await start_up_ms(proxy):.0f} ms")
+    say(f"a complete `clientctl get`, from process start to exit: {await start_up_ms(proxy):.0f} ms")
 
 
 def run_in(directory: Path, script: Callable[[Path], Awaitable[None]]) -> None:

@@ -104,12 +104,14 @@ class _Outcome(NamedTuple):
 
 
 @click.command()
-@click.option("--local", is_flag=True, help="Start a cluster on this machine. --nodes and the like imply it.")
+@click.option(
+    "--local", is_flag=True, help="Start a cluster on this machine. Implied by --nodes and similar flags."
+)
 @click.option(
     "--observe",
     is_flag=True,
-    help="Measure a running cluster, whose leader you fail when you are asked to. "
-    "--endpoints and --prefix imply it.",
+    help="Measure a running cluster. You are prompted to stop its leader yourself. Implied by --endpoints "
+    "and --prefix.",
 )
 @SSH_OPTIONS
 @click.option(
@@ -118,8 +120,8 @@ class _Outcome(NamedTuple):
     type=FaultChoice(FAULTS),
     default="kill",
     show_default=True,
-    help="kill is SIGKILL, stop is SIGTERM, and freeze is SIGSTOP. partition cuts off the network of a "
-    "local leader, and needs root. all: each fault that is possible, in turn.",
+    help="kill is SIGKILL, stop is SIGTERM, and freeze is SIGSTOP. partition disconnects a local leader "
+    "from the network, and needs root. all runs every available fault in turn.",
 )
 @click.option(
     "--trials",
@@ -148,18 +150,22 @@ class _Outcome(NamedTuple):
 @directory_option(
     "--cluster",
     "cluster_directory",
-    "Use nodes that `raftd-bench cluster --data-dir` runs there, instead of starting new ones.",
+    "Use the nodes that `raftd-bench cluster --data-dir` is running in this directory, instead of starting "
+    "new ones.",
 )
 @directory_option(
-    "--data-dir", "directory", "Directory for the data of its own cluster. Default: the temporary directory."
+    "--data-dir", "directory", "Directory for the local cluster's data. Default: the temporary directory."
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
-@click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")
+@click.option(
+    "--tls", is_flag=True, help="Use TLS in the local cluster. TLS is always enabled for a partition."
+)
 @ROUND_TRIP_OPTION
 @click.option(
     "--peer",
     type=click.Choice(["etcd"]),
-    help="After each trial, fail the leader of the newest etcd on the PATH too, at raftd's default timeouts.",
+    help="After each trial, run the same trial against the newest etcd on the PATH, with raftd's default "
+    "timeouts.",
 )
 @combined(*SERVERS, PREFIX_OPTION)
 @output_options
@@ -193,7 +199,7 @@ def failover(
 def _mode(flags: _Options) -> Callable[[_Options], _Outcome]:
     """Return the kind of run that the command line asks for. Raises UsageError if it asks for two."""
     if given("setup_directory", "observe", "prefix", "cues", *SERVER_PARAMETERS):
-        refuse("is for a cluster that raftd-bench starts itself", *_OF_OWN_CLUSTER)
+        refuse("only applies to a cluster that raftd-bench starts itself", *_OF_OWN_CLUSTER)
         return _over_ssh if flags["setup_directory"] else _observed
     if not given("wanted", *_OF_OWN_CLUSTER) and has_configured_cluster():
         return _observed
@@ -238,9 +244,9 @@ def _recorded(flags: _Options, fault: str, trials: int) -> FailoverFlags:
 def _over_ssh(flags: _Options) -> _Outcome:
     """Observe from the client machine of an installed cluster, and cause the faults from here."""
     assert flags["setup_directory"] is not None
-    refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
+    refuse("cannot be used with --dir, which uses the client machine's settings", *SERVER_PARAMETERS)
     if flags["observe"]:
-        refuse("does not go with --observe, which harms nothing; give one of them", "wanted")
+        refuse("cannot be used with --observe, which causes no faults; choose one of them", "wanted")
     faults = faults_by_signal(flags["wanted"] if given("wanted") else None)
     passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
     trials = flags["trials"] or config.OVER_SSH_TRIALS
@@ -254,7 +260,9 @@ def _over_ssh(flags: _Options) -> _Outcome:
 def _observed(flags: _Options) -> _Outcome:
     """Write to a running cluster while somebody else fails its leader."""
     refuse(
-        "needs --dir, the directory of `clientctl setup`; without it, you cause the faults", "wanted", "yes"
+        "needs --dir, the directory of `clientctl setup`; without it, you have to cause the faults yourself",
+        "wanted",
+        "yes",
     )
     endpoints, credentials = find_cluster(flags)
     operator, faults = operator_of(flags["cues"])
@@ -298,11 +306,11 @@ def _local(flags: _Options) -> _Outcome:
     """Fail the leader of a cluster on this machine: a new one, or that of --cluster."""
     refuse("needs --dir", "yes")
     if flags["peer"]:
-        refuse("does not go with --peer", "cluster_directory", "nodes", "round_trip_ms")
+        refuse("cannot be used with --peer", "cluster_directory", "nodes", "round_trip_ms")
     wanted = SYNONYMS.get(flags["wanted"], flags["wanted"])
     faults = _faults(wanted, flags)
     if flags["cluster_directory"] is None:
-        click.echo("Starting a cluster of its own; to measure a running one, give --observe.", err=True)
+        click.echo("Starting a local cluster. To measure a running one, use --observe.", err=True)
     done: dict[str, list[Trial]] = {fault: [] for fault in faults}
     of_peer: dict[str, list[Trial]] = {}
     recorded = _recorded(flags, wanted, flags["trials"] or _TRIALS)
@@ -334,10 +342,10 @@ def _faults(wanted: str, flags: _Options) -> list[FaultName]:
     behind."""
     cluster_directory, round_trip_ms = flags["cluster_directory"], flags["round_trip_ms"]
     if cluster_directory is not None and round_trip_ms:
-        raise click.UsageError("with --cluster, give --round-trip to raftd-bench cluster instead")
+        raise click.UsageError("with --cluster, pass --round-trip to raftd-bench cluster instead")
     obstacle = ""
     if cluster_directory is not None:
-        obstacle = "only works on a cluster of its own, without --cluster"
+        obstacle = "only works on a cluster that this command starts, without --cluster"
     elif round_trip_ms:
         obstacle = "does not work with --round-trip"
     elif flags["peer"]:
@@ -352,7 +360,7 @@ def _faults(wanted: str, flags: _Options) -> list[FaultName]:
             raise ClusterFailed(f"it {obstacle}")
         check_possible()
     except ClusterFailed as error:
-        click.echo(f"partition is left out: {error}", err=True)
+        click.echo(f"skipping partition: {error}", err=True)
         return simple
     return ["partition", *simple]
 

@@ -38,12 +38,16 @@ ROUND_TRIP_OPTION = click.option(
     "--round-trip",
     "round_trip_ms",
     type=Quantity("ms", FiniteRange(0, 500)),
-    help="Put each node at its own site, this many ms from the others; proxies and clients are at the first.",
+    help="Simulate a separate site for each node, this many ms from the others. Proxies and clients are at "
+    "the first site.",
 )
 
 ETCD_COMPARISON_OPTIONS = combined(
     click.option(
-        "--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'."
+        "--peer-flags",
+        default="",
+        metavar="FLAGS",
+        help="Extra flags for etcd, such as '--election-timeout=300'.",
     ),
     directory_option(
         "--data-dir",

@@ -39,11 +39,11 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
 @combined(
     *SERVERS,
     PREFIX_OPTION,
-    _option("nodes", _COUNT, 10_000, "Each renews its lease every ten seconds."),
-    _option("pods", _COUNT, 100_000, "Pods, of 2 KB each."),
+    _option("nodes", _COUNT, 10_000, "Number of Kubernetes nodes. Each renews its lease every ten seconds."),
+    _option("pods", _COUNT, 100_000, "Number of pods, of 2 KB each."),
     _option("changes", FiniteRange(0, config.RATE_MAX), 200.0, "Pods changed per second."),
-    _option("watchers", _COUNT, 3, "API servers, each of which watches everything."),
-    _option("page", click.IntRange(1), 500, "Pods in one page of a list."),
+    _option("watchers", _COUNT, 3, "Number of API servers, each of which watches everything."),
+    _option("page", click.IntRange(1), 500, "Number of pods per page of a list request."),
     click.option(
         "--seconds",
         "--duration",

@@ -68,13 +68,15 @@ OPTIONS = (
         type=click.Choice(PROTOCOLS),
         default="session",
         show_default=True,
-        help="session: our stream with batches and exactly-once writes. etcd: etcd's plain calls. "
-        "grpcio: the same by grpcio's blocking stubs, as stock Python clients make them.",
+        help="session is raftd's stream, with batching and exactly-once writes. etcd uses etcd's plain "
+        "calls. grpcio makes the same calls through grpcio's blocking stubs, as stock Python clients "
+        "do.",
     ),
     click.option(
         "--clients",
         type=click.IntRange(1, config.CLIENTS_MAX),
-        help="Concurrent callers; each waits for its answer. Default: 1, or as many as --rate needs.",
+        help="Number of concurrent callers, each of which waits for its reply. Default: 1, or as many as "
+        "--rate needs.",
     ),
     click.option(
         "--connections",
@@ -87,7 +89,7 @@ OPTIONS = (
         type=click.IntRange(1, config.PROCESSES_MAX),
         default=1,
         show_default=True,
-        help="Generator processes; one uses one core at most.",
+        help="Number of generator processes. Each uses at most one core.",
     ),
     click.option(
         "--seconds",
@@ -101,7 +103,7 @@ OPTIONS = (
         type=duration(0, config.SECONDS_MAX),
         default=1.0,
         show_default=True,
-        help="Duration of the load before the measurement.",
+        help="Duration of the warm-up before the measurement.",
     ),
     click.option(
         "--rate",
@@ -128,7 +130,8 @@ OPTIONS = (
     directory_option(
         "--disk",
         "disk_directory",
-        "Directory whose disk to measure. Default: the temporary one, if a server is on this machine.",
+        "Directory whose disk to measure. Default: the temporary directory, if a server runs on this "
+        "machine.",
     ),
     JSON_OPTION,
     PLOT_OPTION,
@@ -200,7 +203,7 @@ def get(
         type=FiniteRange(0, 1),
         default=0.5,
         show_default=True,
-        help="Share of reads (YCSB: A 0.5, B 0.95, C 1).",
+        help="Fraction of operations that are reads (YCSB: A 0.5, B 0.95, C 1).",
     ),
 )
 def mixed(
@@ -237,14 +240,14 @@ def _workload(operation: Operation, flags: _Options, total: int | None) -> Workl
     if clients is None:
         clients = _clients_for(rate, flags["timeout"], connections) if rate and operation != "watch" else 1
     if seconds is not None and total is not None:
-        raise click.UsageError("--seconds and --total exclude each other")
+        raise click.UsageError("--seconds and --total cannot be used together")
     if processes > clients:
         raise click.UsageError(f"--processes {processes} is more than --clients {clients}")
     if total is not None and total < processes:
         raise click.UsageError(f"--total {total} is less than --processes {processes}")
     seconds = 10.0 if seconds is None and total is None else seconds
     if rate is not None and seconds is not None and rate * seconds < 1:
-        raise click.UsageError(f"at --rate {rate:g} nothing is due within {seconds:g} s")
+        raise click.UsageError(f"at --rate {rate:g} no operation would be sent within {seconds:g} s")
     if not processes <= connections <= clients:
         raise click.UsageError(
             f"--connections {connections} is not between --processes {processes} and --clients {clients}"
@@ -291,10 +294,10 @@ def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
         if plot_path is not None:
             plot_load(document, plot_path)
     if _keeps_keys(workload) and (fill_keys or workload.reads_share < 1):
-        click.echo(f"The keys stay. To delete them: {how_to_delete(workload)}", err=True)
+        click.echo(f"The keys were kept. To delete them: {how_to_delete(workload)}", err=True)
     if not document["operations"]:
         when = " after the warm-up" if document["warmup_operations"] else ""
-        raise click.ClickException(f"no operation has succeeded{when}")
+        raise click.ClickException(f"no operation succeeded{when}")
     if failure := failure_of(errors_of([document])):
         raise click.ClickException(failure)
 
@@ -322,8 +325,8 @@ async def _measure(workload: Workload, processes: int, fill_keys: bool) -> tuple
     measured on."""
     workload = await announce_and_probe(workload)
     if workload.connections < (endpoints := len(workload.endpoints)):
-        remedy = f"to call all, give --connections {endpoints} and at least as many --clients"
-        click.echo(f"A connection calls one endpoint at a time; {remedy}.", err=True)
+        remedy = f"to use all of them, specify --connections {endpoints} and at least as many --clients"
+        click.echo(f"Each connection uses one endpoint at a time; {remedy}.", err=True)
     cluster = described((await take_reading(workload)).survey)
     allowed = await writes_allowed(workload)
     if fill_keys:

@@ -81,7 +81,7 @@ async def _call_in_turn(link: Link, operation: Operation) -> None:
         try:
             await link.unary(KV["Put" if is_put else "Range"], request, timeout=config.OPERATION_TIMEOUT_S)
         except Status as failure:
-            raise ClusterFailed(f"a {operation} has failed: {failure.text}") from None
+            raise ClusterFailed(f"a {operation} failed: {failure.text}") from None
 
 
 async def _take_calls(server: Server) -> Counter[str]:

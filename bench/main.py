@@ -27,14 +27,14 @@ from raftd.shared.settings.installed_version import installed_version
 
 _SUBJECTS = {
     "On your running cluster": (measure, failover, put, get, mixed, watch, kubernetes),
-    "On a cluster that it starts on this machine": (demo, cluster, compare, profile),
+    "On a temporary cluster on this machine": (demo, cluster, compare, profile),
     "Without a cluster": (report, disk),
 }
 _EXAMPLES = (
     ("measure --local", "a temporary cluster"),
     ("measure", "the cluster that clientctl uses"),
-    ("measure --dir certs --fault kill", "an installed one, over SSH"),
-    ("put --clients 64 --seconds 30", "one load"),
+    ("measure --dir certs --fault kill", "an installed cluster, over SSH"),
+    ("put --clients 64 --seconds 30", "a single workload"),
     ("failover --local --trials 3", "start a cluster, kill leaders"),
 )
 

@@ -67,7 +67,7 @@ class _Options(LiveOptions):
 
 
 def _output_option(name: str, about: str) -> Callable[[Any], Any]:
-    about = f"{about} Default: raftd-report-TIME.{name}, unless the other goes to standard output."
+    about = f"{about} Default: raftd-report-TIME.{name}, unless the other format goes to standard output."
     return click.option(f"--{name}", f"{name}_path", type=OutputPath(), callback=check_writable, help=about)
 
 
@@ -88,7 +88,8 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     type=Quantity("ms", FiniteRange(0, 1000 * config.OPERATION_TIMEOUT_S, min_open=True)),
     default=config.MEASURE_P99_MS,
     show_default=True,
-    help="A rate is sustainable if 99 % of the operations finish within this time. A bare number is ms.",
+    help="A rate is sustainable if 99 % of the operations finish within this time. A number without a unit "
+    "is in milliseconds.",
 )
 @click.option(
     "--min-rate",
@@ -97,7 +98,9 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     help="Exit with status 1 unless the cluster sustains at least N puts per second.",
 )
 @click.option(
-    "--protocol", type=click.Choice(PROTOCOLS), help="As for `put`. Default: session, or etcd for an etcd."
+    "--protocol",
+    type=click.Choice(PROTOCOLS),
+    help="As for `put`. Default: session, or etcd for an etcd cluster.",
 )
 @click.option(
     "--seconds",
@@ -105,8 +108,8 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     type=duration(0, config.SECONDS_MAX, min_open=True),
     default=config.MEASURE_STEP_S,
     show_default=True,
-    help=f"Duration of each step. A lower value also shortens the {config.SEARCH_CONFIRMATION_S:g} s "
-    "for which a rate is confirmed.",
+    help=f"Duration of each step. A lower value also shortens the {config.SEARCH_CONFIRMATION_S:g} s run "
+    "that confirms a rate.",
 )
 @click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True, help="Size of each value.")
 @click.option("--failover", is_flag=True, help="Also measure a failover, which you cause when prompted.")
@@ -114,7 +117,7 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     "--fault",
     "wanted",
     type=FaultChoice(BY_SIGNAL),
-    help="Cause this fault, and measure the failovers. Needs --dir or --local; the latter implies kill.",
+    help="Cause this fault, and measure the failovers. Needs --dir or --local. --local implies kill.",
 )
 @click.option(
     "--trials",
@@ -124,7 +127,7 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
 )
 @SSH_OPTIONS
 @_output_option("json", "Write all figures as JSON.")
-@_output_option("html", "Write the report as one page.")
+@_output_option("html", "Write the report as a single HTML page.")
 def measure(
     min_rate: float | None, json_path: Path | None, html_path: Path | None, **flags: Unpack[_Options]
 ) -> None:
@@ -159,11 +162,11 @@ def measure(
 def _check_combination(flags: _Options) -> None:
     if flags["local"]:
         others = ("setup_directory", "failover", "yes", "cues", *SERVER_PARAMETERS)
-        refuse("does not go with --local, which starts its own cluster and fails its leader", *others)
+        refuse("cannot be used with --local, which starts its own cluster and kills its leader", *others)
         return
     refuse("needs --local", "directory", "tls")
     if flags["setup_directory"]:
-        refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
+        refuse("cannot be used with --dir, which uses the client machine's settings", *SERVER_PARAMETERS)
     else:
         refuse("needs --dir, the directory of `clientctl setup`", "yes")
         refuse("needs --dir or --local; to cause the fault yourself, use --failover", "wanted")
@@ -241,7 +244,7 @@ def _measure_here(flags: _Options) -> MeasureDocument:
     if not any(run["operations"] for run in document["runs"]):
         errors = [text for run in document["runs"] for text in run["errors"]]
         raise click.ClickException(
-            document["failure"] or f"no operation has succeeded: {[*errors, 'interrupted'][0]}"
+            document["failure"] or f"no operation succeeded: {[*errors, 'interrupted'][0]}"
         )
     problems = [problem for its in document["faults"].values() for problem in its["problems"]]
     return document | {"finished_at": now(), "problems": problems}

@@ -73,7 +73,7 @@ def working(
         deadline = time.monotonic() + TIMEOUT_S
         while taken.value < count:
             if not all(process.is_alive() for process in processes):
-                sys.exit("a worker has failed: see its error above")
+                sys.exit("a worker failed: see its error above")
             if time.monotonic() > deadline:
                 sys.exit(
                     f"the workers took {taken.value} of {count} jobs in {TIMEOUT_S} s: run clientctl doctor"

@@ -94,14 +94,14 @@ def _read(path: Path) -> _AnyDocument:
     try:
         if document["kind"] not in _ROWS:
             raise click.ClickException(
-                f"{path} is a run of `{document['kind']}`, which this release does not have; "
-                "compare it with the release that wrote it"
+                f"{path} is a run of `{document['kind']}`, which this release does not support; compare it "
+                "with the release that wrote it"
             )
         list(_comparison(document, document, ("", "")))
         regressions.obstacles(document, document, ("", ""))
         list(regressions.failures(document))
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
-        reason = f"it lacks {error}" if isinstance(error, KeyError) else "a field has a wrong value"
+        reason = f"it is missing {error}" if isinstance(error, KeyError) else "a field has an invalid value"
         raise click.ClickException(f"{path} is damaged: {reason}; measure again") from None
     return document
 
@@ -128,7 +128,7 @@ def _circumstances(before: _AnyDocument, after: _AnyDocument, names: tuple[str, 
     for name, document in zip(names, (before, after), strict=True):
         yield from (f"{name}: {warning}" for warning in warnings(document))
         if "endpoints" in document["flags"] and not _cluster_facts(document).get("servers' releases"):
-            yield f"{name}: its servers are not described, so they may differ too"
+            yield f"{name}: it does not describe its servers, so they may differ too"
 
 
 def _row(name: str, one: float | None, other: float | None) -> Row:

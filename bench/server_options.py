@@ -33,15 +33,17 @@ def _endpoints(
 
 def _prefix(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
     if text is not None and not (is_text(text) and len(text.encode()) <= PREFIX_BYTES_MAX):
-        raise click.BadParameter(f"give UTF-8 text of at most {PREFIX_BYTES_MAX} bytes", context, parameter)
+        raise click.BadParameter(
+            f"expected UTF-8 text of at most {PREFIX_BYTES_MAX} bytes", context, parameter
+        )
     return text
 
 
 PREFIX_OPTION: Final = click.option(
     "--prefix",
     callback=_prefix,
-    help="Work below a fresh prefix within this one, and delete that afterwards. A user who may not use "
-    "bench/ gets one of their own prefixes by default.",
+    help="Write under a new prefix inside this one, and delete it afterwards. If the user has no access to "
+    "bench/, the default is one of the user's own prefixes.",
 )
 SERVER_PARAMETERS: Final = ("endpoints", "cacert", "cert", "key", "user", "config_file", "plaintext_networks")
 SERVERS: Final = (
@@ -49,16 +51,19 @@ SERVERS: Final = (
         "--endpoints",
         callback=_endpoints,
         metavar="HOST:PORT,…",
-        help="Servers; connections are spread across them. These settings default to those of clientctl: its "
-        "variables, or the machine's file, or 127.0.0.1:2379.",
+        help="Server addresses. Connections are spread across them. The connection settings default to "
+        "clientctl's: its environment variables, then the machine's configuration file, then "
+        "127.0.0.1:2379.",
     ),
-    click.option("--config-file", type=click.Path(exists=True, dir_okay=False), help="clientctl's settings."),
+    click.option(
+        "--config-file", type=click.Path(exists=True, dir_okay=False), help="clientctl's configuration file."
+    ),
     *(
         click.option(f"--{name}", type=click.Path(exists=True, dir_okay=False), help=about)
         for name, about in (
             ("cacert", "CA certificates for verifying servers; enables TLS."),
-            ("cert", "The clients' certificate."),
-            ("key", "Its key."),
+            ("cert", "Client certificate."),
+            ("key", "Private key for --cert."),
         )
     ),
     click.option(
@@ -73,7 +78,8 @@ SERVERS: Final = (
         type=parse_user,
         default="",
         metavar="NAME[:PASSWORD]",
-        help="Sign in as this user. Without a password, CLIENTCTL_PASSWORD has it, or it is asked for.",
+        help="Log in as this user. If no password is included, it is read from CLIENTCTL_PASSWORD or "
+        "prompted for.",
     ),
 )
 
@@ -117,5 +123,5 @@ def find_cluster(options: ServerOptions) -> tuple[tuple[str, ...], Credentials]:
     if user and not password:
         if not sys.stdin.isatty():
             raise click.UsageError(f"--user {user} needs a password: set CLIENTCTL_PASSWORD")
-        password = click.prompt(f"Password of {user}", hide_input=True, err=True)
+        password = click.prompt(f"Password for {user}", hide_input=True, err=True)
     return endpoints, Credentials(tls, user, password if user else "", networks)

@@ -70,7 +70,7 @@ class ClusterUnderTest:
         try:
             os.kill(self.record.node(name).pid, number)
         except ProcessLookupError:
-            raise ClusterFailed(f"{name} is gone") from None
+            raise ClusterFailed(f"{name} is no longer running") from None
 
     async def until_gone(self, name: str) -> None:
         if (child := self.children.get(name)) is not None:
@@ -148,7 +148,7 @@ class ClusterUnderTest:
                         return leader, statuses
                 await trio.sleep(FAILOVER_POLL_S)
         who = f": {', '.join(silent)} did not answer" if silent else ""
-        raise ClusterFailed(f"the cluster is not complete and in agreement after {timeout_s:g} s{who}")
+        raise ClusterFailed(f"the members are not all running and in agreement after {timeout_s:g} s{who}")
 
 
 def address(entry: NodeRecord | ProxyRecord) -> str:
@@ -169,7 +169,7 @@ def adopted(directory: Path) -> ClusterUnderTest:
     try:
         return ClusterUnderTest(read_record(directory), directory, {}, {})
     except FileNotFoundError:
-        raise ClusterFailed(f"no raftd-bench cluster serves in {directory}") from None
+        raise ClusterFailed(f"no raftd-bench cluster is running in {directory}") from None
     except (ValueError, KeyError, TypeError, OSError) as error:
         raise ClusterFailed(f"{directory}/cluster.json cannot be read: {error}") from None
 

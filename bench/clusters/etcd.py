@@ -28,7 +28,7 @@ def find() -> str:
     ]
     if not found:
         raise ClusterFailed(
-            "no etcd on the PATH; Debian and Ubuntu have it: sudo apt-get install etcd-server"
+            "etcd is not on the PATH; on Debian and Ubuntu, run: sudo apt-get install etcd-server"
         )
     # A single candidate need not report its version. On a tie the first wins, as in a shell.
     return found[0] if len(found) == 1 else max(found, key=_release)
@@ -41,12 +41,12 @@ def version(binary: str) -> str:
             [binary, "--version"], capture_output=True, text=True, check=False, timeout=VERSION_TIMEOUT_S
         )
     except (OSError, subprocess.SubprocessError) as error:
-        raise ClusterFailed(f"{binary} does not run: {error}") from None
+        raise ClusterFailed(f"cannot run {binary}: {error}") from None
     if reported := re.search(r"etcd Version: (.+)", done.stdout):
         return reported[1]
     named = _NAME.fullmatch(Path(binary).name)
     if named is None or not named[1]:
-        raise ClusterFailed(f"{binary} does not say its version")
+        raise ClusterFailed(f"{binary} did not report its version")
     return named[1] if "." in named[1] else ".".join(named[1])  # etcd36
 
 

@@ -70,13 +70,15 @@ def open_layout(
     layout = _read(path)
     for requested, existing, what in ((nodes, layout.nodes, "nodes"), (proxies, layout.proxies, "proxies")):
         if requested is not None and requested != len(existing):
-            raise LayoutRefused(f"{directory} holds a cluster with {len(existing)} {what}, not {requested}")
+            raise LayoutRefused(
+                f"{directory} contains a cluster with {len(existing)} {what}, not {requested}"
+            )
     if tls is not None and tls != layout.tls:
-        raise LayoutRefused(f"{directory} holds a cluster {'with' if layout.tls else 'without'} TLS")
+        raise LayoutRefused(f"{directory} contains a cluster {'with' if layout.tls else 'without'} TLS")
     if round_trip_ms is not None:
         if bool(round_trip_ms) != bool(layout.round_trip_ms):
             how = "with" if layout.round_trip_ms else "without"
-            raise LayoutRefused(f"{directory} holds a cluster {how} --round-trip; use another directory")
+            raise LayoutRefused(f"{directory} contains a cluster {how} --round-trip; use another directory")
         layout = replace(layout, round_trip_ms=round_trip_ms)
     for port in layout.relay_ports:
         guard.take(port)

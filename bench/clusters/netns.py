@@ -160,7 +160,7 @@ class Partition:
 def check_possible() -> None:
     """Raise ClusterFailed if root privileges or a required tool are missing."""
     if os.geteuid() != 0:
-        raise ClusterFailed("--fault partition makes network namespaces, and that needs root")
+        raise ClusterFailed("--fault partition needs root, because it creates network namespaces")
     for tool in ("ip", "bridge"):
         if shutil.which(tool) is None:
             raise ClusterFailed(f"--fault partition needs `{tool}`: sudo apt-get install iproute2")

@@ -21,7 +21,7 @@ def main() -> None:
         sys.exit(f"cannot tie {command[0]} to its parent: {os.strerror(ctypes.get_errno())}")
     # If the parent died before the prctl call, the signal would never come.
     if os.getppid() != int(parent):
-        sys.exit(f"the parent of {command[0]} is gone")
+        sys.exit(f"the parent of {command[0]} has exited")
     os.execv(command[0], command)
 
 

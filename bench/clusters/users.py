@@ -36,7 +36,7 @@ async def enable_users(cluster: ClusterUnderTest) -> None:
             for method, request in calls:
                 await channel.unary(_AUTH[method], request, timeout=OPERATION_TIMEOUT_S)
     except Status as error:
-        raise ClusterFailed(f"cannot turn authentication on: {error}") from None
+        raise ClusterFailed(f"cannot enable authentication: {error}") from None
 
 
 def sign_in_flags(directory: Path) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ class WriteLimits:
         number = directory.stat().st_dev
         device = (system / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
         if not device.exists():
-            raise ClusterFailed(f"--write-iops needs a directory on a disk, which {directory} is not")
+            raise ClusterFailed(f"--write-iops needs a directory on a disk, but {directory} is not on one")
         disk = ((device.parent if (device / "partition").exists() else device) / "dev").read_text().strip()
         self._root = system / "fs/cgroup"
         self._settings = {"io.max": f"{disk} wbps={BYTES_PER_S} wiops={writes_per_s}"}

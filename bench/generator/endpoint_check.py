@@ -78,7 +78,7 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
             if errors.is_etcd_error(status):
                 return _refusal(endpoint, status)
             if status.reason is Reason.CERTIFICATE_REQUIRED:
-                return _Probe(f"{endpoint} requires a client certificate; give --cert and --key")
+                return _Probe(f"{endpoint} requires a client certificate; specify --cert and --key")
             return _Probe(
                 f"no raftd, proxyd or etcd server at {endpoint}: {status.text}",
                 is_fatal=status.reason is Reason.PLAINTEXT_FORBIDDEN,
@@ -90,9 +90,9 @@ def _refusal(endpoint: str, status: Status) -> _Probe:
     trouble = f"{endpoint} cannot serve: {status.text}"
     if errors.PERMISSION_DENIED_ERROR.matches(status):
         return _Probe(
-            f"{trouble}; give a --prefix that this user may write, or another --user", is_denied=True
+            f"{trouble}; choose a --prefix that this user may write to, or a different --user", is_denied=True
         )
-    return _Probe(f"{trouble}; give --user NAME" if errors.USER_EMPTY.matches(status) else trouble)
+    return _Probe(f"{trouble}; specify --user NAME" if errors.USER_EMPTY.matches(status) else trouble)
 
 
 async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) -> _Probe:
@@ -108,7 +108,7 @@ async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) ->
         other = await _probe_range(endpoint, channel, request)
         if other.is_fatal:
             return other
-        text = f"{endpoint} does not speak the session protocol (an etcd?); use --protocol etcd"
+        text = f"{endpoint} does not speak the session protocol (is it etcd?); use --protocol etcd"
         return _Probe(text, is_fatal=True, is_etcd=True)
     for result in read_results_of(answers[0]):
         if result.code != errors.OK:
@@ -123,5 +123,5 @@ async def _probe_range(endpoint: str, channel: Link, request: RangeRequest) -> _
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise
-        return _Probe(f"{endpoint} does not serve clients (a peer address?)", is_fatal=True)
+        return _Probe(f"{endpoint} does not serve clients (is it a peer address?)", is_fatal=True)
     return _Probe("")

@@ -40,7 +40,9 @@ class PeerLoad:
     def __init__(self, command: str) -> None:
         self._argv = shlex.split(command)
         if not self._argv or shutil.which(self._argv[0]) is None:
-            raise LoadFailed(f"--peer-load: no program {self._argv[0] if self._argv else repr(command)}")
+            raise LoadFailed(
+                f"--peer-load: cannot find the program {self._argv[0] if self._argv else repr(command)}"
+            )
         self._flags = self._flags_in_help()
 
     def _flags_in_help(self) -> list[str]:
@@ -86,7 +88,7 @@ class PeerLoad:
                 said = done.stderr.decode(errors="replace").strip().splitlines()
                 raise LoadFailed(f"`{shlex.join(argv)}` failed: {said[-1] if said else done.returncode}")
             return done.stdout.decode(errors="replace")
-        raise LoadFailed(f"`{shlex.join(argv)}` did not end")
+        raise LoadFailed(f"`{shlex.join(argv)}` did not finish")
 
 
 def etcdload_key(index: int) -> bytes:
@@ -122,4 +124,6 @@ def parse_etcdload(output: str) -> PeerFigures:
             int(document.get("keys_not_found", 0)),
         )
     except (ValueError, KeyError, IndexError, TypeError, AttributeError) as error:
-        raise LoadFailed(f"--peer-load printed no line of JSON as etcdload does: {error!r}") from None
+        raise LoadFailed(
+            f"--peer-load did not print a line of JSON in etcdload's format: {error!r}"
+        ) from None

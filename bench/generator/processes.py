@@ -111,7 +111,7 @@ async def generate[T](
                 sampler.finish()
                 nursery.cancel_scope.cancel()
         if any(worker.done is None for worker in workers):
-            raise LoadFailed("a generator process did not hand over its samples in time")
+            raise LoadFailed("a generator process did not return its samples in time")
     return _merged(workers, sampler, stop.is_set())
 
 

@@ -44,13 +44,16 @@ class Person:
         if leader.address.partition("://")[2].startswith(config.LOOPBACK):
             how = "its process"
         elif leader.is_raftd:
-            how += f" (there: sudo systemctl kill --kill-who=main --signal=KILL raftd@{leader.name})"
+            how += (
+                f" (on that machine: sudo systemctl kill --kill-who=main --signal=KILL raftd@{leader.name})"
+            )
         text = f"The leader is {leader.name}, at {leader.address}. Now stop {how}."
         click.echo(text, err=True)
 
     def heal(self, leader: Leader) -> None:
         click.echo(
-            f"Another member leads. Start {leader.name} again, unless it restarts by itself.", err=True
+            f"Another member is now the leader. Start {leader.name} again, unless it restarts by itself.",
+            err=True,
         )
 
 
@@ -111,7 +114,7 @@ class Observation:
                     await succession.is_replaced.wait()
                 following.cancel_scope.cancel()
             if not succession.is_replaced.is_set():
-                raise ClusterFailed(f"no other leader than {leader.name} has appeared within {wait_s:.0f} s")
+                raise ClusterFailed(f"no new leader replaced {leader.name} within {wait_s:.0f} s")
             await _until_served(probe, succession.replaced_at)
             await trio.sleep(config.FAILOVER_TRAIL_S)
             probe.stop()
@@ -164,7 +167,7 @@ async def _until_served(probe: Probe, since: float) -> None:
         await probe.until_served_since(since)
         return
     reasons = "".join(f": {text}" for text, _ in probe.errors_since(since).most_common(1))
-    raise ClusterFailed(f"writes have not succeeded within {config.FAILOVER_TRIAL_S:g} s{reasons}")
+    raise ClusterFailed(f"no write succeeded within {config.FAILOVER_TRIAL_S:g} s{reasons}")
 
 
 async def _stored(client: Client, prefix: bytes) -> dict[bytes, list[Version]]:

@@ -22,15 +22,15 @@ SSH_OPTIONS = combined(
         "setup_directory",
         type=click.Path(exists=True, file_okay=False, path_type=Path),
         metavar="DIR",
-        help="The directory of `clientctl setup`: run the load on its client machine, and cause each "
-        "--fault, over SSH.",
+        help="The directory that `clientctl setup` created. raftd-bench uses SSH to run the load on its "
+        "client machine, and to cause each --fault.",
     ),
     click.option("--yes", is_flag=True, help="Cause the faults without asking."),
     click.option(
         "--cues",
         default="",
         metavar="FAULT,…",
-        help="What --dir passes to the client machine: request these faults on standard error.",
+        help="Request these faults on standard error. --dir passes this to the client machine.",
     ),
 )
 
@@ -58,7 +58,7 @@ class FaultChoice(click.Choice[str]):
 def faults_by_signal(wanted: str | None) -> list[str]:
     """Raises UsageError."""
     if wanted == "partition":
-        raise click.UsageError("--fault partition only works on a cluster of its own")
+        raise click.UsageError("--fault partition only works on a cluster that this command starts")
     return [] if wanted is None else list(BY_SIGNAL) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
 
 

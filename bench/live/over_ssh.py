@@ -49,7 +49,9 @@ def run_over_ssh(order: Order) -> object:
     try:
         file = DescriptionFile(order.directory)
         if not file.exists:
-            raise CertificatesRefused(f"{file.path} does not exist; give the --dir of `clientctl setup`")
+            raise CertificatesRefused(
+                f"{file.path} does not exist; set --dir to the directory that `clientctl setup` created"
+            )
         description = file.description()
         folders = MachineFolders(
             CertificateDirectory(order.directory), description, description.certificate_days
@@ -84,7 +86,7 @@ class _Run:
         if order.faults:
             self._confirm()
             argv.append(f"--trials={order.trials}")
-        _say(f"The load runs on {client.name}.")
+        _say(f"Running the load on {client.name}.")
         timeout_s = config.OVER_SSH_S + config.OBSERVATION_WAIT_S * order.trials * len(order.faults)
 
         def stop_load() -> None:
@@ -102,7 +104,7 @@ class _Run:
         if not output.startswith("{"):
             if self._is_interrupted:
                 raise Refused("interrupted before anything was measured")
-            raise Refused(f"raftd-bench has failed on {client.name}")
+            raise Refused(f"raftd-bench failed on {client.name}")
         if order.faults and not self._is_interrupted:
             try:
                 self._until_spare_member()
@@ -113,7 +115,9 @@ class _Run:
     def _confirm(self) -> None:
         for node in self._nodes.values():
             if not node.ssh:
-                raise Refused(f"{node.name} has no SSH, so it could not be failed if it leads")
+                raise Refused(
+                    f"{node.name} has no SSH access, so a fault cannot be caused there if it is the leader"
+                )
             self._logins.to(node)
         self._until_spare_member(0)
         if not self._order.is_confirmed:
@@ -134,7 +138,7 @@ class _Run:
         except Blocked as blocked:
             raise Blocked(f"the cluster cannot spare a member: {blocked}") from None
         if len(state.members) < 3 or any(member.has_alarm for member in state.members):
-            raise Blocked("the cluster cannot spare a member: that takes three voters, and no alarm")
+            raise Blocked("the cluster cannot spare a member: it needs at least three voters and no alarms")
 
     def _on_line(self, line: str) -> None:
         if not line.startswith(CUE):
@@ -159,7 +163,10 @@ class _Run:
         try:
             self._logins.to(node).call(faults.heal, unit=server_unit(node))
         except Refused as refused:
-            _say(f"{node.name}: {refused}; a timer there brings it back within {faults.HEAL_AFTER_S} s")
+            _say(
+                f"{node.name}: {refused}; a timer on that machine will restore it within "
+                f"{faults.HEAL_AFTER_S} s"
+            )
 
 
 def _say(line: str) -> None:

@@ -77,7 +77,7 @@ async def announce_and_probe(workload: Workload, *, may_switch_protocol: bool = 
     result uses etcd's calls if the servers know no others. Raises NoServer."""
     user = f" as {workload.user}" if workload.user else ""
     security = "with TLS" if workload.tls else "in plaintext"
-    click.echo(f"Loading {', '.join(workload.endpoints)} {security}{user}, below {workload.prefix}", err=True)
+    click.echo(f"Loading {', '.join(workload.endpoints)} {security}{user}, under {workload.prefix}", err=True)
     try:
         troubles = await check_endpoints(workload)
     except IsEtcd:
@@ -124,14 +124,14 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
             await client.delete(workload.key_prefix, prefix=True)
         except InvalidRequest as error:
             kind = Denied if error.code == errors.PERMISSION_DENIED else NoServer
-            refusal = kind(f"cannot write below {workload.prefix}: {error}; give another --prefix")
+            refusal = kind(f"cannot write under {workload.prefix}: {error}; choose a different --prefix")
             raise await _explain_refusal(refusal, workload) from None
         except KeyValueError as error:
-            raise NoServer(f"the cluster takes no writes: {error}") from None
+            raise NoServer(f"the cluster is not accepting writes: {error}") from None
         try:
             yield
         finally:
-            reason = "it keeps getting keys"
+            reason = "new keys keep appearing"
             with trio.move_on_after(config.CLEANUP_S, shield=True):
                 while reason:
                     # A write that was cut off may still arrive.
@@ -142,7 +142,10 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
                     except KeyValueError as error:
                         reason = str(error)
             if reason:
-                text = f"Warning: keys are left ({reason}); delete them with: {how_to_delete(workload)}"
+                text = (
+                    f"Warning: some keys were left behind ({reason}); delete them with: "
+                    f"{how_to_delete(workload)}"
+                )
                 click.echo(text, err=True)
 
 

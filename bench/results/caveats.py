@@ -39,9 +39,14 @@ def load_caveats(document: LoadDocument) -> list[str]:
             remedy = "all clients were waiting, and the generator was busy; raise --clients and --processes"
         else:
             remedy = "all clients were waiting; raise --clients"
-        lines.append(f"THE RATE WAS NOT OFFERED: {delayed:,} sent late and {unsent:,} never: {remedy}")
+        lines.append(
+            f"THE TARGET RATE WAS NOT REACHED: {delayed:,} sent late and {unsent:,} never sent: {remedy}"
+        )
     if not_found := document["keys_not_found"]:
-        lines.append(f"{not_found:,} READS FOUND NO KEY: leave out --no-fill, and let nothing delete bench/")
+        lines.append(
+            f"{not_found:,} READS FOUND NO KEY: leave out --no-fill, and make sure that nothing deletes "
+            "bench/"
+        )
     if not flags["rate"] and not flags["total"]:
         lines += too_short(document)
     return lines

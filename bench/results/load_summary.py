@@ -20,9 +20,9 @@ def summary(document: LoadDocument) -> str:
         f"{counted(flags['connections'], 'connection')} ({flags['protocol']}), {loop}, "
         f"{document['duration_s']:.2f} s" + (", ended early" if document["interrupted"] else ""),
         *(f"  {caveat}" for caveat in load_caveats(document)),
-        f"  {document['ops_per_s']:,.1f} operations/s, {document['operations'] - late:,} in all"
+        (f"  {document['ops_per_s']:,.1f} operations/s, {document['operations'] - late:,} in total")
         + (
-            f", besides {warmup:,} in the warm-up and {late:,} answered after the end"
+            (f", not counting {warmup:,} in the warm-up and {late:,} answered after the end")
             if warmup or late
             else ""
         ),
@@ -40,7 +40,9 @@ def summary(document: LoadDocument) -> str:
     if document["unsent"]:
         lines.append(f"  {document['unsent']:,} operations were due and never sent: all clients were waiting")
     if document["in_flight_at_end"]:
-        lines.append(f"  {document['in_flight_at_end']:,} operations were cut off by the early end")
+        lines.append(
+            f"  {document['in_flight_at_end']:,} operations were interrupted because the run ended early"
+        )
     lines += _generator_lines(document["generator"])
     if document["disk"]:
         lines.append(f"  {DiskFigures(**document['disk']).line()}")
@@ -70,11 +72,11 @@ def _generator_lines(generator: GeneratorFigures) -> list[str]:
     lines = [f"  load generation used {used} of a core, and waited for one {waited} of the time"]
     if generator["limited"]:
         lines.append(
-            "  LIMITED BY THE GENERATOR: these are figures of raftd-bench, not of the server; "
-            "give it more --processes (and cores)"
+            "  LIMITED BY THE GENERATOR: these figures measure raftd-bench, not the server; give it more "
+            "--processes (and cores)"
         )
     if generator["space_limit_reached"]:
-        lines.append("  ended early: it has written half of the space that the cluster had left")
+        lines.append("  ended early: the run has used half of the cluster's remaining space")
     if generator["operations_limit_reached"]:
         lines.append("  ended early: the sample limit was reached")
     return lines

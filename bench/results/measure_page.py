@@ -64,7 +64,7 @@ def page(document: MeasureDocument) -> str:
             f"<title>{title}</title><style>{_STYLE}</style><h1>{title}</h1><dl>{figures}</dl>",
             f"<p>{escape(' '.join(content.peaks(document)))}</p>",
             f'<aside aria-label="Warnings">{caveats}</aside>' if caveats else "",
-            _section("Latency against throughput", _throughput(document)),
+            _section("Latency versus throughput", _throughput(document)),
             _section("Failover", _failovers(document)),
             _section("All figures", (_table(*table) for table in content.tables(document))),
             _section("Search for the sustainable rate", _search(document)),
@@ -83,9 +83,10 @@ def _throughput(document: MeasureDocument) -> Iterator[str]:
     if not content.closed_runs(document, "put"):
         return
     yield (
-        "<p>Each point is a number of clients that call again as soon as they get an answer. The solid line "
-        "is their median latency, and the dashed one is their p99. The sustainable rate comes from separate "
-        "runs, which send on schedule however late the answers are.</p>"
+        "<p>Each point is a run with a fixed number of clients, each of which sends its next request as "
+        "soon as it gets a reply. The solid line is the median latency, and the dashed line is the p99. The "
+        "sustainable rate comes from separate runs, which send requests on schedule even if the replies are "
+        "late.</p>"
     )
     charts = (
         latency_by_throughput(
@@ -102,8 +103,9 @@ def _search(document: MeasureDocument) -> Iterator[str]:
     header, rows = content.search_table(document)
     if rows:
         yield (
-            "<p>Short runs narrow the rate down, and a long one confirms it. A run ends as soon as it has "
-            "failed. A short one is close if a long one could absorb its slow operations.</p>"
+            "<p>Short runs narrow the rate down, and a long one confirms it. A run ends as soon as it "
+            "fails. A short run is marked as close if its slow operations would have been within the bound "
+            "in a long run.</p>"
         )
         yield f"<details><summary>All {len(rows)} runs</summary>{_table(header, rows)}</details>"
 
@@ -112,8 +114,8 @@ def _failovers(document: MeasureDocument) -> Iterator[str]:
     if not document["faults"]:
         return
     yield (
-        "<p>Each stroke is an acknowledged write, and the outage is shaded. The election is marked when the "
-        "client heard of the new leader.</p>"
+        "<p>Each tick marks an acknowledged write, and the outage is shaded. The election is marked at the "
+        "time when the client learned of the new leader.</p>"
     )
     for fault, figures in document["faults"].items():
         trials = sorted(figures["trials"], key=lambda trial: trial["unavailable_ms"] or 0.0)

@@ -60,7 +60,7 @@ def _write_latency(document: MeasureDocument) -> tuple[str, str]:
 
 def _sustainable_rate(document: MeasureDocument) -> tuple[str, str]:
     if "sustainable" not in document:
-        return _UNMEASURED, "this needs a release after 0.4.0"
+        return _UNMEASURED, "this requires a release later than 0.4.0"
     searches = finished_searches(document)
     if "put" not in searches:
         return _UNMEASURED, "the run ended early"
@@ -206,14 +206,17 @@ def caveats(document: MeasureDocument) -> list[str]:
     confirmations = filter(None, map(confirmation, finished_searches(document).values()))
     if any(round(run["duration_s"]) < SEARCH_CONFIRMATION_S for run in confirmations):
         lines.append(
-            "The confirming runs were so short that they may have missed a flush. Leave out --seconds."
+            "The confirmation runs were so short that they may have missed a flush. Run again without "
+            "--seconds."
         )
     if busy := [it for it in document["machines"] if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
-        shares = "; ".join(f"{it['other_cpu_share']:.0%} beside {_listed(it['programs'])}" for it in busy)
+        shares = "; ".join(
+            (f"{it['other_cpu_share']:.0%} on the machine of {_listed(it['programs'])}") for it in busy
+        )
         lines.append(
-            f"The figures are noisy, because something else took CPU time on {counted(len(busy), 'machine')} "
-            f"({shares}). That may be another program, or the hypervisor if a burstable instance has run out "
-            "of CPU credits. Measure again when it is idle."
+            "The figures are noisy, because something else used CPU time on "
+            f"{counted(len(busy), 'machine')} ({shares}). That may be another program, or the hypervisor if "
+            "a burstable instance has run out of CPU credits. Measure again when it is idle."
         )
     if rising := [
         f"{operation}s" for operation in ("put", "get") if _is_rising(closed_runs(document, operation))
@@ -279,7 +282,7 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
     clients = (
         "tasks that share the Python library's connections, which batch their calls"
         if flags["protocol"] == "session"
-        else "tasks that make one call of etcd's API for each operation"
+        else "tasks that make one etcd API call per operation"
     )
     rows = [("endpoints", f"{subject(document)} ({', '.join(access)})")]
     if cluster["members"]:

@@ -39,7 +39,7 @@ def check_plotting(context: click.Context, parameter: click.Parameter, path: Pat
         # A delivered installation belongs to root, and the package's has no pip.
         can_install = os.access(sys.prefix, os.W_OK) and find_spec("pip")
         how = f" ({shlex.quote(sys.executable)} -m pip install matplotlib)" if can_install else ""
-        text = f"needs matplotlib{how}; `raftd-bench measure` draws without it"
+        text = f"needs matplotlib{how}; `raftd-bench measure` draws its charts without it"
         raise click.BadParameter(text, context, parameter)
     return check_writable(context, parameter, path)
 
@@ -131,7 +131,7 @@ def _draw_timeline(axes: Any, trials: list[TrialFigures]) -> None:
                 axes.plot([trial[name]], [row], "o", color=colour, markersize=3)
     axes.axvline(0, color="black", linewidth=0.8)
     axes.set_xlim(-0.4 * slowest - 20, 1.4 * slowest + 20)
-    axes.set_xlabel("ms since the fault; each stroke is an acknowledged write")
+    axes.set_xlabel("ms since the fault; each tick marks an acknowledged write")
     axes.set_ylabel("trial")
     axes.yaxis.get_major_locator().set_params(integer=True)
 

@@ -26,8 +26,8 @@ def _file_option(name: str, check: Callable[..., Any], about: str) -> Callable[[
     return click.option(f"--{name}", f"{name}_path", type=OutputPath(), callback=check, help=about)
 
 
-JSON_OPTION = _file_option("json", check_writable, "Write all figures as JSON; - is standard output.")
-PLOT_OPTION = _file_option("plot", check_plotting, "Draw the figures (.png, .svg, .pdf); needs matplotlib.")
+JSON_OPTION = _file_option("json", check_writable, "Write all figures as JSON. Use - for standard output.")
+PLOT_OPTION = _file_option("plot", check_plotting, "Plot the results (.png, .svg, .pdf). Needs matplotlib.")
 output_options = combined(
     JSON_OPTION, _file_option("markdown", check_writable, "Write the tables as Markdown."), PLOT_OPTION
 )

@@ -80,7 +80,8 @@ def search_caveats(document: MeasureDocument) -> Iterator[str]:
         if high > SEARCH_NOISE_FACTOR * low:
             yield (
                 f"The sustainable rate of {operation}s is noisy: the runs put it anywhere between "
-                f"{number(low)} and {number(high)} per second. Another report may well differ."
+                f"{number(low)} and {number(high)} per second. Another measurement may give a different "
+                "result."
             )
 
 
@@ -91,7 +92,7 @@ def _why_none_held(operation: str, search: Search, bound_ms: float) -> Iterator[
     if errors_of([last]):
         what = "operations failed"
     elif is_within(last, bound_ms):
-        what = "the answers fell behind the schedule"
+        what = "the replies fell behind the schedule"
     else:
         what = f"the p99 of {number(last['latency_ms']['p99'])} ms missed the bound of {bound_ms:g} ms"
     rate = f"{number(last['rate'])} {operation}s per second"
@@ -99,8 +100,8 @@ def _why_none_held(operation: str, search: Search, bound_ms: float) -> Iterator[
         yield f"Even at the lowest rate, {rate}, {what}."
     else:
         yield (
-            f"The rate of {operation}s is too noisy to confirm: short runs held, but no long one did. "
-            f"In the last, at {rate}, {what}."
+            f"The rate of {operation}s is too noisy to confirm: short runs passed, but no long run did. In "
+            f"the last one, at {rate}, {what}."
         )
 
 

@@ -132,12 +132,12 @@ def notes(document: FailoverDocument) -> list[str]:
         for text, count in its["errors"].items()
     ]
     lines.append(
-        f"{document['acknowledged']:,} writes acknowledged, {document['refused']:,} surely not done, "
-        f"{document['unknown_done'] + document['unknown_not_done']:,} unknown "
-        f"({document['unknown_done']:,} of them were done)"
+        f"{document['acknowledged']:,} writes acknowledged, {document['refused']:,} definitely not done, "
+        f"{document['unknown_done'] + document['unknown_not_done']:,} unknown ({document['unknown_done']:,} "
+        "of them were done)"
     )
     if document["unsent"]:
-        lines.append(f"{document['unsent']:,} writes were due and not sent: too many were waiting")
+        lines.append(f"{document['unsent']:,} writes were due but never sent: too many were in flight")
     return [*lines, *verdict(document["problems"])]
 
 

@@ -136,7 +136,7 @@ class FailoverRun:
             await trio.sleep(config.FAILOVER_TRAIL_S)
             return
         raise ClusterFailed(
-            f"trial {trial.number}: no new leader serves {config.FAILOVER_TRIAL_S:g} s after the fault"
+            f"trial {trial.number}: no new leader is serving {config.FAILOVER_TRIAL_S:g} s after the fault"
         )
 
     def _logs(self) -> list[LogFollower]:

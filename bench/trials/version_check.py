@@ -75,7 +75,7 @@ def _check_key(key: str, writes: Sequence[Write], history: Sequence[Version], fi
         if write.acknowledged:
             findings.acknowledged += 1
             if count == 0:
-                problems.append(f"{name} was acknowledged and is lost")
+                problems.append(f"{name} was acknowledged but has been lost")
             elif count == 1 and revisions[write.value] != write.revision:
                 problems.append(
                     f"{name} is at revision {revisions[write.value]}, not at {write.revision} as acknowledged"

@@ -32,7 +32,7 @@ def archive_of(processor: str, level: str) -> Path:
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "raftd").absolute()
     archive = cache / f"raftd-{name}-{processor}.tar.gz"
     if archive.exists() and (damage := source.damage_of(archive)):
-        say(f"dropping the damaged {archive} ({damage})")
+        say(f"deleting the damaged {archive} ({damage})")
         archive.unlink(missing_ok=True)
     if not archive.exists():
         with _workspace(cache) as workspace:
@@ -90,7 +90,9 @@ def _workspace(cache: Path) -> Iterator[Path]:
 def main() -> None:
     parser = argparse.ArgumentParser("python -m deploy.release", description=__doc__)
     own = platform.machine().replace("arm64", "aarch64")
-    parser.add_argument("--processor", choices=PROCESSORS, default=own, help="by default this computer's")
+    parser.add_argument(
+        "--processor", choices=PROCESSORS, default=own, help="default: this computer's processor"
+    )
     parser.add_argument("--pure", action="store_true", help="do not compile")
     flags = parser.parse_args()
     try:

@@ -59,7 +59,7 @@ def assemble(tree: Path, name: str, processor: str, archive: Path, level: str) -
     (release / "copyright").write_text(copyright_of(downloads, site))
     (release / "release").write_text(f"{name} {processor}\n")
     if level:
-        say("compiling, which takes some minutes; --pure leaves it out")
+        say("compiling, which takes a few minutes; --pure skips this step")
         compile_modules(tree, release, site, processor, level)
     say("packing")
     for path in [path for pattern in UNUSED for path in release.glob(pattern)]:

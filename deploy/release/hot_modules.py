@@ -137,7 +137,7 @@ def modules_in(names: Iterable[str]) -> list[Path]:
     """Return the named modules, and all modules in the named folders and their subfolders."""
     paths = [ROOT / name for name in names]
     if missing := [str(path) for path in paths if not path.exists()]:
-        sys.exit(f"hot_modules.py names what does not exist: {', '.join(missing)}")
+        sys.exit(f"hot_modules.py lists modules that do not exist: {', '.join(missing)}")
     return [module for path in paths for module in sorted(path.rglob("*.py")) or [path]]
 
 

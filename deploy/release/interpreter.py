@@ -54,7 +54,7 @@ def install(directory: Path, processor: str, home: Path, downloads: Path) -> Non
         )
     except InstallerError as error:
         reason = " ".join(str(error).split())
-        sys.exit(f"cannot get Python from {_channel()} ({reason}); CONDA_CHANNEL_ALIAS may name a mirror")
+        sys.exit(f"cannot get Python from {_channel()} ({reason}); set CONDA_CHANNEL_ALIAS to use a mirror")
     shutil.rmtree(directory / "ssl/certs")
     for link, target in OF_THE_MACHINE.items():
         (directory / link).parent.mkdir(exist_ok=True)

@@ -20,7 +20,7 @@ LOGGED = '{"event": "starting"}\n'
         (f"{LOGGED}raftd: data of another node\n{LOGGED}", "raftd: data of another node"),
         (f"Traceback:\n  File\nKeyError: 1\n{LOGGED}\n", "KeyError: 1"),
         (LOGGED, LOGGED.strip()),
-        ("", "it wrote nothing"),
+        ("", "its log is empty"),
     ],
 )
 def test_the_failure_reason_is_the_last_readable_log_line_of_this_run(

@@ -38,17 +38,17 @@ from tests.unit.bench.commands import bench, refused
         (("put", "--clients", "99999999"), "is not in the range"),
         (("put", "--seconds", "0"), "0.0 is not in the range"),
         (("put", "--seconds", "nan"), "'nan' is not a duration"),
-        (("put", "--duration", "1", "--total", "1"), "--seconds and --total exclude each other"),
+        (("put", "--duration", "1", "--total", "1"), "--seconds and --total cannot be used together"),
         (("failover", "--fault", "crash"), "'kill', 'stop', 'freeze', 'partition', 'all'"),
-        (("failover", "--fault", "pause", "--cluster", "."), "no raftd-bench cluster serves in "),
-        (("failover", "--fault", "term", "--cluster", "."), "no raftd-bench cluster serves in "),
+        (("failover", "--fault", "pause", "--cluster", "."), "no raftd-bench cluster is running in "),
+        (("failover", "--fault", "term", "--cluster", "."), "no raftd-bench cluster is running in "),
         (("put", "--total", "-3"), "-3 is not in the range"),
-        (("put", "--seconds", "1", "--total", "1"), "--seconds and --total exclude each other"),
+        (("put", "--seconds", "1", "--total", "1"), "--seconds and --total cannot be used together"),
         (("put", "--processes", "3", "--clients", "2"), "--processes 3 is more than --clients 2"),
         (("put", "--processes", "3", "--clients", "3", "--total", "2"), "--total 2 is less than"),
         (("put", "--connections", "3"), "--connections 3 is not between"),
         (("put", "--rate", "0"), "0.0 is not in the range"),
-        (("put", "--rate", "0.01"), "at --rate 0.01 nothing is due within 10 s"),
+        (("put", "--rate", "0.01"), "at --rate 0.01 no operation would be sent within 10 s"),
         (("put", "--value-size", "2000000"), "is not in the range"),
         (("put", "--endpoints", "nowhere"), "expected HOST:PORT"),
         (("put", "--endpoints", ""), "names no endpoint"),
@@ -57,9 +57,12 @@ from tests.unit.bench.commands import bench, refused
         (("get", "--distribution", "odd"), "'odd' is not one of"),
         (("put", "--json", "/nonexistent/x.json"), "cannot write /nonexistent/x.json"),
         (("put", "--plot", "x.txt"), "does not end in one of .png"),
-        (("failover", "--fault", "partition", "--cluster", "."), "only works on a cluster of its own"),
+        (
+            ("failover", "--fault", "partition", "--cluster", "."),
+            "only works on a cluster that this command starts",
+        ),
         (("failover", "--trials", "0"), "0 is not in the range"),
-        (("failover", "--cluster", "."), "no raftd-bench cluster serves in "),
+        (("failover", "--cluster", "."), "no raftd-bench cluster is running in "),
         pytest.param(
             ("compare", "--peer-load", "/nowhere/load"),
             "no program /nowhere/load",
@@ -195,7 +198,7 @@ async def test_etcd_is_distinguished_from_raftd(tmp_path: Path) -> None:
     async with FakeEtcd().serving() as endpoint:
         status, _, complaint = await bench("put", "--endpoints", endpoint, "--seconds", "1")
     assert status == 1
-    assert f"{endpoint} does not speak the session protocol (an etcd?); use --protocol etcd" in complaint
+    assert f"{endpoint} does not speak the session protocol (is it etcd?); use --protocol etcd" in complaint
 
 
 @pytest.mark.processes
@@ -210,7 +213,7 @@ async def test_a_server_that_is_not_for_clients_is_not_taken_for_an_etcd(protoco
     assert status == 1
     assert complaint.splitlines() == [
         f"Loading {endpoint} in plaintext, below bench/",
-        f"Error: {endpoint} does not serve clients (a peer address?)",
+        f"Error: {endpoint} does not serve clients (is it a peer address?)",
     ]
 
 

@@ -17,7 +17,7 @@ def program(path: Path, output: str) -> None:
 def test_the_newest_on_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """By what it says or, if it says nothing, by its name. Numbers count, not letters."""
     monkeypatch.setenv("PATH", f"{tmp_path / 'a'}:{tmp_path / 'b'}:{tmp_path / 'none'}")
-    with pytest.raises(ClusterFailed, match="no etcd on the PATH"):
+    with pytest.raises(ClusterFailed, match="etcd is not on the PATH"):
         etcd.find()
     for name, output, version in (
         ("a/etcd", "etcd Version: 3.4.23", "3.4.23"),

@@ -52,7 +52,7 @@ async def test_all_faults_that_are_possible_are_one_run(tmp_path: Path) -> None:
             *("--timeout", str(BOUND_S), "--json", str(json_path)),
         )
     assert status == 0, complaint
-    assert "partition is left out: it only works on a cluster of its own" in complaint
+    assert "skipping partition: it only works on a cluster that this command starts" in complaint
     document = json.loads(json_path.read_text())
     assert list(document["faults"]) == ["kill", "term", "pause"]
     for fault in document["faults"]:

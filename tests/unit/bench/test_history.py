@@ -34,13 +34,13 @@ def test_a_correct_history_has_no_problems() -> None:
 @pytest.mark.parametrize(
     ("writes", "there", "problem"),
     [
-        ([write(0, 5), write(1, 6)], [(0, 5)], "k: write 1 was acknowledged and is lost"),
+        ([write(0, 5), write(1, 6)], [(0, 5)], "k: write 1 was acknowledged but has been lost"),
         ([write(0, 5)], [(0, 5), (0, 6)], "k: write 0 was applied 2 times"),
         ([write(0)], [(0, 5), (0, 6)], "k: write 0 was applied 2 times"),
         ([write(0, 5)], [(0, 6)], "k: write 0 is at revision 6, not at 5 as acknowledged"),
         ([write(0, not_done=True)], [(0, 5)], "k: write 0 was reported as not done, but exists"),
         ([write(0, 5)], [(0, 5), (7, 6)], "k: holds a value that nobody wrote: b'7 ...'"),
-        ([write(0, 5)], [], "k: write 0 was acknowledged and is lost"),
+        ([write(0, 5)], [], "k: write 0 was acknowledged but has been lost"),
     ],
 )
 def test_each_violated_guarantee_is_named(

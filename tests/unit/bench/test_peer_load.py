@@ -25,7 +25,7 @@ def test_the_line_of_etcdload_is_read() -> None:
 
 @pytest.mark.parametrize("output", ["", "hello", "{}", "[1]", '{"ops": "many"}'])
 def test_other_output_is_refused(output: str) -> None:
-    with pytest.raises(LoadFailed, match="printed no"):
+    with pytest.raises(LoadFailed, match="did not print a line"):
         parse_etcdload(output)
 
 

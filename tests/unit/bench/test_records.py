@@ -56,7 +56,7 @@ def test_a_directory_keeps_its_ports_and_its_numbers(tmp_path: Path, guard: Port
     again = PortGuard()
     assert open_layout(tmp_path, None, None, again) == first
     again.close()
-    with pytest.raises(LayoutRefused, match="holds a cluster with 3 nodes, not 5"):
+    with pytest.raises(LayoutRefused, match="contains a cluster with 3 nodes, not 5"):
         open_layout(tmp_path, 5, None, PortGuard())
 
 

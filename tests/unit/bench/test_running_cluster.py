@@ -57,16 +57,19 @@ def test_the_cluster_is_found_as_clientctl_finds_it(tmp_path, monkeypatch):
     ("line", "words"),
     [
         ("failover --observe --fault kill", "--fault needs --dir"),
-        ("failover --observe --dir . --fault kill --yes", "--fault does not go with --observe"),
-        ("failover --endpoints 127.0.0.1:1 --nodes 5", "--nodes is for a cluster that raftd-bench starts"),
-        ("failover --dir . --fault partition", "only works on a cluster of its own"),
+        ("failover --observe --dir . --fault kill --yes", "--fault cannot be used with --observe"),
+        (
+            "failover --endpoints 127.0.0.1:1 --nodes 5",
+            "--nodes only applies to a cluster that raftd-bench starts",
+        ),
+        ("failover --dir . --fault partition", "only works on a cluster that this command starts"),
         ("failover --dir . --fault kill", "cluster.toml does not exist"),
         ("measure --fault kill --json -", "--fault needs --dir"),
-        ("measure --local --endpoints 127.0.0.1:1 --json -", "--endpoints does not go with --local"),
-        ("measure --local --failover --json -", "--failover does not go with --local"),
+        ("measure --local --endpoints 127.0.0.1:1 --json -", "--endpoints cannot be used with --local"),
+        ("measure --local --failover --json -", "--failover cannot be used with --local"),
         ("measure --tls --json -", "--tls needs --local"),
         ("measure --p99 0 --json -", "is not in the range"),
-        ("measure --dir . --endpoints 127.0.0.1:1 --json -", "--endpoints does not go with --dir"),
+        ("measure --dir . --endpoints 127.0.0.1:1 --json -", "--endpoints cannot be used with --dir"),
         (f"put --prefix {'x' * 81}", "at most 80 bytes"),
     ],
 )
@@ -82,7 +85,7 @@ async def test_a_run_with_a_prefix_leaves_nothing_behind(tmp_path, command):
         before = (await call("root", ALL_KEYS)).kvs
         arguments = (*command.split(), *SHORT, "--endpoints", channel.address, "--user", "ann:of ann")
         status, _, complaint = await bench(*arguments, "--prefix", "b/")
-        assert (status, "give a --prefix that this user may write" in complaint) == (1, True)
+        assert (status, "choose a --prefix that this user may write" in complaint) == (1, True)
         assert "The user ann may read and write the keys with the prefix 'a/'" in complaint
         readable = auth_pb2.Permission(permType="READ", key=b"r/", range_end=b"r0")
         await call("root", auth_pb2.AuthRoleGrantPermissionRequest(name="a", perm=readable))
@@ -125,7 +128,9 @@ async def test_a_run_stops_before_the_space_runs_short(tmp_path, load):
     async with serving(tmp_path, 1, quota_backend_bytes=16 << 20) as members:
         flags = (*SHORT, f"--endpoints={members.all[0].address}", "--value-size=100000")
         status, output, complaint = await bench("put", *load.split(), *flags, "--seconds=1h")
-        assert (status, "ended early: it has written half of the space" in output) == (0, True), complaint
+        assert (status, "ended early: the run has used half of the cluster's" in output) == (0, True), (
+            complaint
+        )
         assert "clientctl del --prefix bench/" in complaint
         await members.all[0].put(b"key", bytes(1 << 20))
         status, _, complaint = await bench("get", *flags)
@@ -146,7 +151,7 @@ async def test_a_run_without_any_success_fails(tmp_path):
     async with serving(tmp_path, 1) as members:
         flags = ("--warmup=0", "--seconds=0.2", "--timeout=0.000001", "--protocol=etcd")
         status, _, complaint = await bench("put", *flags, f"--endpoints={members.all[0].address}")
-    assert (status, complaint.splitlines()[-1]) == (1, "Error: no operation has succeeded")
+    assert (status, complaint.splitlines()[-1]) == (1, "Error: no operation succeeded")
 
 
 class Tags(HTMLParser):

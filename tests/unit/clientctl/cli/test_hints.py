@@ -114,7 +114,7 @@ async def test_a_denied_user_is_told_their_prefixes(tmp_path, typed, program):
             f"--endpoints={port.address}",
             f"--cacert={tls.cacert}",
         )
-        assert "give --cert and --key" in (await bench(*load))[2]
+        assert "specify --cert and --key" in (await bench(*load))[2]
         assert hint in (await bench(*load, f"--cert={tls.cert}", f"--key={tls.key}"))[2]
 
 
