@@ -10,7 +10,7 @@ function failure(message, properties) {
 
 function withoutAnswer(error) {
   if (error.name === "AbortError") throw error;
-  throw failure("the proxy does not answer", { code: UNAVAILABLE });
+  throw failure("the proxy is not responding", { code: UNAVAILABLE });
 }
 
 async function ask(path, body, signal) {
@@ -18,8 +18,8 @@ async function ask(path, body, signal) {
   const response = await fetch(`v3/${path}`, { method: "POST", body, headers, signal, cache: "no-store" }).catch(withoutAnswer);
   if (response.ok) return response;
   const { code, message } = await response.json().catch(() => ({}));
-  if (response.status === 404 && !code) throw failure("Keys are not served at this address. Open /keys at the proxy's address for clients (--listen-addr).", { code: NOT_SERVED });
-  if (!code) throw failure(`the proxy does not answer (HTTP ${response.status})`, { code: UNAVAILABLE });  // a balancer speaks for it
+  if (response.status === 404 && !code) throw failure("Keys are not served at this address. Open /keys on the proxy's client address (--listen-addr).", { code: NOT_SERVED });
+  if (!code) throw failure(`the proxy is not responding (HTTP ${response.status})`, { code: UNAVAILABLE });  // a balancer speaks for it
   throw failure(message, { code, outcome: response.headers.get("outcome"), reason: response.headers.get("raftd-reason")?.split("?")[0] });
 }
 
@@ -44,8 +44,8 @@ function wantsUser(error) {
 }
 
 function reasonOf(error) {  // in plain words, to follow a colon
-  if (wantsUser(error)) return "you are not signed in";
-  if (error.code === PERMISSION_DENIED && !isAboutCertificate(error)) return "you have no permission for this";
+  if (wantsUser(error)) return "you are not logged in";
+  if (error.code === PERMISSION_DENIED && !isAboutCertificate(error)) return "you do not have permission to do this";
   return error.message.replace(/^(etcdserver: |mvcc: |proxyd: )+|\.$/g, "").replace(/^no leader$/, "the cluster has no leader");
 }
 

@@ -35,7 +35,7 @@ function openDialog({ title, parts, verb, act, isDestructive = false, hasText = 
     cancel.textContent = isBusy ? "Close" : "Cancel";  // what was sent cannot be called back
   }
   dialog.onkeydown = (event) => {
-    if (event.key === "Escape" && hasText() && !confirm("Give up what you have typed?")) event.preventDefault();
+    if (event.key === "Escape" && hasText() && !confirm("Discard what you have typed?")) event.preventDefault();
   };
   form.onsubmit = async (event) => {
     event.preventDefault();

@@ -26,12 +26,12 @@ function addressed(encoded) {
   try {
     return atob(encoded);
   } catch {
-    throw new Error("This address names no key: a part of it is missing, or was changed.");
+    throw new Error("This URL does not identify a key: part of it is missing or has been changed.");
   }
 }
 
 function revisionIn(text) {  // empty for the present, which etcd calls revision 0
-  if (!/^\d{0,18}$/.test(text)) throw new Error("This address names no revision: that must be a number.");
+  if (!/^\d{0,18}$/.test(text)) throw new Error("The revision in this URL must be a number.");
   return text.replace(/^0+/, "");
 }
 
@@ -56,7 +56,7 @@ async function showAddressed() {
       if (!hasUsers) await untilAnswered(() => learnAccess(bytes));  // authentication may have been enabled since
     }
   }
-  say("You may not read this.");
+  say("You do not have permission to read this.");
 }
 
 function show() {

@@ -1,4 +1,4 @@
-// Changes of one key. Each ends as done, not done or unknown, and is refused if the key has been written meanwhile.
+// Changes of one key. Each ends as done, not done or unknown, and is refused if the key has been modified in the meantime.
 //
 // A browser sends a request again by itself if its connection breaks, and the reply is about the last copy only. So unless
 // that reports success, the page consults the key's history. The history can prove that the change was not made. It cannot prove
@@ -7,7 +7,7 @@
 const DONE = "done", REFUSED = "refused", UNKNOWN = "unknown";
 const REFUSED_CODES = [3, 5, 7, 9, 11, 12, 16];  // gRPC's codes for a request that is invalid or forbidden
 const TOO_MANY_REQUESTS = "etcdserver: too many requests";
-const SIGNED_OUT = "You are not signed in. Try again to sign in and go on.";
+const SIGNED_OUT = "You are not logged in. Try again to log in and continue.";
 
 function outcomeOf(error) {  // REFUSED if no earlier copy of the request can still take effect
   if (isOutage(error) || error.message === TOO_MANY_REQUESTS) return UNKNOWN;
@@ -42,7 +42,7 @@ function changeDialog({ act, ...options }) {
       message = await act(tell, (hash) => { next = hash; });
     } catch (error) {
       const reason = error.name === "AbortError" ? "the view has changed" : reasonOf(error);
-      tell(`${told.replace(/ ?[^.]*…$/, "")} ${wantsUser(error) ? SIGNED_OUT : `It was not checked: ${reason}.`}`.trim());
+      tell(`${told.replace(/ ?[^.]*…$/, "")} ${wantsUser(error) ? SIGNED_OUT : `The result could not be checked: ${reason}.`}`.trim());
     }
     if (!message) return false;
     if (location.hash === opened) {
@@ -60,7 +60,7 @@ async function readAgain(key, tell, doubt) {  // returns the key as it is now
 }
 
 function doubtOf(what, { outcome, error }) {
-  if (outcome === DONE) return "The key has been written meanwhile.";
+  if (outcome === DONE) return "The key has been modified in the meantime.";
   return outcome === REFUSED ? `This was refused: ${reasonOf(error)}.` : `It is not known whether this was ${what}: ${reasonOf(error)}.`;
 }
 
@@ -96,7 +96,7 @@ function lineEndOf(text) {
 function whyNotEditable(value) {
   const text = plainTextOf(value);
   if (text === null) return "This value is binary";
-  return text.split(/\r\n|\r|\n/).join(lineEndOf(text)) === text ? "" : "A browser would change this value's line ends";
+  return text.split(/\r\n|\r|\n/).join(lineEndOf(text)) === text ? "" : "A browser would change this value's line endings";
 }
 
 function escapesNote(name) {  // a backslash in a typed name may not be meant as an escape
@@ -132,19 +132,19 @@ async function save(draft, key, value, ttl, tell) {
   // No other client knows a lease that this dialog was granted.
   if (isPossible && !base && !leases.has(undefined)) return `Saved, but this key has been ${present ? "written" : "deleted"} since.`;
   if (mayYetBe) return tell(`${doubt} ${unchangedNow()} It is safe to save again.`);
-  const unknown = `It is not known whether this was saved: ${isPossible ? "the key has had this value, perhaps from another client" : "the history is compacted"}. Besides,`;
+  const unknown = `It is not known whether this was saved: ${isPossible ? "the key has had this value, perhaps from another client" : "the history has been compacted"}. Also,`;
   const start = isPossible === false ? "Nothing was saved:" : unknown;
-  if (isUnchanged) return tell(`${start} ${result.error ? reasonOf(result.error) : "this key was there for a moment"}.`);
-  if (draft.isNew) return tell(`${start} this key is there already.`);
+  if (isUnchanged) return tell(`${start} ${result.error ? reasonOf(result.error) : "this key existed briefly"}.`);
+  if (draft.isNew) return tell(`${start} this key already exists.`);
   draft.base = present;
-  if (present) return tell(`${start} this key has been written meanwhile. Above is how yours differs.`);
-  return tell(`${start} this key was deleted meanwhile. Saving it now creates it again${base.lease ? ", without its lease" : ""}.`);
+  if (present) return tell(`${start} this key has been modified in the meantime. The difference from your version is shown above.`);
+  return tell(`${start} this key was deleted in the meantime. Saving it now creates it again${base.lease ? ", without its lease" : ""}.`);
 }
 
 function edit(key, original) {
   const name = make("input", { value: nameOf(key), required: true, spellcheck: false, autocomplete: "off" });
   const escapes = make("p", { ariaLive: "polite" });
-  const ttl = make("input", { id: "ttl", inputMode: "numeric", pattern: "0*[1-9][0-9]*", title: "A number of seconds, at least 1", placeholder: "never" });
+  const ttl = make("input", { id: "ttl", inputMode: "numeric", pattern: "0*[1-9][0-9]*", title: "A number of seconds, at least 1", placeholder: "forever" });
   const area = make("textarea", { value: original ? textOf(original.value) : "", dir: "auto", spellcheck: false, ariaLabel: "Value" });
   const lineEnd = lineEndOf(original?.value ?? ""), before = area.value, changes = make("div", { ariaLive: "polite" });
   const draft = { base: original, isNew: !original, leases: new Set(), absentAt: new Map() };
@@ -159,7 +159,7 @@ function edit(key, original) {
     if (draft.base !== original) compareNow();
     return message;
   }
-  const fields = original ? [] : [make("label", {}, "Key ", name), escapes, make("label", {}, "Delete it after seconds ", ttl)];
+  const fields = original ? [] : [make("label", {}, "Key ", name), escapes, make("label", {}, "Time to live in seconds ", ttl)];
   const title = original ? ["Edit ", nameView(key)] : ["New key"];
   return changeDialog({ title, parts: [...fields, area, changes], verb: "Save", act, hasText: () => area.value !== before });
 }
@@ -176,9 +176,9 @@ function remove(pair) {
       return tell(result.outcome === REFUSED ? `Nothing was deleted: ${reasonOf(result.error)}.` : `${doubt} ${unchangedNow()} It is safe to delete it again.`);
     }
     const next = present.create_revision === pair.create_revision ? present : await successorOf(pair);
-    if (next?.isDeleted) return "This key was deleted, by this page or by another client, and has been created again. This is what it is now.";
-    const start = next ? "Nothing was deleted:" : "It is not known whether this was deleted: the history is compacted. Besides,";
-    return `${start} this key has been written meanwhile. This is what it is now.`;
+    if (next?.isDeleted) return "This key was deleted, by this page or by another client, and has been created again. This is its current state.";
+    const start = next ? "Nothing was deleted:" : "It is not known whether this was deleted: the history has been compacted. Also,";
+    return `${start} this key has been modified in the meantime. This is its current state.`;
   }
   const parts = [make("p", {}, "This will delete 1 key, with this value:"), valueView(value)];
   return changeDialog({ title: ["Delete ", nameView(key), "?"], parts, verb: "Delete", isDestructive: true, act });

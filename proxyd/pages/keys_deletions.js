@@ -11,7 +11,7 @@ async function showDeleted(prefix, container) {
   const deletions = new Map(), times = new Map();
   let drawing = 0;
   const gone = make("p", { className: "muted" });
-  container.replaceChildren(make("h3", { textContent: "Deleted, the newest first" }), make("section", {}, state, make("table", { className: "deletions" }, rows)), gone);
+  container.replaceChildren(make("h3", { textContent: "Deleted keys, newest first" }), make("section", {}, state, make("table", { className: "deletions" }, rows)), gone);
   function draw() {
     drawing = 0;
     state.hidden = deletions.size > 0;
@@ -44,5 +44,5 @@ async function showDeleted(prefix, container) {
       gone.textContent = NOT_ALL;
     }
     drawing ||= setTimeout(draw, DRAWING_MS);
-  }, () => { state.textContent = "Nothing, as far back as the history goes."; }, (oldest) => { gone.textContent = compactedAt(oldest); });
+  }, () => { state.textContent = "There are no deletions in the retained history."; }, (oldest) => { gone.textContent = compactedAt(oldest); });
 }

@@ -14,7 +14,7 @@ function difference(before, after) {
   const [old, fresh] = [was.slice(from, wasEnd), is.slice(from, isEnd)];
   if (!old.length && !fresh.length) {
     const [[oldKind], [freshKind]] = forms;
-    return make("p", { className: "muted", textContent: oldKind === freshKind ? "Only spaces differ" : `It was ${oldKind}, and is ${freshKind}` });
+    return make("p", { className: "muted", textContent: oldKind === freshKind ? "Only whitespace differs" : `It was ${oldKind}, and is ${freshKind}` });
   }
   const shown = make("pre", { tabIndex: 0 }), begin = Math.max(0, sameCharacters(old[0] || "", fresh[0] || "") - CONTEXT_CHARACTERS);
   let lines = 0;

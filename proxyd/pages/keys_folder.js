@@ -153,7 +153,7 @@ function showFolder(prefix, revision) {
   const list = listOf(prefix, revision, (start) => folderPage(prefix, revision, start));
   const deleted = make("div"), actions = make("div", { className: "actions" });
   if (revision) {
-    actions.append(make("a", { href: linkTo("in", prefix), textContent: "Show it as it is now" }));
+    actions.append(make("a", { href: linkTo("in", prefix), textContent: "Show the current state" }));
     if (mayChange) actions.append(button("Restore all of this", () => restore(prefix, endOf(prefix), revision)));
   } else {
     const opener = button("What was deleted here", () => { opener.remove(); return showDeleted(prefix, deleted); });
@@ -186,10 +186,10 @@ function covers(ranges, first, end) {  // whether the ranges together have all t
 }
 
 async function showPermitted(bytes, revision) {  // instead of keys that the person may not read
-  const note = make("p", {}, "You may not read all of this.");
+  const note = make("p", {}, "You do not have permission to read all of this.");
   $("shown").replaceChildren(pathOf(bytes, revision), note);
   if (!token) {  // a certificate tells the proxy who it is, and not this page
-    note.append(" Type a folder or a key that you may read.");
+    note.append(" Enter a folder or a key that you have access to.");
     return;
   }
   const permissions = await untilAnswered(async () => {
@@ -203,6 +203,6 @@ async function showPermitted(bytes, revision) {  // instead of keys that the per
     const link = make("a", { href: linkTo(end ? "in" : "key", name, revision, isRange ? end : "") }, ...(isRange ? rangeName(name, end) : [nameView(name)]));
     return [name, make("tr", {}, make("td", {}, link), make("td", { textContent: isWritable ? "read and write" : "read" }))];
   }).sort(([one], [other]) => (one < other ? -1 : 1)).map(([, row]) => row);
-  note.append(rows.length ? " These are the keys that you may read:" : ` The user ${user} may read no keys.`);
+  note.append(rows.length ? " You can read these keys:" : ` The user ${user} cannot read any keys.`);
   if (rows.length) $("shown").append(make("section", {}, make("table", {}, make("tbody", {}, ...rows))));
 }

@@ -28,7 +28,7 @@ function actionsIn(view, key, revision) {
   let [pair, shownKind] = [null, null];
   function actions(obstacle) {
     if (revision) {
-      const now = make("a", { href: linkTo("key", key), textContent: "Show it as it is now" });
+      const now = make("a", { href: linkTo("key", key), textContent: "Show the current state" });
       return mayChange ? [now, button("Restore this", () => restore(key, "", revision))] : [now];
     }
     if (!mayChange) return [];
@@ -66,7 +66,7 @@ async function showKey(key, revision) {
       const [pair] = found.pairs;
       shownRevision = pair?.mod_revision ?? "0";
       facts.replaceChildren(...(pair ? factsOf(pair, lease.view) : []));
-      value.replaceChildren(pair ? valueView(pair.value) : make("p", { className: "muted", textContent: "The key is not there." }));
+      value.replaceChildren(pair ? valueView(pair.value) : make("p", { className: "muted", textContent: "The key does not exist." }));
       showActions(pair);
     }
     if (found.pairs[0]?.lease) await lease.look(found.pairs[0].lease);
@@ -91,6 +91,6 @@ async function showKey(key, revision) {
   }
   await Promise.all([
     keepCurrent((wakeNext) => { wake = wakeNext; return refresh(); }),
-    follow(key, "", undefined, take, () => { state.textContent = "There is none, as far back as the history goes."; }, (oldest) => { gone.textContent = compactedAt(oldest); }),
+    follow(key, "", undefined, take, () => { state.textContent = "There are no changes in the retained history."; }, (oldest) => { gone.textContent = compactedAt(oldest); }),
   ]);
 }

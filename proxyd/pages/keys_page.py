@@ -26,7 +26,7 @@ class KeysPage:
         }
 
     async def permissions(self) -> dict[str, bool]:
-        """Return whether the page should offer changes and signing in. Raises Status."""
+        """Return whether the page should offer changes and logging in. Raises Status."""
         await until_users_known(self._proxy.table, math.inf)
         has_users = self._proxy.table.has_users
         return {"may_change": self._may_change or has_users, "has_users": has_users}

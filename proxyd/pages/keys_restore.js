@@ -33,7 +33,7 @@ function planView(plan, revision) {
   };
   return EFFECTS.flatMap((effect) => {
     const { count, names } = plan[effect], entries = names.map((name) => entryOf(name, effect));
-    if (count > names.length) entries.push(make("p", { className: "muted" }, `Besides these, ${keys(count - names.length)} will be ${effect}.`));
+    if (count > names.length) entries.push(make("p", { className: "muted" }, `In addition, ${keys(count - names.length)} will be ${effect}.`));
     return count ? [make("div", {}, ...entries)] : [];
   });
 }
@@ -63,9 +63,9 @@ async function carryOut(asked, plan, tell) {  // returns the last message, unles
   if (restored === plan.count) return "Restored.";
   const reason = result.error && reasonOf(result.error);
   const doubt = {
-    [DONE]: "The others had been written meanwhile.", [REFUSED]: `The rest was refused: ${reason}.`, [UNKNOWN]: `It is not known whether the last step was made: ${reason}.`,
+    [DONE]: "The others had been modified in the meantime.", [REFUSED]: `The rest were refused: ${reason}.`, [UNKNOWN]: `It is not known whether the last step was applied: ${reason}.`,
   }[result.outcome];
-  const confirmed = restored ? `Restored at least ${number.format(restored)} of ${keys(plan.count)}.` : "No key is known to be restored.";
+  const confirmed = restored ? `Restored at least ${number.format(restored)} of ${keys(plan.count)}.` : "No key is known to have been restored.";
   const isInterrupted = result.outcome === UNKNOWN, progress = `${confirmed} ${isInterrupted ? doubt : ""} Comparing again …`;
   let count;
   try {
@@ -94,9 +94,9 @@ async function restore(key, end, revision, onlyDeleted = false, withLeased = fal
     include.closest("dialog")?.close();
     return restore(key, end, revision, onlyDeleted, true);
   });
-  const leftOut = plan.leased ? [`Left out: ${keys(plan.leased)} with a lease. A lock that comes back is never released. `, include] : [];
+  const leftOut = plan.leased ? [`Left out: ${keys(plan.leased)} with a lease. A restored lock would never be released. `, include] : [];
   if (!plan.count) {
-    $("say").replaceChildren(...(plan.leased ? leftOut : [onlyDeleted ? "All of it is there again." : "It is the same now."]));
+    $("say").replaceChildren(...(plan.leased ? leftOut : [onlyDeleted ? "All of these keys exist again." : "Nothing differs from that revision."]));
     include.focus({ preventScroll: true });
     return;
   }

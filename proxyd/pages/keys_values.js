@@ -89,7 +89,7 @@ function valueView(value) {
   const text = formOf(value)[1]();
   const shown = make("pre", { tabIndex: 0, dir: "auto", textContent: text.slice(0, VALUE_CHARACTERS) });
   if (text.length <= VALUE_CHARACTERS) return shown;
-  const all = button("Show all of it", () => { shown.textContent = text; rest.remove(); });
+  const all = button("Show all", () => { shown.textContent = text; rest.remove(); });
   const rest = make("p", { className: "muted" }, "This is only the beginning. ", all);
   return make("div", {}, shown, rest);
 }

@@ -25,7 +25,7 @@ function sizeOf(bytes) {
 }
 
 function compactedAt(revision) {
-  return `What was before revision ${number.format(revision)} is compacted, and gone.`;
+  return `The history before revision ${number.format(revision)} has been compacted.`;
 }
 
 function button(text, act) {
@@ -71,7 +71,7 @@ function leaveView() {
 }
 
 function showOutage(reason) {
-  const since = currentAt ? ` What is shown is from ${currentAt.toLocaleTimeString()}, and may have changed.` : "";
+  const since = currentAt ? ` The data shown is from ${currentAt.toLocaleTimeString()}, and may have changed.` : "";
   setText($("outage"), reason && `${sentence(reason)}${since} This page keeps trying.`);
   $("shown").classList.toggle("old", Boolean(reason));
 }
@@ -90,7 +90,7 @@ async function attempt(act) {
       needUser();
       leaveView();
     }
-    say(wantsUser(error) ? "Sign in to see the keys." : sentence(reasonOf(error)));
+    say(wantsUser(error) ? "Log in to see the keys." : sentence(reasonOf(error)));
   }
 }
 
@@ -112,7 +112,7 @@ async function visibleAfter(pauseMs, waker) {  // or as soon as the person comes
 async function untilAnswered(look) {  // repeats a read over an outage, which the page shows meanwhile
   const { signal } = leaving;
   for (;;) {
-    const overdue = setTimeout(() => signal.aborted || $("outage").textContent || showOutage("no answer has come yet"), OVERDUE_MS);
+    const overdue = setTimeout(() => signal.aborted || $("outage").textContent || showOutage("there has been no response yet"), OVERDUE_MS);
     try {
       const found = await look();
       signal.throwIfAborted();

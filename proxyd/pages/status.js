@@ -12,12 +12,12 @@ const STATES = {
   leaving: ["warning", "Stopping"],
   leaderless: ["bad", "No contact with a leader"],
   silent: ["bad", "Silent"],
-  unresponsive: ["bad", "Calls do not get through"],
+  unresponsive: ["bad", "Not responding to calls"],
   unreachable: ["bad", "Not reachable"],
 };
 const ALARMS = {
   NOSPACE: "the cluster refuses new data until space is freed",
-  CORRUPT: "data differ from those of other members",
+  CORRUPT: "its data differs from the other members'",
 };
 
 let status = null;
@@ -34,14 +34,14 @@ function patch(element, ...children) {  // as replaceChildren, but what is the s
 }
 
 function withoutQuorum({ voters, answering, needed, remedy, verdict }) {
-  const advice = remedy ? sentence(remedy) : "Run clientctl doctor to see why the others do not count.";
-  if (!answering) return ["No node answers", `${status.reason ? sentence(status.reason) : "All are down, or out of this proxy's reach."} ${advice}`];
+  const advice = remedy ? sentence(remedy) : "Run clientctl doctor to see why the other members are not part of the quorum.";
+  if (!answering) return ["No node answers", `${status.reason ? sentence(status.reason) : "All nodes are down, or unreachable from this proxy."} ${advice}`];
   if (answering < needed) return [`${verdict.startsWith("may") ? "The quorum may be lost" : "No quorum"}: ${answering} of ${voters} voters ${answering === 1 ? "answers" : "answer"}, and ${needed} are needed`, advice];
-  return remedy ? ["No leader is known", `Requests wait for an election. If this lasts, ${remedy}.`] : [`No quorum: fewer than ${needed} of ${voters} voters keep up`, advice];
+  return remedy ? ["No leader is known", `Requests wait for an election. If this persists, ${remedy}.`] : [`No quorum: fewer than ${needed} of ${voters} voters are keeping up`, advice];
 }
 
 function judgement() {
-  if (trouble) return ["bad", "The proxy does not answer", trouble];
+  if (trouble) return ["bad", "The proxy is not responding", trouble];
   const { members, leader, alarms, reason, quorum } = status;
   const ill = members.filter((member) => member.state !== "healthy" && member.state !== "joining");
   const joining = members.filter((member) => member.state === "joining").map((member) => member.name);
@@ -70,14 +70,14 @@ function rowOf(member) {
   const [look, state] = STATES[member.state];
   const row = document.createElement("tr");
   row.role = "row";
-  const heard = member.heard_ago_s === null ? "never heard" : `last heard ${ago(member.heard_ago_s * 1000)} ago`;
+  const heard = member.heard_ago_s === null ? "no contact yet" : `last contact ${ago(member.heard_ago_s * 1000)} ago`;
   const role = cell("td", { leader: "Leader", follower: "Follower" }[member.role] || "–", member.version ? `version ${member.version}` : "");
   if (member.role === "leader") role.className = "leader";
   const health = cell("td", state, look === "bad" && member.state !== "leaderless" ? heard : "");
   health.className = look;
   const behind = cell("td", member.entries_behind === null ? "–" : count.format(member.entries_behind));
   if (member.entries_behind !== null) behind.className = "behind";
-  const trip = cell("td", member.round_trip_s === null ? "–" : duration(member.round_trip_s), member.is_nearest ? "gets reads" : "");
+  const trip = cell("td", member.round_trip_s === null ? "–" : duration(member.round_trip_s), member.is_nearest ? "serves reads" : "");
   const reads = cell("td", count.format(member.reads));
   reads.className = "served";
   row.append(cell("th", member.name, member.client_urls.join(" ")), role, health, behind, trip, reads);
@@ -91,7 +91,7 @@ function backupAge(seconds) {
 
 function showFacts() {
   const { counters, term, revision, cluster_id, version, proxy, quorum } = status;
-  const known = (value) => (value ? `${count.format(value)}${quorum.answering ? "" : ", when last heard"}` : "unknown");
+  const known = (value) => (value ? `${count.format(value)}${quorum.answering ? "" : ", at last contact"}` : "unknown");
   const facts = {
     "Quorum": quorum.verdict, "Term": known(term), "Revision": known(revision),
     "Leaders seen": count.format(counters.leader_changes), "Watches": count.format(counters.watches),
@@ -156,8 +156,8 @@ async function pollUsage() {
     isUsageRefused = needsRoot || error.code === NOT_SERVED;
     if (error.code === NOT_SERVED) {
       servesUsers = false;
-      setText($("no-usage"), "This port names no clients. Open /status at the proxy's address for clients (--listen-addr).");
-    } else if (needsRoot && hasUsers && !isAboutCertificate(error)) setText($("no-usage"), "Sign in as a user with the role root to see them.");
+      setText($("no-usage"), "Clients are not listed on this port. Open /status on the proxy's client address (--listen-addr).");
+    } else if (needsRoot && hasUsers && !isAboutCertificate(error)) setText($("no-usage"), "Log in as a user with the root role to see them.");
     else setText($("no-usage"), sentence(reasonOf(error)));
   }
 }
@@ -172,7 +172,7 @@ async function runUsage() {
 async function poll() {
   try {
     const response = await fetch("status.json", { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (!response.ok) throw failure(`Its address answers with HTTP ${response.status}. This page keeps polling.`, { isAnswer: true });
+    if (!response.ok) throw failure(`Its address returns HTTP ${response.status}. This page keeps polling.`, { isAnswer: true });
     status = await response.json();
     status.time = new Date().toLocaleTimeString();
     trouble = "";

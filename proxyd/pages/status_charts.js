@@ -8,8 +8,8 @@ const GAP_MS = 5000;        // a line does not bridge a longer silence
 const CHARTS = [
   { kind: "reads", title: "Reads per second", unit: rate, value: (now, before) => perSecond("reads", now, before) },
   { kind: "writes", title: "Writes per second", unit: rate, value: (now, before) => perSecond("writes", now, before) },
-  { kind: "reads", title: "Latency of reads", unit: roughDuration, value: (now) => latency("reads", now, 0.5), slowest: (now) => latency("reads", now, 0.99) },
-  { kind: "writes", title: "Latency of writes", unit: roughDuration, value: (now) => latency("writes", now, 0.5), slowest: (now) => latency("writes", now, 0.99) },
+  { kind: "reads", title: "Read latency", unit: roughDuration, value: (now) => latency("reads", now, 0.5), slowest: (now) => latency("reads", now, 0.99) },
+  { kind: "writes", title: "Write latency", unit: roughDuration, value: (now) => latency("writes", now, 0.5), slowest: (now) => latency("writes", now, 0.99) },
 ];
 
 const count = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });

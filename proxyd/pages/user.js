@@ -15,13 +15,13 @@ function setToken(fresh) {
   token = fresh;
   try {
     sessionStorage.setItem("raftd", JSON.stringify(token ? { token, user } : {}));
-  } catch { /* a reload then signs out */ }
+  } catch { /* a reload then logs the user out */ }
   showUser();
 }
 
 function showUser() {
   $("sign").hidden = !hasUsers;
-  $("sign").textContent = token ? `Sign out ${user}` : "Sign in";
+  $("sign").textContent = token ? `Log out ${user}` : "Log in";
 }
 
 async function askUser() {  // false if it is cancelled
@@ -29,18 +29,18 @@ async function askUser() {  // false if it is cancelled
   const password = make("input", { type: "password", autocomplete: "current-password" });
   let isSignedIn = false;
   async function act(tell) {
-    tell("Signing in …");
+    tell("Logging in …");
     try {
       const answer = await call("auth/authenticate", { name: name.value, password: password.value });
       user = name.value;
       setToken(answer.token);
       isSignedIn = true;
     } catch (error) {
-      tell(`You are not signed in: ${reasonOf(error)}.`);
+      tell(`You are not logged in: ${reasonOf(error)}.`);
     }
     return isSignedIn;
   }
-  await openDialog({ title: ["Sign in"], parts: [make("label", {}, "Name ", name), make("label", {}, "Password ", password)], verb: "Sign in", act });
+  await openDialog({ title: ["Log in"], parts: [make("label", {}, "Name ", name), make("label", {}, "Password ", password)], verb: "Log in", act });
   return isSignedIn;
 }
 

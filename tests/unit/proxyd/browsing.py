@@ -78,7 +78,7 @@ async def with_users(client, permissions=PERMISSIONS):
 async def sign_in(browser, name, password):
     await browser.fill("dialog input", name)
     await browser.fill("dialog [type=password]", password)
-    await browser.click_in_dialog("Sign in")
+    await browser.click_in_dialog("Log in")
 
 
 async def change_password(address, password):

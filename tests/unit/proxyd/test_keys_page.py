@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium")]
 async def test_the_metrics_port_says_where_the_keys_are(tmp_path):
     async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
         await browser.open(f"http://{proxy.monitoring_address}/keys")
-        await browser.until_true(says("Open /keys at the proxy's address for clients"))
+        await browser.until_true(says("Open /keys on the proxy's client address"))
 
 
 async def test_folders_and_names(tmp_path):
@@ -103,7 +103,7 @@ VALUES = [
     (b"# of the shop\nport: 80\nhosts:\n  - a\n", "YAML", "  - a"),
     (b"Note: a text\nwith two lines", "text", "with two lines"),
     (b"-1.5e3\n", "number", "-1.5e3"),
-    (b"x" * 1_000_000, "text", "Show all of it"),
+    (b"x" * 1_000_000, "text", "Show all"),
     (b"", "text", "0 bytes"),
 ]
 """Each with its kind, and a part of how it is shown."""
@@ -127,7 +127,7 @@ async def test_long_bytes_are_shown_to_their_end(tmp_path):
         await browser.click("k")
         await browser.until_true(says("This is only the beginning."))
         assert not await browser.evaluate(says("00007530  7a"))
-        await browser.click("Show all of it")
+        await browser.click("Show all")
         await browser.until_true(says("00007530  7a"))
         assert not await browser.evaluate(says("This is only the beginning."))
 
@@ -161,7 +161,7 @@ async def test_only_equal_values_are_reported_as_equal(tmp_path):
         await browser.click("Show")
         await browser.click("spaces")
         await browser.click(f"Revision {revision}:")
-        await browser.until_true(says("Only spaces differ"))
+        await browser.until_true(says("Only whitespace differs"))
 
 
 async def test_the_past_of_a_key_and_its_changes_now(tmp_path):
@@ -265,7 +265,7 @@ async def test_a_key_that_is_deleted_during_an_edit(tmp_path):
     async with an_edit(tmp_path) as (browser, client, lease):
         await client.lease_revoke(lease)
         await browser.click("Save")
-        await browser.until_true(says("this key was deleted meanwhile"))
+        await browser.until_true(says("this key was deleted in the meantime"))
         assert await browser.evaluate(says("Saving it now creates it again, without its lease."))
         await browser.click("Save")
         await browser.until_true(says("Saved."))
@@ -285,11 +285,11 @@ async def test_the_past_after_a_compaction(tmp_path):
         await browser.click("Show")
         await browser.click("a/")
         await browser.click("What was deleted here")
-        await browser.until_true(says("What was before revision 5 is compacted"))
+        await browser.until_true(says("The history before revision 5 has been compacted"))
         await browser.until_true(says("found\trevision 7"))
         assert not await browser.evaluate(says("lost"))
         await browser.click("k")
-        await browser.until_true(says("What was before revision 5 is compacted"))
+        await browser.until_true(says("The history before revision 5 has been compacted"))
         await browser.click("Revision 3: 1 byte")
         await client.put("a/k", "written again")
         await browser.until_true("document.querySelector('section pre')?.textContent === 'written again'")
@@ -320,7 +320,7 @@ async def test_two_people_change_one_key(tmp_path):
         await browser.until_true("document.querySelector('dialog del').textContent === '− old\\n'")
         await client.put("k", "theirs", lease=lease)
         await browser.click("Save")
-        await browser.until_true(says("Nothing was saved: this key has been written meanwhile"))
+        await browser.until_true(says("Nothing was saved: this key has been modified in the meantime"))
         assert (await client.get("k")).kvs[0].value == b"theirs"
         assert await browser.evaluate("document.querySelector('dialog del').textContent") == "− theirs\n"
         assert await browser.evaluate("document.querySelector('textarea').value") == "mine"
@@ -356,7 +356,7 @@ async def test_without_authentication_nothing_is_changed(tmp_path):
         buttons = await browser.evaluate(
             "[...document.querySelectorAll('button')].map((it) => it.textContent)"
         )
-        assert buttons == ["Sign in", "Show"]
+        assert buttons == ["Log in", "Show"]
         assert await browser.evaluate("document.querySelector('#sign').hidden")
         assert await browser.evaluate(says("This page is read-only."))
 
@@ -369,8 +369,8 @@ async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
         await client.put("w/1", "v")
         await with_users(client)
         await browser.click("Show")
-        await browser.until_true(says("Sign in to see the keys."))
-        await browser.click("Sign in")
+        await browser.until_true(says("Log in to see the keys."))
+        await browser.click("Log in")
         await sign_in(browser, "ann", "wrong")
         await browser.until_true(says("authentication failed"))
         await sign_in(browser, "ann", "pw")
@@ -389,8 +389,8 @@ async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
         await browser.until_true(says("New key"))
         await change_password(address, "new")
         await browser.click("Show")
-        await browser.until_true(says("Sign in to see the keys."))
-        assert await browser.evaluate("document.querySelector('#sign').textContent") == "Sign in"
+        await browser.until_true(says("Log in to see the keys."))
+        assert await browser.evaluate("document.querySelector('#sign').textContent") == "Log in"
 
 
 async def test_a_session_that_ends_takes_no_text_away(tmp_path):
@@ -399,7 +399,7 @@ async def test_a_session_that_ends_takes_no_text_away(tmp_path):
         await client.put("w/1", "old")
         await with_users(client)
         await browser.click("Show")
-        await browser.click("Sign in")
+        await browser.click("Log in")
         await sign_in(browser, "ann", "pw")
         await browser.click("w/")
         await browser.click("1")
@@ -478,7 +478,7 @@ async def test_lines_keep_their_ends(tmp_path):
         await browser.click("mixed")
         await browser.until_true(says("Delete"))
         assert not await browser.evaluate(says("Edit"))
-        assert await browser.evaluate(says("would change this value's line ends"))
+        assert await browser.evaluate(says("would change this value's line endings"))
         await client.put("mixed", b"\xff")
         await browser.until_true(says("This value is binary, so it cannot be edited here."))
 
@@ -490,9 +490,9 @@ async def test_names_and_addresses_that_are_odd(tmp_path):
         await browser.click("␣")
         await browser.until_true(says("of the space"))
         await browser.evaluate("location.hash = '#key=%%%'")
-        await browser.until_true(says("This address names no key"))
+        await browser.until_true(says("This URL does not identify a key"))
         await browser.evaluate("location.hash = '#rev=abc'")
-        await browser.until_true(says("This address names no revision"))
+        await browser.until_true(says("The revision in this URL must be a number"))
         await browser.evaluate("location.hash = '#rev=0'")
         await browser.until_true(f"{says('What was deleted here')} && !{says('as of')}")
 
@@ -569,20 +569,20 @@ async def test_a_sign_in_lasts_over_reloads_and_both_pages(tmp_path):
         await client.put("a/<i>/1", "v")
         await with_users(client)
         await browser.click("Cluster")
-        await browser.until_true(says("Sign in as a user with the role root"))
-        await browser.click("Sign in")
+        await browser.until_true(says("Log in as a user with the root role"))
+        await browser.click("Log in")
         await sign_in(browser, "ann", "pw")
-        await browser.until_true(says("Sign out ann"))
+        await browser.until_true(says("Log out ann"))
         await browser.click("Keys")
         await browser.until_true(rows("a/: read", "b: read", "w/: read and write"))
         await browser.evaluate("window.isOld = true")
         await browser.call("Page.reload")
-        await browser.until_true(f"!window.isOld && {says('Sign out ann')}")
+        await browser.until_true(f"!window.isOld && {says('Log out ann')}")
         await browser.click("Cluster")
-        await browser.until_true(says("Sign in as a user with the role root"))
+        await browser.until_true(says("Log in as a user with the root role"))
         assert not await browser.evaluate(says("a/<i>/"))
-        await browser.click("Sign out")
-        await browser.click("Sign in")
+        await browser.click("Log out")
+        await browser.click("Log in")
         await sign_in(browser, "root", "pw")
         await browser.until_true(says("user ann"))
         await browser.until_true(says("a/<i>/"))
@@ -591,7 +591,7 @@ async def test_a_sign_in_lasts_over_reloads_and_both_pages(tmp_path):
 async def test_the_metrics_port_names_no_clients(tmp_path):
     async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
         await browser.open(f"http://{proxy.monitoring_address}/status")
-        await browser.until_true(says("This port names no clients."))
+        await browser.until_true(says("Clients are not listed on this port."))
 
 
 async def test_a_restore_names_its_totals_first_and_keeps_its_buttons_in_view(tmp_path):
@@ -609,7 +609,7 @@ async def test_a_restore_names_its_totals_first_and_keeps_its_buttons_in_view(tm
         assert first == "This will create 1 key, change 520 keys and delete 50 keys."
         lines = await browser.evaluate(texts("dialog summary"))
         assert (lines[0], lines[-1]) == ("a/new0 will be deleted", "a/gone will be created")
-        assert await browser.evaluate(says("Besides these, 20 keys will be changed."))
+        assert await browser.evaluate(says("In addition, 20 keys will be changed."))
         assert await browser.evaluate(is_in_view("dialog button.destructive"))
         await browser.click_in_dialog("Restore")
         await browser.until_true(says("Restored."))
@@ -727,7 +727,7 @@ async def test_a_restore_opens_once_and_skips_a_key_that_is_deleted_meanwhile(tm
         await browser.until_true(says("This will create 0 keys"))
         await client.delete("k")
         await browser.click_in_dialog("Restore")
-        await browser.until_true(says("Restored 0 of 1 key. The others had been written meanwhile."))
+        await browser.until_true(says("Restored 0 of 1 key. The others had been modified in the meantime."))
         assert not await client.get("k")
         assert not await browser.evaluate("document.querySelector('dialog') !== null")
 
@@ -792,8 +792,8 @@ async def test_an_open_page_offers_to_sign_in_and_joins_the_permissions_of_roles
                 await root.call_once(
                     AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="ann", role=kind)
                 )
-        await looking_until(browser, says("Sign in to see the keys."))
-        await browser.click("Sign in")
+        await looking_until(browser, says("Log in to see the keys."))
+        await browser.click("Log in")
         await sign_in(browser, "ann", "pw")
         await browser.until_true(rows("a/: read and write", "b: read"))
 
@@ -805,7 +805,7 @@ async def test_a_refused_key_leaves_no_lease(tmp_path):
         await browser.fill("dialog input", "k")
         await browser.fill("#ttl", "1000")
         await browser.click_in_dialog("Save")
-        await browser.until_true(says("Nothing was saved: this key is there already."))
+        await browser.until_true(says("Nothing was saved: this key already exists."))
         assert not (await client.leases()).leases
 
 
@@ -849,24 +849,24 @@ async def test_a_user_is_told_what_they_may_read(tmp_path):
         await put_all(client, ["c/1", "d", "m"], "secret")
         await with_users(client, [{"permType": "READ", "key": b"c", "range_end": b"m"}])
         await browser.click("Show")
-        await browser.click("Sign in")
+        await browser.click("Log in")
         await sign_in(browser, "ann", "pw")
-        await browser.until_true(says("Sign out ann"))
+        await browser.until_true(says("Log out ann"))
         await go_to(browser, "in", "x/")
         await browser.until_true(rows("from c to just before m: read"))
         await browser.click("from c")
         await browser.until_true(rows("c/1: revision 2", "d: revision 2"))
         await browser.until_true(says("secret"))
         await change_password(address, "new")
-        await looking_until(browser, says("Sign in to see the keys."))
+        await looking_until(browser, says("Log in to see the keys."))
         assert not await browser.evaluate("document.querySelector('#shown').textContent")
-        await browser.click("Sign in")
+        await browser.click("Log in")
         await sign_in(browser, "ann", "new")
         await browser.click("d")
         await browser.until_true(says("Revision 2: 6 bytes"))
         async with Client([address], user="root", password="pw") as root:
             await root.call_once(AUTH["UserRevokeRole"], auth.AuthUserRevokeRoleRequest(name="ann", role="r"))
-        await browser.until_true(says("The user ann may read no keys."))
+        await browser.until_true(says("The user ann cannot read any keys."))
         assert not await browser.evaluate("/secret|rpc error|etcdserver/.test(document.body.innerText)")
 
 

@@ -237,7 +237,7 @@ async def test_delete_is_offered_when_the_cluster_is_out_of_space(tmp_path):
         await client.call_once(MAINTENANCE["Alarm"], alarm)
         await with_users(client)
         await browser.evaluate("show()")
-        await browser.click("Sign in")
+        await browser.click("Log in")
         await sign_in(browser, "root", "pw")
         await browser.until_true("!document.querySelector('dialog') && mayChange")
         await browser.click("Delete")
@@ -268,7 +268,9 @@ async def test_an_outcome_that_is_compacted_stays_unknown(tmp_path):
         await client.put("k", "theirs")
         await client.compact((await client.put("other")).header.revision)
         await browser.evaluate("sendCopy()")
-        await browser.until_true(says("It is not known whether this was saved: the history is compacted."))
+        await browser.until_true(
+            says("It is not known whether this was saved: the history has been compacted.")
+        )
 
 
 async def test_a_save_whose_request_is_lost_can_be_repeated(tmp_path):
@@ -301,7 +303,7 @@ async def test_a_proxy_that_hangs(tmp_path):
         await browser.click_in_dialog("Save")
         await browser.until_true("document.querySelector('dialog [role=alert]').innerText === 'Saving …'")
         await browser.click_in_dialog("Close")
-        await looking_until(browser, says("No answer has come yet. What is shown is from"))
+        await looking_until(browser, says("There has been no response yet. The data shown is from"))
         network.thawed.set()
         await browser.until_true(f"{says('Saved.')} && {says('mine')} && {IS_CURRENT}")
 
@@ -313,7 +315,7 @@ async def test_more_keys_are_shown_although_the_first_attempt_fails(tmp_path):
         await browser.until_true(says("There are more keys."))
         network.is_down = True
         await browser.click("Show more")
-        await browser.until_true(says("The proxy does not answer."))
+        await browser.until_true(says("The proxy is not responding."))
         assert await browser.evaluate(says("There are more keys."))
         network.is_down = False
         await browser.until_true(f"{says('149')} && !{says('There are more keys.')} && {IS_CURRENT}")
@@ -329,12 +331,12 @@ async def test_a_view_outlasts_its_proxy(tmp_path, view):
                 await browser.open(f"http://{address}/{view}")
                 await browser.until_true(says("Revision\n2" if view == "status" else "first"))
             await members.all[0].put(b"k", b"second")
-            await looking_until(browser, says("The proxy does not answer"))
+            await looking_until(browser, says("The proxy is not responding"))
             assert await browser.evaluate(r"/from \d+:\d\d:\d\d/.test(document.body.innerText)")
             await browser.until_true("!!document.querySelector('.old')")
             async with address_of(members, "proxy", *listen):
                 await browser.until_true(says("Revision\n3" if view == "status" else "second"))
-                await browser.until_true(f"!{says('does not answer')} && !document.querySelector('.old')")
+                await browser.until_true(f"!{says('is not responding')} && !document.querySelector('.old')")
             assert not browser.errors
 
 
@@ -376,7 +378,7 @@ async def test_both_pages_over_a_lost_quorum(tmp_path):
         await browser.until_true(says("No quorum: 1 of 3 voters answers, and 2 are needed"))
         await browser.until_true(says(f"Start {', '.join(it.configuration.name for it in followers)};"))
         await leader.stop()
-        await browser.until_true(f"{says('No node answers')} && {says('2, when last heard')}")
+        await browser.until_true(f"{says('No node answers')} && {says('2, at last contact')}")
         members.start(leader)
         await browser.click("Keys")
         await browser.until_true(says("The cluster has no leader. This page keeps trying."))
@@ -440,5 +442,5 @@ async def test_the_pages_over_tls_behind_nginx(tmp_path):
             await browser.click_in_dialog("Save")
             await browser.until_true(f"{says('Saved.')} && {says('Revision 2: 6 bytes')}")
             proxy.shutdown_requested.set()
-            await looking_until(browser, says("The proxy does not answer. What is shown is from"))
+            await looking_until(browser, says("The proxy is not responding. The data shown is from"))
             assert not browser.errors
