@@ -1,6 +1,6 @@
 AWSTemplateFormatVersion: "2010-09-09"
 Description: >-
-  Five machines for raftd in three zones, and a bucket for the backup. Nothing is installed: type the output Setup, and then
+  Five machines for raftd in three zones, and a bucket for the backup. Nothing is installed: run the command in the Setup output, and then
   run clientctl deliver (docs/guides/ec2.md).
 
 # Changing Image, InstanceType or KeyName affects an instance only once you replace it (docs/guides/ec2.md).
@@ -15,7 +15,7 @@ Parameters:
   SshFrom:
     Type: String
     AllowedPattern: '(\d{1,3}\.){3}\d{1,3}/(1[6-9]|2\d|3[0-2])|none'
-    Description: Who may reach port 22, such as 198.51.100.7/32; or none, for SSH through Session Manager.
+    Description: The network that may reach port 22, such as 198.51.100.7/32, or none to use SSH through Session Manager.
   DataVolumeGiB: {Type: Number, Default: 20, MinValue: 4, Description: Size of each node's data volume.}
 
 Rules:
@@ -268,7 +268,7 @@ Resources:
 
 Outputs:
   Setup:
-    Description: Type this at the top of a checkout, with --ssh-key FILE unless your SSH agent has the key.
+    Description: Run this command in the root of a checkout, with --ssh-key FILE unless your SSH agent has the key.
     Value: !Sub
       - >-
         clientctl setup --nginx --ssh-user ubuntu --backup s3://${Bucket}/cluster --renew-on p1

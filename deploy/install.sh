@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # Installs raftd, proxyd, clientctl and bench on this machine, upgrades them in place, or removes them. Run as root. It is for
-# machines that have no Debian package of raftd.
+# machines on which raftd is not installed as a Debian package.
 #
 #   install.sh                       build this checkout's release, and install it; running services keep theirs until
 #                                    rolling-restart.sh
-#   install.sh --release FILE        the same with a finished archive, which needs no network. Besides, only this script and
-#                                    machine.sh are needed, which the archive has in share/raftd
+#   install.sh --release FILE        install a prebuilt archive instead, which needs no network. It only needs this script
+#                                    and machine.sh, both of which are in the archive's share/raftd
 #   install.sh --build DIR           only build the archive, into DIR; needs no root
 #   install.sh --uninstall           stop the services and remove the programs; keep data, configuration and user
 #   install.sh --uninstall --purge   remove data, configuration, the renewal's SSH key and user as well; keep the backup
 #
-#   --pure       do not compile, which saves some minutes of building, and gives slower servers
+#   --pure       do not compile; this saves a few minutes of build time, but the servers are slower
 #   --root DIR   install below DIR, for tests: creates no user and leaves services alone; needs no root
 #
 # Building needs PyPI, conda-forge, 1.5 GiB of memory, and python3.15 or any python3 with its venv.
@@ -41,14 +41,14 @@ while (($#)); do
             exit
             ;;
         -*) fail "unknown option $1; see install.sh --help" 2 ;;
-        *) fail "unexpected argument $1; an archive needs --release, and a machine's folder goes to configure.sh" 2 ;;
+        *) fail "unexpected argument $1; pass an archive with --release, and a machine's folder to configure.sh" 2 ;;
     esac
 done
 [[ ! $purge || $uninstall ]] || fail '--purge needs --uninstall' 2
 [[ ! $uninstall || ! $release$build$pure ]] || fail '--uninstall excludes --release, --build and --pure' 2
-[[ ! $release || ! $build$pure ]] || fail '--release builds nothing, so it excludes --build and --pure' 2
+[[ ! $release || ! $build$pure ]] || fail '--release does not build anything, so it cannot be used with --build or --pure' 2
 [[ ! $release || -f $release ]] || fail "the archive $release does not exist" 2
-[[ $release || $uninstall || -d $here/release ]] || fail 'this is no checkout; give --release with an archive' 2
+[[ $release || $uninstall || -d $here/release ]] || fail 'this is not a checkout; use --release with an archive' 2
 [[ ! $root ]] || root=$(mkdir -p "$root" && cd "$root" && pwd)
 [[ $root || $build || $EUID -eq 0 ]] || fail 'only root can install to /opt; use sudo, or --root DIR for a trial' 2
 
@@ -62,7 +62,7 @@ take_turn() {
     exec 9>"$root/run/raftd-install.lock"
     flock --nonblock 9 && return
     echo 'install.sh: waiting for another run of install.sh'
-    flock --timeout "$turn_wait_s" 9 || fail "another run of install.sh has not ended within $turn_wait_s s"
+    flock --timeout "$turn_wait_s" 9 || fail "another run of install.sh did not finish within $turn_wait_s s"
 }
 
 can_run() { "$1/bin/python" -I -c 'import ssl, lmdb, raftd.main' 2>"$scratch/errors"; }
@@ -72,7 +72,7 @@ add_release() {
     local processor
     read -r name processor < <(tar --extract --gzip --file "$1" --to-stdout --occurrence --wildcards --no-wildcards-match-slash \
         '*/release' 2>/dev/null) && [[ $name == [0-9]*([-.+[:alnum:]]) ]] ||
-        fail "$1 is not the archive of a release; nothing was changed"
+        fail "$1 is not a release archive; nothing was changed"
     [[ $processor == "$(uname -m)" ]] || fail "$1 is for $processor, and this machine has $(uname -m); nothing was changed"
     if [[ ! -e $base/releases/$name/complete ]] || ! can_run "$base/releases/$name"; then
         tar --extract --gzip --no-same-owner --file "$1" --directory "$scratch" 2>"$scratch/errors" ||
@@ -180,5 +180,5 @@ add_release "$release"
 install_files "$base/releases/$name/share/raftd"
 switch_to "$name"
 remove_old_releases
-configure '' || fail 'correct that, and run install.sh again'
-echo "install.sh: release $name is installed; configure it by clientctl deliver, or as in $configuration/*.example"
+configure '' || fail 'fix the problem above, and run install.sh again'
+echo "install.sh: release $name is installed; configure it with clientctl deliver, or by hand as shown in $configuration/*.example"

@@ -11,7 +11,7 @@ source "$here/machine.sh"
 [[ $# -ge 1 && $1 != -* ]] || fail 'usage: make-release.sh DIRECTORY [ARCHIVE…]' 2
 readonly directory=$1
 archives=("${@:2}")
-[[ ! -e $directory ]] || fail "$directory exists; remove it, or name another directory" 2
+[[ ! -e $directory ]] || fail "$directory exists; remove it, or choose another directory" 2
 command -v dpkg-deb >/dev/null || fail 'the Debian packages need dpkg-deb; build a release on Debian or Ubuntu'
 python=$("$here/python.sh")
 version=$(sed -n 's/^version = //p' "$here/../setup.cfg")

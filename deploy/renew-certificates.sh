@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Renews a cluster's certificates, and delivers them by SSH. raftd-renewal.timer runs it every day on the machine that keeps the
-# authorities' keys. Unlike `clientctl deliver`, it sends only public files and changes no settings, so its SSH key can be restricted.
+# CA keys. Unlike `clientctl deliver`, it sends only public files and changes no settings, so its SSH key can be restricted.
 #
 #   renew-certificates.sh send DIRECTORY [FLAG…]   extend all certificates in DIRECTORY, with these flags of `clientctl certs
 #                                                  extend`, and deliver each folder that has a file ssh-destination

@@ -6,32 +6,32 @@ replicas: 3
 # Built from deploy/container/Containerfile.
 image:
   repository: raftd
-  tag: ""  # by default the chart's appVersion
+  tag: ""  # defaults to the chart's appVersion
   pullPolicy: IfNotPresent
   pullSecrets: []  # names of Secrets
 
-# NAME in the comments below: by default RELEASE-raftd, or RELEASE if that contains "raftd".
+# The comments below call this NAME. It defaults to RELEASE-raftd, or to RELEASE if that contains "raftd".
 fullnameOverride: ""
 clusterDomain: cluster.local
 
 # node, proxy, backup and jobs each also take nodeSelector, tolerations, affinity, priorityClassName, serviceAccountName,
 # podAnnotations and podLabels.
 node:
-  # Kubernetes allows no change of these after the installation.
+  # Kubernetes does not allow these to be changed after installation.
   volume:
     size: 8Gi
-    storageClass: ""  # by default the cluster's
+    storageClass: ""  # defaults to the cluster's default storage class
   resources:
     requests: {cpu: 100m, memory: 512Mi}
     limits: {memory: 2Gi}
-  extraArgs: []  # flags of raftd; they override the chart's
+  extraArgs: []  # extra flags for raftd; they override the chart's
 
 proxy:
   replicas: 2
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
-  extraArgs: []  # flags of proxyd
+  extraArgs: []  # extra flags for proxyd
 
 # The pods that change members, add users and run `helm test`.
 jobs:
@@ -46,9 +46,10 @@ service:
   annotations: {}
 
 tls:
-  # generated: by Helm, once. cert-manager: by the issuer below. secrets: your own, named below.
+  # Where the certificates come from. With `generated`, Helm creates them once. With `cert-manager`, the issuer in issuerRef
+  # issues them. With `secrets`, you provide your own, in the Secrets named below.
   source: generated
-  # Further addresses at which clients reach the Service.
+  # Additional addresses at which clients reach the Service.
   extraDnsNames: []
   extraIpAddresses: []
   issuerRef: {}  # such as {name: my-ca, kind: ClusterIssuer}
@@ -56,7 +57,7 @@ tls:
 
 auth:
   enabled: false
-  # Each gets a role of its name, and a certificate in the Secret NAME-user-USER.
+  # Each user gets a role of the same name, and a certificate in the Secret NAME-user-USER.
   users: []
   # - name: billing
   #   permissions:
@@ -67,9 +68,11 @@ auth:
 backup:
   enabled: false
   url: ""  # s3://BUCKET/PREFIX
-  s3Endpoint: ""  # a server other than Amazon's
+  s3Endpoint: ""  # for an S3-compatible server other than AWS
   credentialsSecret: ""  # with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and other variables
-  maxSize: ""  # above this, such as 20Gi, the oldest restore points go; by default half of the volume, and no limit for `url`
+  # The oldest restore points are deleted when the backup exceeds this size, such as 20Gi. It defaults to half of the volume,
+  # or to no limit if `url` is set.
+  maxSize: ""
   volume:
     existingClaim: ""  # by default the chart creates NAME-backup, which outlives the release
     size: 32Gi
@@ -78,15 +81,15 @@ backup:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 1Gi}
-  extraArgs: []  # flags of `clientctl backup run`
+  extraArgs: []  # extra flags for `clientctl backup run`
 
-# The backup with which a new release begins: `url` or `claim`. It has no effect on a cluster that exists.
+# Restore a new release from a backup, given as `url` or `claim`. This has no effect on an existing cluster.
 restore:
   url: ""
   s3Endpoint: ""
   credentialsSecret: ""
   claim: ""
-  # By default the newest state. Give a revision or a time if the backup is still being written.
+  # By default the latest state is restored. Specify a revision or a time if the backup is still being written.
   revision: 0
   time: ""  # such as 2026-03-01T14:32:00Z
   timeline: 0
@@ -95,7 +98,7 @@ restore:
 disruptionBudget:
   enabled: true
 
-# Nodes and proxies are each spread by these labels. DoNotSchedule makes a rule mandatory.
+# Nodes and proxies are each spread across these topology keys. DoNotSchedule makes a rule mandatory.
 topologySpread:
   topology.kubernetes.io/zone: ScheduleAnyway
   kubernetes.io/hostname: ScheduleAnyway
@@ -104,7 +107,7 @@ monitoring:
   podMonitor: false  # for the Prometheus operator
   rules: false  # likewise
   dashboard: false  # a ConfigMap for Grafana's sidecar
-  labels: {}  # by which your Prometheus selects these objects
+  labels: {}  # the labels that your Prometheus uses to select these objects
 
 podSecurityContext:
   runAsNonRoot: true

@@ -32,21 +32,21 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#a-machine-is-silent
-          summary: "{{ $labels.instance }} reports nothing any more: its machine or its agent is down."
+          summary: "{{ $labels.instance }} has stopped reporting: its machine or its agent is down."
       - alert: RaftdNoLeader
         expr: max by (cluster) (etcd_server_has_leader{job="raftd"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-          summary: "No node knows a leader: all requests fail except serializable reads."
+          summary: "No node has a leader: all requests fail except serializable reads."
       - alert: RaftdNodeWithoutLeader
         expr: etcd_server_has_leader{job="raftd"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-          summary: "{{ $labels.instance }} knows no leader: it cannot reach a majority of the nodes."
+          summary: "{{ $labels.instance }} has no leader: it cannot reach a majority of the nodes."
       - alert: RaftdLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="raftd"}[15m]) >= 4
         labels: {severity: warning}
@@ -59,14 +59,14 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
-          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} proposals per second."
+          summary: "{{ $labels.instance }} is rejecting {{ $value | humanize }} proposals per second."
       - alert: RaftdMemberStandsAside
         expr: raftd_member_sick == 1 and ignoring (ailment) raftd_member_standing_aside == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
-          summary: "{{ $labels.instance }} stands aside, because of its ailment {{ $labels.ailment }}."
+          summary: "{{ $labels.instance }} is sick ({{ $labels.ailment }}) and is leaving the work to the other members."
       - alert: RaftdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd"}[5m])) > 0.1
         for: 10m
@@ -90,19 +90,19 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
-          summary: "The disk of {{ $labels.instance }} will be full within a day: then the cluster takes no new data."
+          summary: "The disk of {{ $labels.instance }} will be full within a day, and the cluster will then reject new data."
       - alert: RaftdNoSpace
         expr: raftd_nospace == 1
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
-          summary: "{{ $labels.instance }} lacks space: it serves no clients, or the cluster takes no new data."
+          summary: "{{ $labels.instance }} is out of space: either it is not serving clients, or the cluster is rejecting new data."
       - alert: RaftdCorrupt
         expr: raftd_corrupt == 1
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-corrupt-cluster
-          summary: "The data of {{ $labels.instance }} differ from those of other members."
+          summary: "The data of {{ $labels.instance }} differs from that of the other members."
       - alert: RaftdFollowerBehind
         expr: raftd_follower_entries_behind > 1000
         for: 2m
@@ -123,7 +123,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
-          summary: "The event loop of {{ $labels.instance }} is {{ $value | humanizeDuration }} late: the process gets too little CPU."
+          summary: "The event loop of {{ $labels.instance }} is {{ $value | humanizeDuration }} late: the process is not getting enough CPU."
   - name: clients
     rules:
       # Each call counts at the one server that its client called, so nodes and proxies add up. A member that stands aside
@@ -143,7 +143,7 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
-          summary: "{{ $value | humanizePercentage }} of the clients' calls fail or time out."
+          summary: "{{ $value | humanizePercentage }} of client calls are failing or timing out."
       # Only a warning, because one client that floods the cluster or asks for too much gets this code too.
       - alert: RaftdCallsOverLimit
         expr: |
@@ -153,7 +153,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
-          summary: "{{ $value | humanizePercentage }} of the clients' calls are refused because of overload, a limit or lack of space."
+          summary: "{{ $value | humanizePercentage }} of client calls are being rejected because of overload, a limit or lack of space."
       - alert: RaftdSlowWrites
         expr: |
           histogram_quantile(0.99, rate(raftd_write_duration_seconds_bucket[5m])) > 0.5
@@ -176,14 +176,14 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#certificate-has-expired
-          summary: "An authority that {{ $labels.instance }} trusts expires in {{ $value | humanizeDuration }}."
+          summary: "A CA certificate that {{ $labels.instance }} trusts expires in {{ $value | humanizeDuration }}."
       - alert: RaftdCallsRefused
         expr: rate(raftd_calls_refused_total[5m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#certificate-has-expired
-          summary: "{{ $labels.instance }} rejects connections because of their certificates; its log names the clients."
+          summary: "{{ $labels.instance }} is rejecting connections because of their certificates; its log shows which clients."
   - name: proxyd
     rules:
       - alert: ProxydDown
@@ -199,7 +199,7 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
-          summary: "NGINX on {{ $labels.instance }} is down: no client gets in there."
+          summary: "NGINX on {{ $labels.instance }} is down: clients cannot connect through that machine."
       # Pods are left out, because each rollout gives them new names. Behind NGINX, an instance is MACHINE/UNIT.
       - alert: ProxydSilent
         expr: |
@@ -212,7 +212,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#a-machine-is-silent
-          summary: "The proxy on {{ $labels.machine }} reports nothing any more: its machine or its agent is down."
+          summary: "The proxy on {{ $labels.machine }} has stopped reporting: its machine or its agent is down."
       - alert: ProxydAbsent
         expr: |
           count by (cluster) (up{job="raftd"})
@@ -222,21 +222,21 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
-          summary: "No proxy reports any more: their machines may be down, and then no client gets in."
+          summary: "All proxies have stopped reporting: if their machines are down, no client can connect."
       - alert: ProxydNoLeader
         expr: proxyd_has_leader == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-          summary: "{{ $labels.instance }} cannot reach a node that knows a leader."
+          summary: "{{ $labels.instance }} cannot reach a node that has a leader."
       - alert: ProxydNodeUnhealthy
         expr: proxyd_node_healthy == 0
         for: 2m
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-          summary: "Proxy {{ $labels.instance }} finds node {{ $labels.node }} down, unresponsive, far behind or without a leader."
+          summary: "Proxy {{ $labels.instance }} sees node {{ $labels.node }} as down, unresponsive, far behind or without a leader."
   # These look back a week, so that they also fire when no uploader runs any more. Of several, the best one counts.
   - name: backup
     rules:

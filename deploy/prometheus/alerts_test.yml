@@ -27,7 +27,7 @@ tests:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
-              summary: "n1 lacks space: it serves no clients, or the cluster takes no new data."
+              summary: "n1 is out of space: either it is not serving clients, or the cluster is rejecting new data."
       - {eval_time: 5m, alertname: RaftdCorrupt, exp_alerts: []}
       - eval_time: 6m
         alertname: RaftdCorrupt
@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: critical, instance: n3}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-corrupt-cluster
-              summary: "The data of n3 differ from those of other members."
+              summary: "The data of n3 differs from that of the other members."
       - {eval_time: 5m, alertname: RaftdDown, exp_alerts: []}
       - eval_time: 7m
         alertname: RaftdDown
@@ -52,7 +52,7 @@ tests:
           - exp_labels: {job: raftd, severity: warning, cluster: c, instance: n1}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-              summary: "n1 knows no leader: it cannot reach a majority of the nodes."
+              summary: "n1 has no leader: it cannot reach a majority of the nodes."
       - eval_time: 8m
         alertname: RaftdPeerDown
         exp_alerts:
@@ -66,7 +66,7 @@ tests:
           - exp_labels: {severity: critical, instance: p1}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-              summary: "p1 cannot reach a node that knows a leader."
+              summary: "p1 cannot reach a node that has a leader."
   - interval: 15s
     input_series:
       - series: 'etcd_server_has_leader{job="raftd", cluster="c", instance="n1"}'
@@ -81,7 +81,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
-              summary: "No node knows a leader: all requests fail except serializable reads."
+              summary: "No node has a leader: all requests fail except serializable reads."
   - interval: 1h
     input_series:
       # Expires after 5 days and 2 hours.
@@ -127,7 +127,7 @@ tests:
           - exp_labels: {severity: critical, instance: n2}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
-              summary: "The disk of n2 will be full within a day: then the cluster takes no new data."
+              summary: "The disk of n2 will be full within a day, and the cluster will then reject new data."
       - eval_time: 1h
         alertname: RaftdSlowDisk
         exp_alerts:
@@ -190,7 +190,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1, ailment: full_disk}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
-              summary: "n1 stands aside, because of its ailment full_disk."
+              summary: "n1 is sick (full_disk) and is leaving the work to the other members."
   - interval: 1m
     input_series:
       # A first import of 500 MB.
@@ -213,7 +213,7 @@ tests:
           - exp_labels: {severity: critical, cluster: lost}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#connection-refused
-              summary: "No proxy reports any more: their machines may be down, and then no client gets in."
+              summary: "All proxies have stopped reporting: if their machines are down, no client can connect."
   # Series that just end. The clusters have the same names for their machines.
   - interval: 1m
     input_series:
@@ -319,18 +319,18 @@ tests:
           - exp_labels: {severity: critical, cluster: failing}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
-              summary: "25% of the clients' calls fail or time out."
+              summary: "25% of client calls are failing or timing out."
           - exp_labels: {severity: critical, cluster: sessions}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
-              summary: "100% of the clients' calls fail or time out."
+              summary: "100% of client calls are failing or timing out."
       - eval_time: 20m
         alertname: RaftdCallsOverLimit
         exp_alerts:
           - exp_labels: {severity: warning, cluster: flooded}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#calls-are-failing
-              summary: "50% of the clients' calls are refused because of overload, a limit or lack of space."
+              summary: "50% of client calls are being rejected because of overload, a limit or lack of space."
   - name: slow writes
     interval: 1m
     input_series:

@@ -3,7 +3,7 @@
 {{- $default := ternary .Release.Name (printf "%s-raftd" .Release.Name) (contains "raftd" .Release.Name) }}
 {{- $name := .Values.fullnameOverride | default $default }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) }}
-{{- fail (printf "%s is no name for a Service of at most 40 characters; set fullnameOverride" $name) }}
+{{- fail (printf "%s is not a valid Service name of at most 40 characters; set fullnameOverride" $name) }}
 {{- end }}
 {{- $name }}
 {{- end }}

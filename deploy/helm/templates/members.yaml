@@ -4,7 +4,7 @@ its quorum. The last Job adds members once their pods exist; as a hook, it would
 */}}
 {{- define "raftd.removeMembers" }}
 if ! clientctl member list --consistency s; then
-  echo 'no node answers, so no member is removed; this upgrade may be the repair'
+  echo 'no node is responding, so no member will be removed; this upgrade may be what repairs the cluster'
   exit
 fi
 exec clientctl member apply --only-remove --wait 4m {{ include "raftd.members" . }}

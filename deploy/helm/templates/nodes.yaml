@@ -75,7 +75,7 @@ spec:
                   break
                 fi
                 clientctl member list --consistency s >/dev/null 2>&1 && break
-                echo 'this node has no data, and waits for the cluster; if all volumes are lost, restore a backup into a new release'
+                echo 'this node has no data, and is waiting for the cluster; if all volumes are lost, restore a backup into a new release'
                 sleep 1
               done
               {{- if $restores }}

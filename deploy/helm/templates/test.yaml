@@ -6,7 +6,7 @@ clientctl del "$key"
 clientctl endpoint health --cluster
 clientctl member list | tee /tmp/members
 voters=$(grep -c ', false$' /tmp/members)
-[ "$voters" = {{ .Values.replicas }} ] || { echo "$voters members vote, not {{ .Values.replicas }}"; exit 1; }
+[ "$voters" = {{ .Values.replicas }} ] || { echo "the cluster has $voters voting members instead of {{ .Values.replicas }}"; exit 1; }
 {{- end }}
 
 {{- $pod := dict "root" . "component" "test" "endpoints" (include "raftd.endpoint" .) "restartPolicy" "Never" }}

@@ -305,7 +305,7 @@ def test_the_values_of_the_guide_add_objects(values):
         (["replicaCount=3"], "replicaCount"),
         (["backup.enabled=true", "backup.url=/backup"], "url"),
         (["backup.url=s3://a"], "set backup.enabled"),
-        (["restore.url=s3://a", "restore.claim=b"], "exclude each other"),
+        (["restore.url=s3://a", "restore.claim=b"], "cannot be used together"),
         (["restore.revision=7"], "set restore.url or restore.claim"),
         (["restore.claim=b", "restore.time=15m ago"], "time"),
         (["auth.users[0].name=ann"], "without auth.enabled"),

@@ -158,7 +158,7 @@ def test_an_old_release_stays_while_a_program_runs_it_through_the_link(tmp_path)
 
 UNFIT = {
     **{name: (damage(small_release()), "cannot unpack") for name, damage in DAMAGES.items()},
-    "no archive": (b"<html>", "is not the archive of a release"),
+    "no archive": (b"<html>", "is not a release archive"),
     "another processor": (small_release("riscv64"), "is for riscv64"),
     "another C library": (small_release(python="echo 'GLIBC_2.28 not found' >&2; exit 1"), "GLIBC_2.28"),
 }
@@ -192,8 +192,8 @@ def test_an_unfit_archive_changes_nothing(tmp_path, fault, has_release):
         (["--bogus"], "unknown option --bogus; see install.sh --help"),
         (["--release"], "--release needs a value"),
         (["--purge"], "--purge needs --uninstall"),
-        (["raftd.tar.gz"], "unexpected argument raftd.tar.gz; an archive needs --release"),
-        (["--release", "x", "--pure"], "--release builds nothing"),
+        (["raftd.tar.gz"], "unexpected argument raftd.tar.gz; pass an archive with --release"),
+        (["--release", "x", "--pure"], "--release does not build anything"),
         (["--root", "ROOT", "--release", "/nonexistent"], "the archive /nonexistent does not exist"),
     ],
 )

@@ -214,7 +214,7 @@ def test_only_an_installation_founds_a_cluster(kubernetes, tmp_path):
             f"pod/{name}",
             f"--timeout={BOUND_S}s",
         )
-        block_until(lambda name=name: run("kubectl", "logs", name).count("waits for the cluster") > 1)
+        block_until(lambda name=name: run("kubectl", "logs", name).count("is waiting for the cluster") > 1)
         assert not run("kubectl", "exec", name, "--", "ls", "/var/lib/raftd")
 
 

@@ -106,8 +106,8 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
             "--listen-client-urls http://10.0.0.1:2379",
             "--listen-client-urls has http://10.0.0.1:2379: plaintext is for loopback addresses "
             "only; specify "
-            "--cert-file, --key-file, --trusted-ca-file and an https:// address (clientctl certs init creates "
-            "the certificates), or list the networks that you trust in --plaintext-networks",
+            "--cert-file, --key-file, --trusted-ca-file and an https:// address (clientctl certs init "
+            "creates the certificates), or list the networks that you trust in --plaintext-networks",
         ),
         (
             f"{PEER_FILES} --initial-advertise-peer-urls https://127.0.0.1:2380",
