@@ -185,9 +185,9 @@ def compare(
     plot_path: Path | None,
     **selection: Unpack[Selection],
 ) -> None:
-    """Compare raftd with etcd. It starts both, and measures throughput, latency, cost and failover.
+    """Compare raftd with etcd. This starts both, and measures throughput, latency, cost and failover.
 
-    Most rows are short bursts. In the row "steady state", 64 clients overwrite 10,000 keys for a minute while
+    Most rows are short bursts. In the "steady state" row, 64 clients overwrite 10,000 keys for a minute while
     the history is compacted every five seconds. That row has at most three rounds.
     """
     delays = Delays()

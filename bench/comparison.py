@@ -81,7 +81,7 @@ class Task:
     busy_loops: int = 0
     """Processes that compete with the servers for the CPU."""
     is_production: bool = False
-    """True if clients go to all nodes or to the proxy, as they do when nobody tunes them, for etcd too."""
+    """True if clients go to all nodes or to the proxy, as untuned clients do, also with etcd."""
     is_compacting: bool = False
     """True for a long run during which the history is compacted. Its clients are not tuned either."""
 

@@ -108,7 +108,7 @@ OBSERVATION_WAIT_S: Final = 600.0
 OBSERVATION_POLL_S: Final = 0.5
 OVER_SSH_TRIALS: Final = 3
 OVER_SSH_S: Final = 3600.0
-"""Timeout of a run on another machine, besides its trials."""
+"""Timeout of a run on another machine, not counting its trials."""
 
 PREFIX_BYTES_MAX: Final = 80
 """Keys stay below 128 bytes, whose length the generator encodes in one byte."""
@@ -180,7 +180,7 @@ COMPARE_CONNECTIONS_MAX: Final = 8
 """Connections per generator for unary calls to etcd or raftd: many for a server, but few enough for
 Python."""
 COMPARE_PUTS_BESIDE_READS: Final = 20
-"""The puts per second that run beside a workload that only reads."""
+"""The puts per second that run alongside a workload that only reads."""
 COMPARE_PAUSE_S: Final = 0.2
 """The pause between runs, so that one does not pay for the other's leftover background work."""
 COMPARE_IDLE_S: Final = 3.0

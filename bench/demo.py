@@ -236,7 +236,7 @@ def run_in(directory: Path, script: Callable[[Path], Awaitable[None]]) -> None:
 
 @click.command()
 def demo() -> None:
-    """Show a cluster at work: put, get, kill the leader, keep serving, and measure."""
+    """Demonstrate a cluster: put, get, kill the leader, keep serving, and measure."""
     # Treat SIGTERM as Ctrl-C, which Trio handles, so that everything is stopped and removed first.
     signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
     run_in(Path(tempfile.mkdtemp(prefix="raftd-demo-")), demonstrate)

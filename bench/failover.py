@@ -174,14 +174,14 @@ def failover(
 ) -> None:
     """Measure how long writes stall when the leader fails. Afterwards, every write is checked.
 
-    --local starts a cluster on this machine, and fails its leader repeatedly.
+    --local starts a cluster on this machine, and makes its leader fail repeatedly.
 
-    --observe harms nothing. It writes to a running raftd or etcd, below a prefix that it deletes afterwards,
-    and waits for you to stop the leader.
+    --observe causes no faults. It writes to a running raftd or etcd, under a prefix that it deletes
+    afterwards, and waits for you to stop the leader.
 
-    --dir with --fault fails the leader of an installed cluster, over SSH.
+    --dir with --fault makes the leader of an installed cluster fail, over SSH.
 
-    The default is --observe if clientctl's settings name a cluster and you give no --fault, and otherwise
+    The default is --observe if clientctl is configured for a cluster and --fault is not used. Otherwise it is
     --local.
     """
     document, failure = _mode(flags)(flags)

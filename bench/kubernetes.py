@@ -67,11 +67,11 @@ def kubernetes(
     seconds: float,
     **servers: Unpack[ServerOptions],
 ) -> None:
-    """Put the load of a large Kubernetes cluster's API servers on raftd or etcd.
+    """Simulate the load that a large Kubernetes cluster puts on raftd or etcd.
 
     Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
-    pages. Changes are sent on schedule, regardless of replies. It works below a fresh prefix, which it
-    deletes afterwards.
+    pages. Changes are sent on schedule, regardless of replies. The command writes under a new prefix, which
+    it deletes afterwards.
     """
     endpoints, credentials = find_cluster(servers)
     size = KubernetesSize(

@@ -29,7 +29,7 @@ type Server = NodeRecord | ProxyRecord
 
 
 class Counts(NamedTuple):
-    """Of one server, for each call of the client. `most_called` names a Python function."""
+    """One server's counts per client call. `most_called` names a Python function."""
 
     python_calls: float
     context_switches: float

@@ -134,7 +134,7 @@ def measure(
     """Report latency, sustainable throughput and failover time, in about two minutes.
 
     The sustainable rate is the highest one at which the p99 stays within --p99 and nothing fails. The command
-    works below a fresh prefix, which it deletes afterwards, and stops before space runs short.
+    writes under a new prefix, which it deletes afterwards, and stops before the cluster runs low on space.
 
     It exits with status 1 if operations fail, other than during a failover, or if --min-rate is not reached.
     """

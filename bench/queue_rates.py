@@ -1,4 +1,4 @@
-"""Measures how many jobs the workers of a queue finish, at a cluster that is used for nothing else:
+"""Measures how many jobs the workers of a queue finish, on a cluster that is used for nothing else:
 
 python -m bench.queue_rates HOST:PORT[,HOST:PORT…]
 """

@@ -1,4 +1,4 @@
-"""`python -m proxyd` is proxyd."""
+"""Runs proxyd as `python -m proxyd`."""
 
 from proxyd.main import main
 

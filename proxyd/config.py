@@ -1,4 +1,5 @@
-"""proxyd's limits, beside those that follow from `raftd.shared.budgets`. Flags: `proxyd.options`."""
+"""proxyd's limits, other than those derived from `raftd.shared.budgets`. Its flags are in
+`proxyd.options`."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Isolates signed-in users: each token, or user named by a certificate, gets its own proxy within this one.
+"""Isolates logged-in users: each token, or user named by a certificate, gets its own proxy within this one.
 
 Nodes see the credentials on every stream of that proxy and check each request themselves. So nothing is
 shared between users with different permissions, and a change of users or roles takes effect at once. Callers
@@ -100,7 +100,7 @@ class UserProxies:
         self._anonymous = _User(proxy.anonymous)
         self._users: dict[_Credentials, _User] = {}
         self._per_name: Counter[str] = Counter()
-        """The number of `_users` by user name. A client that signs in for every call has many."""
+        """The number of `_users` by user name. A client that logs in for every call has many."""
         self._nursery: trio.Nursery | None = None
         self._runs = trio.Event()
         self._had_users = False
@@ -240,7 +240,7 @@ class UserProxies:
             if name is not None:
                 return await self._user(token, metadata)
             # The node ignored the token, but may have restarted and not know the users yet. Nothing would end
-            # an anonymous stream then, so its client would never sign in.
+            # an anonymous stream then, so its client would never log in.
             if call.method.is_stream and not await self._table_shows(has_users=False):
                 raise errors.USERS_CHANGED.not_done()
             return self._anonymous

@@ -1,1 +1,1 @@
-"""The data node."""
+"""raftd: the data node of a replicated key-value store that implements etcd's v3 API."""

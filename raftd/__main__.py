@@ -1,4 +1,4 @@
-"""`python -m raftd` is raftd."""
+"""Runs raftd as `python -m raftd`."""
 
 from raftd.main import main
 

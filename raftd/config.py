@@ -1,4 +1,4 @@
-"""raftd's limits, beside those that follow from `raftd.shared.budgets`. Its flags are in `raftd.options`; the
+"""raftd's limits, other than those derived from `raftd.shared.budgets`. Its flags are in `raftd.options`; the
 core, the state machine and the store have theirs in `raftd.core.config`, `raftd.kv.limits` and
 `raftd.store.limits`."""
 

@@ -1,1 +1,1 @@
-"""Processes of a cluster, ours or etcd's."""
+"""Starts and controls the processes of a local raftd or etcd cluster."""

@@ -56,7 +56,8 @@ def open_layout(
     """Return the layout of `directory`, creating one if necessary, and reserve its ports.
 
     If `nodes`, `proxies` or `tls` is None, an existing layout's value applies, or else 3, 1 and plaintext.
-    So does its `round_trip_ms`, which may change but not from or to 0. Raises LayoutRefused, PortBusy.
+    The same goes for `round_trip_ms`, which may be changed, but not from or to 0. Raises LayoutRefused,
+    PortBusy.
     """
     path = directory / "layout.json"
     if not path.exists():

@@ -1,4 +1,4 @@
-"""A timeout that does not run while the servers are busy, or wait for a core or the disk."""
+"""A timeout that is paused while the servers are busy, or are waiting for a core or the disk."""
 
 import os
 from collections.abc import Iterator

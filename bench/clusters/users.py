@@ -1,4 +1,4 @@
-"""Turns authentication on in a cluster with TLS, ours or etcd's, and signs a load generator in."""
+"""Enables authentication in a raftd or etcd cluster that uses TLS, and logs a load generator in."""
 
 import shutil
 from pathlib import Path

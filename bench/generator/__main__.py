@@ -1,4 +1,5 @@
-"""A generator process. It starts here, because loading all commands would double the time that this takes."""
+"""The entry point of a generator process. It is separate because importing all commands would double the
+startup time."""
 
 from bench.generator.worker import main
 

@@ -10,7 +10,7 @@ from clientctl.user import User
 
 
 class Credentials(NamedTuple):
-    """The certificates, and the user to sign in as, and the networks that need no TLS; all are optional."""
+    """The certificates, the user to log in as, and the networks that need no TLS; all are optional."""
 
     tls: Tls | None = None
     user: str = ""
@@ -21,6 +21,6 @@ class Credentials(NamedTuple):
         return Client(endpoints, timeout=timeout_s, **self._asdict())
 
     def dialling(self, dial: Dial | None = None) -> Dial:
-        """Return a dial function whose connections share one sign-in. `dial` replaces our own transport."""
+        """Return a dial function whose connections share one login. `dial` replaces our own transport."""
         dial = dial or dialling(self.tls, networks_of(self.plaintext_networks))
         return User(self.user, self.password).dialling(dial) if self.user else dial

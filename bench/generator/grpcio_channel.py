@@ -30,7 +30,7 @@ _NOT_CONNECTED: Final = ("failed to connect to all addresses", "errors resolving
 
 
 class GrpcioChannel:
-    """Calls the methods of etcdserverpb.KV, and signs in."""
+    """Calls the methods of etcdserverpb.KV, and logs in."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         self._methods = {**vars(KVStub(channel)), "Authenticate": AuthStub(channel).Authenticate}

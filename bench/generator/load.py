@@ -231,7 +231,8 @@ class Generator:
             self.recorder.failed(client.kind, due, sent, now, str(answer))
         else:
             self.recorder.done(client.kind, due, sent, now)
-            # Parsing the reply would cost as much as all the rest, and it names the key only if that exists.
+            # Parsing the reply would cost as much as all the rest, and the reply contains the key only if the
+            # key exists.
             if client.kind == READ and is_measured and client.key not in answer:
                 self.recorder.recording.not_found += 1
         if isinstance(answer, bytes) or self._workload.rate is not None:

@@ -1,4 +1,4 @@
-"""Writes the keys that a run will read, whatever earlier runs have left in their place."""
+"""Writes the keys that a run will read, overwriting whatever earlier runs have left."""
 
 from collections.abc import Callable
 from functools import partial

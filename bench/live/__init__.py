@@ -1,1 +1,1 @@
-"""Measures a cluster that `bench` has not started, and that may hold real data."""
+"""Measures a running cluster that `bench` did not start, and that may contain real data."""

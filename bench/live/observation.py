@@ -31,7 +31,7 @@ CUE = "cue: "
 
 
 class Operator(Protocol):
-    """Whoever fails the leader, and brings it back."""
+    """The person or program that makes the leader fail, and brings it back."""
 
     def fail(self, leader: Leader, fault: str) -> None: ...
 

@@ -1,4 +1,4 @@
-"""The options of the commands that fail the leader of a running cluster, or watch it fail."""
+"""The options of the commands that cause or observe a leader failure in a running cluster."""
 
 from collections.abc import Mapping
 from pathlib import Path

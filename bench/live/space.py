@@ -1,4 +1,4 @@
-"""Finds how much a run may write without causing the alarm NOSPACE."""
+"""Determines how much a run can write without raising a NOSPACE alarm."""
 
 from contextlib import suppress
 

@@ -12,7 +12,8 @@ class Server(TypedDict):
 
 
 class Cluster(TypedDict):
-    """What the servers said before the run; next to nothing for an etcd. Figures are the worst member's."""
+    """What the servers reported before the run. etcd reports almost nothing. Each figure is that of the worst
+    member."""
 
     members: list[str]
     proxies: int

@@ -25,7 +25,7 @@ class Attempt(Step):
 
 
 class Search(TypedDict):
-    """`rate` is the sustainable one. It is None if none held, or if the search is not finished."""
+    """`rate` is the sustainable one. It is None if no rate passed, or if the search is not finished."""
 
     rate: float | None
     is_finished: bool

@@ -1,4 +1,4 @@
-"""Tells when a run's operations failed, or its load was not the one that was asked for."""
+"""Warns when a run's operations failed, or when its load differed from what was requested."""
 
 import math
 from collections import Counter

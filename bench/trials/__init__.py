@@ -1,1 +1,1 @@
-"""Fault injection, and measuring the outages."""
+"""Injects faults into a cluster, and measures the resulting outages."""

@@ -1,15 +1,16 @@
-"""Builds a release: one archive with Python, the libraries and raftd, for Linux with either processor.
+"""Builds a release: a single archive that contains Python, the libraries and raftd, for Linux on x86-64 or
+ARM64.
 
     __main__      names the release, finds it in the cache, or sets up the tools and runs `assembly` with them
     assembly      puts the parts together, and packs them
     interpreter   conda-forge's Python, as python-PROCESSOR.txt pins it
     compilation   mypyc, and zig as the C compiler
-    hot_modules   what is compiled
-    licences      the notices of all that the archive contains
+    hot_modules   the list of modules to compile
+    licences      the licence notices for everything in the archive
     sitecustomize goes into the release, where it keeps a running program on that release
 
-Every tool comes from PyPI, so building needs no compiler and no root, and the computer's own system and
-processor do not matter.
+Every tool comes from PyPI, so building needs neither a system compiler nor root, and does not depend on the
+build machine's operating system or processor.
 """
 
 import sys

@@ -1,7 +1,7 @@
 """Builds the archive of a release, unless the cache has it, and prints its path.
 
 Run it at the top of a checkout, as `python3.15 -m deploy.release`. The cache is ~/.cache/raftd, or below
-XDG_CACHE_HOME. MYPYC_OPT_LEVEL=0 compiles sooner, into slower code.
+XDG_CACHE_HOME. MYPYC_OPT_LEVEL=0 compiles faster, but produces slower code.
 """
 
 import argparse

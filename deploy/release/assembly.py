@@ -2,7 +2,7 @@
 
     python -m deploy.release.assembly TREE NAME PROCESSOR ARCHIVE [LEVEL]
 
-Without the LEVEL of optimization, nothing is compiled. The files are written beside TREE.
+Without an optimization LEVEL, nothing is compiled. The files are written beside TREE.
 """
 
 import compileall
@@ -118,7 +118,7 @@ def _pack(release: Path, archive: Path) -> None:
         mode = 0o755 if member.mode & 0o100 else 0o644
         return member.replace(uid=0, gid=0, uname="", gname="", mtime=MODIFIED_AT, mode=mode, deep=False)
 
-    # Whoever reads the archive finds its name and its installer at the beginning.
+    # The release's name and its installer come first, so that a reader of the archive finds them quickly.
     first = [release / "release", *(release / "share/raftd" / name for name in INSTALLER)]
     with (
         gzip.GzipFile(archive, "wb", compresslevel=6, mtime=0) as compressed,

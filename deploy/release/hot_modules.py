@@ -1,4 +1,4 @@
-"""The modules that a release has compiled by mypyc: those that every call passes through.
+"""The modules that mypyc compiles for a release: those that every call passes through.
 
 They must follow extra rules (tests/repository/project/test_compiled_modules.py).
 """

@@ -33,7 +33,7 @@ OF_THE_MACHINE: Final = {
     "ssl/cert.pem": "/etc/pki/tls/cert.pem",
     "share/zoneinfo": "/usr/share/zoneinfo",
 }
-"""Links to the authorities of Debian and Ubuntu, to those of Amazon Linux, and to the time zones."""
+"""Links to the CAs of Debian and Ubuntu, to those of Amazon Linux, and to the time zones."""
 
 
 def install(directory: Path, processor: str, home: Path, downloads: Path) -> None:

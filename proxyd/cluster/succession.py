@@ -16,8 +16,8 @@ class ForeignCluster(Exception):
 
 
 class Replaced(ForeignCluster):
-    """The cluster that this proxyd serves is gone, and a restored, forced or newly founded one has taken its
-    place."""
+    """The cluster that this proxyd serves is gone, and a restored, forced or newly bootstrapped one has taken
+    its place."""
 
 
 class Sighting(NamedTuple):
@@ -90,8 +90,8 @@ def _may_show_successor(served: ServedCluster, address: str, update: TableUpdate
 
 
 def _is_successor(served: ServedCluster, address: str, update: TableUpdate) -> bool:
-    """True if the foreign cluster at `address` has replaced the served one. A copy that runs beside a working
-    cluster has not, and neither has a stranger at a wrong endpoint."""
+    """True if the foreign cluster at `address` has replaced the served one. That is not the case for a copy
+    that runs alongside a working cluster, or for an unrelated cluster at a misconfigured endpoint."""
     lineage = Lineage.of_table(update)
     is_ancestor = served.lineage is not None and served.lineage.shared_with(lineage.id) > 0
     is_abandoned = is_ancestor or lineage.id in served.sightings.abandoned

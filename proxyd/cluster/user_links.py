@@ -1,4 +1,4 @@
-"""A signed-in user's links: one for each link of the proxy, created on first use."""
+"""A logged-in user's links: one for each link of the proxy, created on first use."""
 
 from collections.abc import Iterator, Mapping
 

@@ -1,4 +1,4 @@
-"""A signed-in user's streams to the nodes. They share the proxy's connections, and open on first use.
+"""A logged-in user's streams to the nodes. They share the proxy's connections, and open on first use.
 
 An idle user thus costs no connection, no ping and no timer, and nothing wakes when the leader table changes.
 """

@@ -1,4 +1,4 @@
-"""Holds the calls that depend on what a proxy has not heard since its start."""
+"""Holds calls that depend on information that the proxy has not yet received since it started."""
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import timeout_error, waiting_deadline

@@ -1,1 +1,1 @@
-"""The frontend's backend, and the services that only a proxy has."""
+"""The proxy's backend for `raftd.serving.frontend`, and the services that only a proxy offers."""

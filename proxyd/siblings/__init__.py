@@ -1,1 +1,2 @@
-"""Several proxyd behind one load balancer on a machine: they report as one, and keep their clients spread."""
+"""Coordinates the proxies that run behind the same load balancer on one machine, so that they report combined
+figures and keep their clients evenly spread."""

@@ -1,7 +1,8 @@
-"""Spreads the clients again after a sibling has started, because a balancer places only new connections.
+"""Rebalances the clients after a sibling has started, because a load balancer only distributes new
+connections.
 
-Only connections that are older than that start are handed back, so none moves twice for it, whatever the
-balancer does.
+Only connections that are older than that start are handed back, so no connection moves twice for the same
+start, whatever the balancer does.
 """
 
 import math

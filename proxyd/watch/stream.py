@@ -184,8 +184,8 @@ class WatchStream(WatchFrontend):
         self._ask_if_synced()
 
     def cancel_beyond(self, revision: float, successor: TableUpdate) -> None:
-        """Cancel, as compacted, the watches that have passed `revision`. Name the revision that a node of
-        the succeeding cluster would name."""
+        """Cancel, as compacted, the watches that have passed `revision`. Report the same revision as a node
+        of the new cluster would."""
         for watch in list(self._watches.values()):
             if watch.position - 1 > revision:
                 is_compacted = watch.position < successor.compacted_revision

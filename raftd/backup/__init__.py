@@ -1,4 +1,4 @@
-"""Snapshots in etcd's format: saving and restoring.
+"""Saves and restores snapshots in etcd's format.
 
 The continuous backup is `clientctl.tools.backup`. The snapshots that members send to each other are in
 `raftd.snapshots`.

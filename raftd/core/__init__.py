@@ -12,13 +12,14 @@ appends.
 
 Elections (§5.2). The followers of a silent leader campaign after one election timeout, each in its own slot,
 the highest id first. The first election and all retries use the paper's random timers. A node first asks
-whether it would win (PreVote, thesis §9.6); of two equal first attempts, the lower id yields. Only if a
-majority agrees does it increment its term, vote for itself, persist both and request votes.
+whether it would win (PreVote, thesis §9.6); if two equally qualified candidates make their first attempt at
+the same time, the one with the lower id yields. Only if a majority agrees does it increment its term, vote
+for itself, persist both and request votes.
 
 A voter rejects candidates while it has a live leader, votes once per term, and only for a log at least as up-
 to-date as its own (§5.4.1). When its stream from the leader breaks, a follower starts a PreVote within
 milliseconds, and voters whose own stream broke agree at once. This rules out leader leases: a new leader may
-arise within an election timeout.
+be elected within an election timeout.
 
 Replication (§5.3). Each AppendEntries identifies the entry that precedes it. A follower whose log differs
 there rejects it and reports where its conflicting term begins, so the leader backs up by whole terms. Once

@@ -3,7 +3,7 @@
 A leader never changes the role itself: `tick` returns the reason to step down, and `Raft` acts on it.
 
 A leader with a hung disk has the others commit its entries, and steps down after four election timeouts.
-Disks that are all at their limit stall alternately, so it gets 4 or 5 s while the majority is slow too.
+When all disks are saturated, they stall in turn, so the leader waits 4 or 5 s if the majority is slow too.
 
 An idle leader halves its heartbeat rate, because heartbeats are most of an idle node's cost. Its followers
 allow for the longer pauses.

@@ -336,8 +336,8 @@ class Raft:
                 return []
 
     def on_data_progress(self, peer: int) -> None:
-        """Report that data keep moving between this node and one of its `quiet_peers`. That counts as
-        contact, on which only liveness depends."""
+        """Report that data keeps moving between this node and one of its `quiet_peers`. That counts as
+        contact, which affects only liveness, not safety."""
         match self._role:
             case Leader() as leader:
                 leader.progress[peer].last_contact = self._replica.now

@@ -1,4 +1,4 @@
-"""Decides when the leader compacts: according to the configured retention, and for lack of space."""
+"""Decides when the leader compacts: according to the configured retention, and when space runs low."""
 
 from typing import Final
 

@@ -9,7 +9,7 @@ writes.
 A member may also detect divergence by itself, when a log entry is inconsistent with its tables
 (`raftd.duties.alarms`). Its hash is then ignored, and it is repaired in the same way if it is behind.
 
-Only versions are compared, and nothing while compactions follow each other too fast.
+Only key versions are compared. The check is skipped while compactions follow each other too quickly.
 """
 
 import math

@@ -101,7 +101,8 @@ def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
 
 
 def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
-    """Refuse a damaged node whose data are of another lineage: after any other answer, it may delete them."""
+    """Refuse a damaged node whose data belongs to another lineage, because after any other answer it may
+    delete that data."""
     is_stranger = change.id != 0 and change.id not in cluster.removed
     if cluster.member(change.id or change.directory_id) is None and (
         is_stranger or differ(change.cluster_id, cluster.cluster_id)

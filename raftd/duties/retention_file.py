@@ -1,7 +1,7 @@
 """Keeps the ages of revisions across restarts, so that a retention of a day also compacts on machines that
 never run for that long.
 
-Ages count only the time for which the node has run, so no jump of the clock can shorten the history. Losing
+Ages count only the time for which the node has run, so a clock jump cannot shorten the history. Losing
 the file only restarts the period, so it is not synced.
 """
 

@@ -130,7 +130,7 @@ class SpaceAlarm:
 
     def set_manually(self, *, raised: bool) -> None:
         """Raise or clear the alarm for an operator. After it is cleared, the next `update` raises it again
-        if the disk is still full, or if the data have grown beyond the quota."""
+        if the disk is still full, or if the data has grown beyond the quota."""
         self._is_raised_manually = raised
         if not raised:
             self._lacks_space = self.is_reclaiming = self._is_held = False

@@ -1,4 +1,4 @@
-"""Logs which timers to set if round trips or syncs are too long for the election timeout."""
+"""Logs recommended timer settings if round trips or syncs take too long for the election timeout."""
 
 import math
 from typing import Final

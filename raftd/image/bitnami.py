@@ -1,5 +1,5 @@
-"""Who may reach a node whose settings were written for Bitnami's image, and which cluster it enters.
-`raftd.etcd_options` has that image's `ETCD_…` variables."""
+"""Interprets settings that were written for Bitnami's image: who may connect to the node, and which cluster
+it joins. `raftd.etcd_options` has that image's `ETCD_…` variables."""
 
 import os
 from collections.abc import Callable, Mapping
@@ -45,7 +45,7 @@ def check_restrictions(node: NodeConfiguration, plain: NodeConfiguration) -> Non
 
 
 def check_members(node: NodeConfiguration, plain: NodeConfiguration) -> None:
-    """Raise ConfigurationError if a node without data would found a cluster of its own merely because
+    """Raise ConfigurationError if a node without data would bootstrap a cluster of its own merely because
     `CONFIGURATION_FILE` is there. `plain` is the configuration without that file."""
     if len(node.members) <= 1 and (len(plain.members) > 1 or plain.initial_cluster_state == "existing"):
         flags = ("initial-cluster", "initial-cluster-state")

@@ -1,4 +1,4 @@
-"""Chooses the port at which the image's health check asks a server, and tells the health check."""
+"""Chooses the port that the image's health check queries, and passes it to the health check."""
 
 import socket
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Finds the volume that was mounted for a node's data, where the images of etcd and Bitnami have theirs."""
+"""Finds the volume that was mounted for a node's data, at the paths that the etcd and Bitnami images use."""
 
 import os
 from collections.abc import Callable

@@ -1,9 +1,9 @@
 """Serves a node's clients, except while it is too sick even to pass their calls on (`raftd.node.health`).
 
-The ports then speak only HTTP/1.1, for health checks and metrics, and refuse JSON calls. To gRPC they are
-closed, as those of a dead member are. Refusing each call would not do: gRPC's load balancing keeps sending
-calls to a server for as long as it accepts connections, and stock clients do not retry writes. Each
-connection is told the reason in HTTP/1.1, which raftd's own clients read.
+The ports then speak only HTTP/1.1, for health checks and metrics, and refuse JSON calls. To gRPC clients they
+appear closed, like those of a dead member. Refusing each call would not be enough: gRPC's load balancing
+keeps sending calls to a server for as long as it accepts connections, and stock clients do not retry writes.
+Each connection is told the reason in HTTP/1.1, which raftd's own clients read.
 """
 
 from functools import partial

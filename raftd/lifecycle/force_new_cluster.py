@@ -94,7 +94,7 @@ async def force_on_request(configuration: NodeConfiguration, store: Store, dial:
 
 
 async def _found_alone(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
-    """Found a restored cluster without waiting for the other founders. Raises StoreRefused."""
+    """Bootstrap a restored cluster without waiting for the other initial members. Raises StoreRefused."""
     if not (snapshot := await trio.to_thread.run_sync(restored_from, store)):
         raise StoreRefused(
             f"data directory {store.directory} has no data to force a new cluster with: start this node "

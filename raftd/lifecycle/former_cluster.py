@@ -1,8 +1,9 @@
-"""Keeps clients away from a node that has bootstrapped an empty cluster in the place of another's member.
+"""Keeps clients away from a node that has bootstrapped an empty cluster at the address of another cluster's
+member.
 
 The first node of a cluster that has grown still has flags that name only itself. If it loses its volume, it
 bootstraps a new cluster, and only the calls of its former peers reveal the mistake. Those calls end when the
-member is removed, but clients may still list the node, so it stands aside for good. A node that has taken
+member is removed, but clients may still list the node, so it stands aside permanently. A node that has taken
 writes keeps serving: there, the call more likely comes from a mistaken `member add`.
 """
 

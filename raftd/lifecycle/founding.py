@@ -1,9 +1,9 @@
-"""Decides whether a node without a cluster may found one.
+"""Decides whether a node without a cluster may bootstrap one.
 
 With `--initial-cluster-state new`, an empty node always may, as in etcd. A machine that is configured once
-and boots many times has `existing` instead, and founds a cluster only from a restored data directory, or from
-one in which somebody has created the file NEW-CLUSTER. Both are used up by the founding, and both are lost
-with the volume, so a node that later finds its volume empty waits.
+and boots many times has `existing` instead, and bootstraps a cluster only from a restored data directory, or
+from one in which somebody has created the file NEW-CLUSTER. Bootstrapping consumes both, and both are
+lost with the volume, so a node that later finds its volume empty waits.
 
 All functions block.
 """
@@ -16,7 +16,7 @@ from raftd.store.files.directory import NEW_CLUSTER_FILE, NO_DATA_FILE, mark_dir
 
 
 def may_found(configuration: NodeConfiguration, store: Store) -> bool:
-    """True if the node may found a cluster, unless it learns that there is one."""
+    """True if the node may bootstrap a cluster, unless it learns that there is one."""
     if store.identity.cluster_id is not None:
         return False
     # --restore does not count, because it stays in the configuration and would fill each empty volume again.
@@ -26,7 +26,7 @@ def may_found(configuration: NodeConfiguration, store: Store) -> bool:
 
 
 def how_to_found(store: Store) -> str:
-    """Return the advice for a node that may not found a cluster."""
+    """Return the advice for a node that may not bootstrap a cluster."""
     return (
         'if no node has data any more, see "All nodes have lost their data" in the runbook; a node only '
         f"bootstraps an empty cluster if the file {store.directory / NEW_CLUSTER_FILE} exists when it starts"

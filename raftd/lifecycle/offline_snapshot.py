@@ -1,6 +1,6 @@
 """Saves a snapshot of a stopped member, with all writes in its log: `python -m
-raftd.lifecycle.offline_snapshot DIRECTORY… FILE`. It prints the term and the index of the last one, by which
-the copies of several members compare. `clientctl restore --undo` runs this."""
+raftd.lifecycle.offline_snapshot DIRECTORY… FILE`. It prints the term and the index of the last entry, which
+can be used to compare the copies of several members. `clientctl restore --undo` runs this."""
 
 import shutil
 import sys

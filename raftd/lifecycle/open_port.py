@@ -1,6 +1,7 @@
-"""Refuses to serve a network over TLS if neither a certificate nor a user is asked for.
+"""Refuses to serve a network over TLS if clients would need neither a certificate nor a user.
 
-Plaintext is refused with the flags. Whether there are users is in the cluster's data, so this takes a quorum.
+Plaintext is rejected earlier, when the flags are validated. Whether authentication is enabled is part of the
+cluster's data, so this check needs a quorum.
 """
 
 from collections.abc import Awaitable, Callable

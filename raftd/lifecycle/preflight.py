@@ -1,5 +1,5 @@
-"""Finds all that is wrong with the files that a configuration names, so that a refused start can list it at
-once. Nothing here changes a file."""
+"""Finds every problem with the files that a configuration refers to, so that a failed start can report them
+all at once. Nothing here modifies a file."""
 
 from collections.abc import Iterator
 from contextlib import suppress

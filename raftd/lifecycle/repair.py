@@ -49,10 +49,11 @@ class Damage:
 
 
 def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
-    """Return the error for damaged data if the flags name no member that could replace them. `members` are
-    those that the data name."""
+    """Return the error for damaged data if the flags list no member that could supply a replacement.
+    `members` are the members recorded in the data."""
     if len(members) > 1:
-        # It does not replace itself now: after a crash, it would found a cluster with its wiped directory.
+        # It does not replace itself now: after a crash, it would bootstrap a cluster with its wiped
+        # directory.
         listed = ",".join(f"{member.name}={member.peer_urls[0]}" for member in members if member.name)
         return StoreRefused(
             f"{reason}; the other members can supply the data: restart with --initial-cluster {listed} and "

@@ -1,9 +1,9 @@
 """Makes a node start from what `snapshot restore` has prepared, with the members that it was given, or not at
 all.
 
-etcd's recovery guide names the members only to the restore, and kubeadm's manifests list only some. If the
-node's flags decided, each node would found a cluster of its own from the same data. Once the cluster exists,
-the flags count again, because they are all that a node has after the loss of its volume.
+etcd's recovery guide passes the members only to the restore command, and kubeadm's manifests list only some.
+If the node's flags decided, each node would bootstrap a cluster of its own from the same data. Once the
+cluster exists, the flags apply again, because they are all that a node has after the loss of its volume.
 """
 
 import os
@@ -26,9 +26,9 @@ log = get_logger()
 
 
 def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
-    """Raise StoreRefused if no data directory is named, and a restore lies where the tools put it by default,
-    which is not where this node would look. A new node also refuses if it cannot tell, or would start empty
-    beside etcd's data. Blocks."""
+    """Raise StoreRefused if no data directory is configured, and there is restored data in the tools' default
+    directory, which is not where this node would look. A new node also refuses if it cannot tell, or would
+    start empty beside etcd's data. Blocks."""
     if configuration.data_dir is not None and not configuration.is_default("data-dir"):
         return
     for directory in (Path(f"{configuration.name}.{suffix}").absolute() for suffix in ("etcd", "raftd")):
@@ -75,7 +75,7 @@ def awaits_founding(store: Store) -> bool:
 
 def for_founding(configuration: NodeConfiguration, store: Store) -> NodeConfiguration:
     """Return the configuration with which the node enters its cluster: with the restore's members, if it is
-    still to be founded. Raises StoreRefused. Blocks."""
+    still to be bootstrapped. Raises StoreRefused. Blocks."""
     if not awaits_founding(store):
         return configuration
     # Replacing the member of a running cluster would discard the restore.
@@ -101,8 +101,8 @@ async def check_founders(given: NodeConfiguration, founding: NodeConfiguration, 
 
 
 def with_restored_address(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
-    """If the flags advertise no peer URL, keep the one with which the member was founded, unless the node has
-    moved. Its listen URL, such as 0.0.0.0, may be of no use to the others. Blocks."""
+    """If the flags advertise no peer URL, keep the one with which the member was bootstrapped, unless the
+    node has moved. Its listen URL, such as 0.0.0.0, may be of no use to the others. Blocks."""
     if configuration.initial_cluster or configuration.initial_advertise_peer_urls:
         return configuration
     members = _read_members(directory)

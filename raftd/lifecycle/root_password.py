@@ -1,7 +1,7 @@
 """Enables authentication with --root-password, before a node serves its first client.
 
-It takes the steps that an operator would. Several members may take them at once: each can be repeated, and
-once authentication is enabled, the remaining ones are refused because they have no user.
+It takes the steps that an operator would. Several members may take them concurrently: each step is
+idempotent, and once authentication is enabled, the remaining ones are refused because they have no user.
 """
 
 from collections.abc import Awaitable, Callable

@@ -136,7 +136,7 @@ async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, has_ende
 async def _run_in(
     directory: PinnedDirectory, configuration: NodeConfiguration, security: Security, daemon: Daemon
 ) -> int:
-    """Run the node, and restart it within the process as often as its data are replaced."""
+    """Run the node, and restart it within the process whenever its data is replaced."""
     damage = Damage()
     while True:
         ending = await _run_once(configuration, security, daemon, damage)

@@ -1,4 +1,4 @@
-"""Finds out what runs in the place of the nodes that this one is not connected to.
+"""Finds out what is running at the addresses of the nodes that this one is not connected to.
 
 A node without a cluster serves no clients, and a node of another cluster looks healthy by itself, so
 `clientctl doctor` learns of both from here.

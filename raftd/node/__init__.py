@@ -1,1 +1,2 @@
-"""The event loop that joins Raft, store and peers; proposals, applying and reads."""
+"""The node's event loop, which connects Raft, the store and the peers, and handles proposals, applying and
+reads."""

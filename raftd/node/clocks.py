@@ -101,7 +101,7 @@ class ClusterClock:
         self._held_since = now if is_held else None
 
     def held_ms(self) -> int:
-        """Return for how long this node has held the cluster time, in all."""
+        """Return the total time for which this node has held back the cluster time."""
         current_s = 0.0 if self._held_since is None else self._awake.now() - self._held_since
         return int((self._held_s + current_s) * 1000)
 

@@ -1,4 +1,4 @@
-"""Acts on Raft's evidence that its safety has been violated, as by a rolled-back disk."""
+"""Acts on Raft's evidence that its safety has been violated, for example by a rolled-back disk."""
 
 import structlog
 

@@ -1,12 +1,13 @@
-"""The one place where a member says that it cannot do all of its job, and learns who else cannot.
+"""The one place where a member reports that it cannot do all of its work, and learns which other members
+cannot.
 
 A member with an ailment is *sick*. It is *dispensable* while a majority of the voters is healthy without it,
 and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership, and reports that it is
 not ready. It keeps replicating and voting. If it is merely slow, it still serves the clients that have no
-other endpoint (`raftd.services.deflection`). Otherwise it turns all away, so that they treat it as dead,
-until it has recovered or is needed.
+other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so that they treat it as
+dead, until it has recovered or is needed.
 
-Ailments are not in the log. Vitals carry them to the leader, and the leader's view back.
+Ailments are not in the log. Vitals carry them to the leader, and carry the leader's view back.
 
 A sick member does not exit, so that it is back within seconds if another one fails.
 """
@@ -108,7 +109,8 @@ class Health:
 
     @property
     def has_flag(self) -> bool:
-        """True if this member has an ailment that is a fact, and not a judgement of its waits."""
+        """True if this member has an ailment that was observed directly, rather than inferred from its
+        waiting times."""
         return not self._own.issubset(_CAUSES)
 
     def note_report(self, member: int, text: str, name: str) -> None:

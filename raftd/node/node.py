@@ -399,7 +399,7 @@ class Node:
         return self._cluster_clock.now_ms()
 
     def held_time_ms(self) -> int:
-        """Return for how long the cluster time has stood still for lack of space."""
+        """Return how long the cluster time has stood still for lack of space."""
         return self._cluster_clock.held_ms()
 
     def advance_cluster_time(self, by_ms: int) -> None:
@@ -506,8 +506,8 @@ class Node:
         """Run a turn on the current task, or schedule one if a turn is running.
 
         A turn calls back into services, which may submit more work. Turns must not nest, so that work only
-        wakes the node's clock. The current task may be serving a client or a peer, and an error of the turn
-        is none of its business: it is kept in `_failure`, no further turn runs, and the node's own task
+        wakes the node's clock. The current task may be serving a client or a peer, and must not be handed an
+        error from the turn. The error is kept in `_failure`, no further turn runs, and the node's own task
         raises it.
         """
         if self._is_turning:

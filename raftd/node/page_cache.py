@@ -2,9 +2,9 @@
 
 LMDB is read through a memory map, where a page that is not cached blocks its thread until the disk delivers.
 The size of the database does not predict that: a small one is cold after a reboot, and a large one may be
-used only in part. So this goes by the major page faults of those who read the tables: the event loop, and
-workers inside `PageCache.counting_faults`. Other threads' faults say nothing about the pages in use. The
-log's thread, for one, trims pages that the kernel has long dropped.
+used only in part. So this module counts the major page faults of the threads that read the tables: the event
+loop, and workers inside `PageCache.counting_faults`. Other threads' faults say nothing about the pages in
+use. The log thread, for example, trims pages that the kernel has long dropped.
 
 The cache counts as *cold* for a moment after each fault, and worker threads then do all reads. The moments
 add up, and the cache is *thrashing* once they reach `COLD_S_MAX`. If that keeps happening, memory is short.

@@ -68,7 +68,7 @@ class Read[R: (bytes, Replies, Serialized)]:
     origin: tuple[str, str, Message] | None = None
     """The client's name, the operation and the request, for the log of slow reads."""
     running_s: float = 0.0
-    """The time that `run` has taken, in all attempts."""
+    """The time that `run` has taken, across all attempts."""
     retries: int = 0
     is_abandoned: bool = False
     """Set by a caller that no longer waits; `done` is then not called."""

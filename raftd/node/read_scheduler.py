@@ -104,7 +104,7 @@ class ReadScheduler:
         return self.pending
 
     def add(self, reads: Sequence[Read[Any]]) -> None:
-        """Accept reads, or refuse them at once if too many are pending or this node's data are wrong."""
+        """Accept reads, or refuse them at once if too many are pending or this node's data is wrong."""
         for_round, local, refused = [], [], []
         for read in reads:
             if self.has_wrong_data and not read.internal:

@@ -1,11 +1,11 @@
-"""Keeps the cluster's own writes from using up the journal of a member whose disk has no byte left.
+"""Keeps the cluster's own writes from using up the journal of a member whose disk is completely full.
 
 Such a member exits once its journal is full, and each entry takes a block of it. So while the cluster needs a
 member that is *on its reserve*:
 
 - Cluster time stands still, so that nothing falls due: no checkpoint of leases, and no renewal of tokens.
-- Upkeep that can wait, such as compaction, waits for space.
-- Leases still expire, but at growing intervals, which take some 75 entries in a year.
+- Maintenance that can wait, such as compaction, waits for space.
+- Leases still expire, but at growing intervals, which adds up to about 75 entries a year.
 
 The journal is preallocated. Flushes and the log's LMDB commits can wait, and are repeated until they fit.
 """

@@ -1,10 +1,10 @@
 """Counts a large transfer as contact between the leader and a follower.
 
-Heartbeats have connections of their own, but on a thin link they wait in the same queue as the entries, or
+Heartbeats have connections of their own, but on a slow link they wait in the same queue as the entries, or
 are dropped from it. An election would only start the transfer over.
 
-So a leader with a thin link stays, and all writes are slow, unless the link drops the followers' replies for
-an election timeout.
+As a result, a leader with a slow link remains the leader, and all writes are slow, unless the link drops the
+followers' replies for an election timeout.
 """
 
 from collections.abc import Callable
@@ -34,7 +34,7 @@ class Transfers:
             return
         before, self._totals = self._totals, {}
         for peer in quiet:
-            # A follower goes by what arrives. Its own uploads say little about the leader's process.
+            # A follower only counts incoming data. Its own uploads say little about the leader's process.
             total = self._bytes_from(peer) + (self._bytes_to(peer) if self._raft.role is Role.LEADER else 0)
             first = min(before.get(peer, total), total)  # a new connection counts from 0
             if total >= first + PROGRESS_BYTES:

@@ -1,4 +1,4 @@
-"""A node's configuration: `declarations` has the flags, and `rules` relates them to each other."""
+"""A node's configuration: `declarations` defines the flags, and `rules` checks how they are combined."""
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

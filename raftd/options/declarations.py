@@ -481,7 +481,8 @@ class NodeOptions(TlsConfiguration):
 
     @property
     def client_urls(self) -> tuple[str, ...]:
-        """The URLs to advertise. Plaintext beside TLS is left out, since it serves only this machine."""
+        """The URLs to advertise. If there are TLS URLs, plaintext ones are left out, since they serve only
+        this machine."""
         given = self.advertise_client_urls or self.listen_client_urls
         return tuple(filter(is_secure, given)) or given
 

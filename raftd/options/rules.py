@@ -1,5 +1,5 @@
 """The rules that relate a node's options to each other: the defaults that depend on other options, and the
-contradictions that stop a start.
+conflicts that prevent startup.
 
 A configuration that starts etcd starts raftd too, unless that would be unsafe.
 """

@@ -116,7 +116,7 @@ class Introductions:
     ) -> None:
         """`restored_from` identifies the snapshot that this member was restored from. Members restored from
         another snapshot, or from none, are refused. `cluster_id` returns the cluster that the data directory
-        belongs to. With `may_found`, a restored node does not give way to a cluster that still runs."""
+        belongs to. With `may_found`, a restored node does not give way to a cluster that is still running."""
         self._keeps_restore = may_found and bool(restored_from)
         self.token = token
         self.first_revision = first_revision
@@ -124,7 +124,7 @@ class Introductions:
         self.has_seen_cluster = False
         """True if this empty node has been a member, or a peer has told it that the cluster exists."""
         self.may_found = True
-        """False if this node waits to join a cluster that others have founded."""
+        """False if this node waits to join a cluster that others have bootstrapped."""
         self._cluster_id = cluster_id
         self._token = token + restored_from
         self._dial = dial
@@ -139,7 +139,8 @@ class Introductions:
         """From now on, answer peers as a member of `cluster`. `founded_as` is its first membership, if this
         node knows that."""
         self._cluster = cluster
-        # The founders of a restored cluster need each other's proposals, so none can simply adopt the result.
+        # The initial members of a restored cluster need each other's proposals, so none can simply adopt the
+        # result.
         if founded_as is not None and self._token == self.token:
             self._founded_as = encode_membership(founded_as)
 
@@ -243,7 +244,8 @@ class Introductions:
         while True:
             replies = await self._ask_all(others)
             if founded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
-                # The responder has checked that this directory is a member. Another founder may be gone.
+                # The responder has checked that this directory is a member. Another initial member may be
+                # gone.
                 return decode_membership(founded, META, "")
             ids = {name: reply.member_id for name, reply in replies.items()}
             missing = [name for name in others if name not in replies] or self._needed_founders(replies)
@@ -274,7 +276,7 @@ class Introductions:
                     return
 
     def _remedy(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> str:
-        """Return the advice for founders that wait."""
+        """Return the advice for initial members that are waiting."""
         if self._needed_founders(replies):
             return (
                 f"they will only join an existing cluster: create {NEW_CLUSTER_FILE} in their data "
@@ -355,7 +357,7 @@ class Introductions:
 
     async def _ask_all(self, names: Iterable[str]) -> dict[str, peer_pb2.IdentifyReply]:
         """Ask these members once, and return the replies of those that answer. Raises FormationRefused,
-        unless one of them has founded a cluster with this node."""
+        unless one of them has bootstrapped a cluster with this node."""
         replies: dict[str, peer_pb2.IdentifyReply] = {}
         refusals: list[FormationRefused] = []
 

@@ -51,7 +51,7 @@ async def ask_members(
     request: peer_pb2.MemberChange, addresses: Collection[str], dial: Dial, event: str
 ) -> peer_pb2.MemberChangeReply:
     """Retry a membership change until it succeeds. Each distinct refusal, and each unreachable address, is
-    logged once as `event`. Raises Removed if this node was removed, and StoreRefused if its data are of
+    logged once as `event`. Raises Removed if this node was removed, and StoreRefused if its data belongs to
     another lineage."""
     request.remaining_ms = int(REQUEST_TIMEOUT_S * 1000)
     logged: set[str] = set()

@@ -706,7 +706,8 @@ async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -
 
 
 def removed_text(node_id: int, name: str = "") -> str:
-    """Return the error text that notifies a node of its removal. One that has lost its id goes by `name`."""
+    """Return the error text that notifies a node of its removal. A node that has lost its id is identified by
+    `name`."""
     node = f"{node_id:x}" if node_id else name
     return f"node {node} was removed from this cluster"
 

@@ -117,7 +117,7 @@ class NodeBackend(Backend):
             )
 
         def on_first_attempt(count: bytes | Exception) -> None:
-            # A member that is behind goes by its own state, or the leases would expire while it catches up.
+            # A member that is behind uses its own state, or the leases would expire while it catches up.
             if isinstance(count, Status) and count.code == UNAVAILABLE:
                 check(deadline, on_own_verdict, False)
             else:

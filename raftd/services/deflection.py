@@ -1,12 +1,12 @@
-"""Sends the clients of a member that stands aside to their other endpoints.
+"""While a member stands aside, redirects its clients to their other endpoints.
 
 Such a member may be far behind, and most calls wait until it has caught up. It refuses a call instead only if
-the client repeats that call by itself, so that a wrong suspicion fails nothing:
+the client will retry that call by itself, so that a false suspicion causes no failures:
 
 - Our library says when it has other endpoints, and comes back if it reaches none of them.
 - etcd's library for Go does not say, but retries at each of its endpoints in turn. A call that keeps coming
-  back has nowhere else to go, and is served. Its streams always stay: the others may have compacted what a
-  watch needs, and a client with a password would have to sign in again.
+  back has nowhere else to go, and is served. Its streams are never closed: the others may have compacted what
+  a watch needs, and a client with a password would have to log in again.
 """
 
 import math
@@ -104,7 +104,8 @@ class Deflection:
             return True
         if HAS_OTHER_ENDPOINTS in call.metadata:
             return False
-        # The attempts of one call share its deadline, which tells them from a program that polls.
+        # The attempts of one call share its deadline, which distinguishes them from a program that is
+        # polling.
         has_deadline = call.deadline < math.inf
         period = call.deadline // RETRY_S if has_deadline else current_time() // REQUEST_TIMEOUT_S
         key = call.peer, call.method.path, hash(call.request), period

@@ -1,7 +1,7 @@
-"""The one way in which a node sends writes to the leader: a pipeline on a session stream.
+"""Sends all of a node's writes to the leader, through a pipeline on a session stream.
 
 The stream leads to the leader's peer port or, on the leader itself, straight to its session service. Commands
-that a leader leaves unanswered go to the next one under the same numbers.
+that a leader leaves unanswered go to the next one with the same sequence numbers.
 """
 
 from collections.abc import Awaitable, Callable

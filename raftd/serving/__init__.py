@@ -1,1 +1,1 @@
-"""What nodes and proxies both run, and no client needs."""
+"""Server code that nodes and proxies share, and that clients do not need."""

@@ -1,4 +1,4 @@
-"""Tells for how long numbered work has been waiting, such as the entries of a log."""
+"""Measures how long numbered work, such as the entries of a log, has been waiting."""
 
 from bisect import bisect_right
 from typing import Final

@@ -1,4 +1,5 @@
-"""Lets periodic tasks share their wake-ups, which cost an idle server more than their work."""
+"""Aligns periodic tasks so that they wake up together, because on an idle server waking up costs more than
+the work itself."""
 
 from raftd.shared.tasks.clock import current_time
 

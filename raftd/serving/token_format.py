@@ -15,7 +15,7 @@ NAME_CACHE_SIZE: Final = 16_384
 """The size of the cache from tokens to user names. Each token appears in many calls."""
 
 CALLER_METADATA: Final = "raftd-caller"
-"""The metadata key with which a proxy tells its clients apart, so that nodes queue their sign-ins and large
+"""The metadata key with which a proxy tells its clients apart, so that nodes queue their logins and large
 ranges fairly."""
 
 

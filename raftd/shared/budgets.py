@@ -1,6 +1,6 @@
 """The budgets from which a server's limits derive: its memory, a latency goal, and a stall timeout.
 
-The fourth, file descriptors, is in `raftd.serving.transport.descriptors`.
+The budget for file descriptors is in `raftd.serving.transport.descriptors`.
 """
 
 import os

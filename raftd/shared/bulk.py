@@ -1,10 +1,10 @@
-"""Work on very many objects that does not starve the other threads.
+"""Processes very large numbers of objects without starving the other threads.
 
 The interpreter hands over the GIL only between bytecodes, so never within compiled code or a built-in such as
-`sorted`. Sorting a million rows that way takes seconds, and freeing them a tenth of one. This module is not
-compiled.
+`sorted`. Sorting a million rows that way takes seconds, and freeing them takes a tenth of a second. This
+module is not compiled.
 
-A large sort merges its runs in Python, and so takes longer in all.
+A large sort merges its runs in Python, and so takes longer overall.
 """
 
 import gc

@@ -9,7 +9,7 @@ come from the table below:
     raise TIMEOUT.unknown()             # the write may have happened
     if TIMEOUT.matches(failure): ...    # for a `Status`, a session's result or the library's exception
 
-Code never reads a text that is our own: it asks for the failure's `Reason`.
+Code never matches on the text of our own errors. It checks the failure's `Reason` instead.
 """
 
 from collections.abc import Callable, Mapping
@@ -318,7 +318,7 @@ USERS_CHANGED: Final = OwnError(
     UNAVAILABLE, "raftd: users or roles have changed: make the call again", Reason.USERS_CHANGED
 )
 SIGN_IN_NEEDED: Final = (INVALID_AUTH_TOKEN, USER_EMPTY)
-"""Errors that reject a caller's credentials, after which clients sign in again."""
+"""Errors that reject a caller's credentials, after which clients log in again."""
 
 # Leadership and availability.
 NOT_LEADER: Final = Error(FAILED_PRECONDITION, "etcdserver: not leader")
@@ -363,7 +363,7 @@ def is_etcd_error(failure: Failure) -> bool:
 
 
 def needs_sign_in(failure: Failure) -> bool:
-    """True if a server has rejected the caller's credentials, so that the caller should sign in again."""
+    """True if a server has rejected the caller's credentials, so that the caller should log in again."""
     return any(error.matches(failure) for error in SIGN_IN_NEEDED)
 
 

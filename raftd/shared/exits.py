@@ -1,4 +1,4 @@
-"""Says in words how a child process has ended."""
+"""Describes how a child process exited, for use in messages."""
 
 import signal
 from typing import Final

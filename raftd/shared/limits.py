@@ -59,7 +59,7 @@ COMMANDS_AT_ONCE: Final = 4_096
 
 LEADERLESS_TIMEOUTS: Final = 3
 """After this many election timeouts without a leader, the quorum counts as lost. As in etcd, a stream
-that requires a leader then ends. A node signs users in and saves snapshots from its own state, so that an
+that requires a leader then ends. A node logs users in and saves snapshots from its own state, so that an
 operator can recover the cluster."""
 
 TABLE_HEARTBEAT_S: Final = 0.1

@@ -1,14 +1,14 @@
 """The identity of a cluster's lineage.
 
-A log index, term, revision, session or token means something only within one *lineage*. Founding a cluster,
-restoring a backup and --force-new-cluster each begin a new one, like a timeline in PostgreSQL:
+A log index, term, revision, session or token means something only within one *lineage*. Bootstrapping a
+cluster, restoring a backup and --force-new-cluster each begin a new one, like a timeline in PostgreSQL:
 
     A   1 --- 50 --- 80         the cluster is lost at revision 80
                \\
     B           51 --- 90       restored from a backup of revision 50; B's revision 60 is not A's
 
-A lineage's id is the cluster id, which is random and is in the header of every reply. Whoever remembers such
-a number across a reconnect keeps that id with it.
+A lineage's id is the cluster id, which is random and is in the header of every reply. Any code that remembers
+such a number across a reconnect must store that id with it.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""The lines of the daemons' logs that `bench` reads. It starts daemons of its own release."""
+"""The log events that `bench` reads. It only reads the logs of daemons from its own release."""
 
 from typing import Final
 

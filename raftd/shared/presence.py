@@ -1,4 +1,4 @@
-"""Tells an absent file from one that cannot be looked at."""
+"""Distinguishes a missing file from one that cannot be accessed."""
 
 import os
 

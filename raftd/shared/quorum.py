@@ -117,8 +117,8 @@ def judge_quorum(reports: Reports) -> Quorum:
 
 def how_to_get_a_leader(reports: Reports, quorum: Quorum, running: Set[str] = frozenset()) -> str:
     """Return what to do about a cluster without a leader. `running` names the nodes whose services are known
-    to run. Forcing needs a node with data, and is the first advice only if a majority is known to have
-    none."""
+    to run. Forcing a new cluster needs a node with data, and is only recommended first if a majority is known
+    to have lost its data."""
     if not reports.nodes:
         return START_ALL
     silent = [reports.name_of(voter) for voter in quorum.voters if voter not in reports.nodes]

@@ -1,4 +1,4 @@
-"""A failure's reason and details as they travel: `stands-aside?ailment=was+sick`.
+"""The wire format of a failure's reason and details, such as `stands-aside?ailment=was+sick`.
 
 This form is the value of a trailer, and the body of a session's failed result.
 """

@@ -1,7 +1,8 @@
 """The reasons for which calls fail, in a form that code can read.
 
 etcd's errors have none: their codes and texts are part of its protocol, and `Error.matches` compares those.
-Our own texts are only for people, so a failure needs a reason as soon as any code tells it from others.
+Our own texts are only for people, so a failure needs a reason as soon as any code has to distinguish it from
+others.
 """
 
 from enum import Enum
@@ -57,7 +58,7 @@ class Reason(Enum):
     WAITING_TO_REJOIN = "waiting-to-rejoin"
     """The node has no data, but knows that the cluster exists."""
     OTHER_INITIAL_CLUSTER = "other-initial-cluster"
-    """The node has no data, and would found a cluster with other members."""
+    """The node has no data, and would bootstrap a cluster with other members."""
     OTHER_CLUSTER_TOKEN = "other-cluster-token"
     MEMBER_REMOVED = "member-removed"
     """The cluster has removed the caller, which may therefore delete its data."""

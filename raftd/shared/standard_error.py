@@ -1,4 +1,4 @@
-"""A standard error whose state cannot affect a program: closed, full, or a broken pipe.
+"""Keeps a program working when its standard error is closed, full, or a broken pipe.
 
 The fast start of `clientctl` imports this module, so it must stay cheap to import.
 """

@@ -4,7 +4,8 @@
 to install it. `defragmenter` does the same with a copy of the node's own tables. The file itself is handled
 by `raftd.store.snapshot`; `snapshot save` is in `raftd.backup`.
 
-The copy is LMDB's own, made without the GIL, so members must agree on byte order and format. The restart
-means that state is loaded in only one way; the follower's clients go elsewhere for two seconds. A follower
-that starts over gets the same copy, so that it cannot keep the leader copying.
+LMDB makes the copy itself, without holding the GIL, so members must have the same byte order and format.
+Restarting means that there is only one code path that loads state, at the cost of the follower's clients
+going elsewhere for two seconds. A follower that starts over gets the same copy again, so that it cannot make
+the leader copy its tables endlessly.
 """

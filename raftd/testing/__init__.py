@@ -3,7 +3,7 @@
     def test_my_program(etcd):
         my_program(etcd.endpoint)
 
-The extra `testing` provides the fixtures (`raftd.testing.plugin`); without pytest, use `Cluster`.
+The `testing` extra provides the fixtures (`raftd.testing.plugin`); without pytest, use `Cluster`.
 Any etcd client in any language can connect.
 """
 

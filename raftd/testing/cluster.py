@@ -265,7 +265,7 @@ class Cluster:
     def advance_clock(self, seconds: float) -> None:
         """Advance the cluster's time, and return once the leases that run out within that time have expired
         with their keys. The ticks of `Client.every` that fall within it become due for all clients in this
-        process. Leases do not age while no majority of the nodes is running."""
+        process. Leases do not age while the cluster has no quorum."""
         if 2 * sum(member.is_running for member in self.members) > len(self.members):
             self.thread.wait(partial(self.leader.advance_clock, seconds))
         skipped_time.skip(self._id, seconds)

@@ -1,5 +1,5 @@
-"""Keeps a revision with very many events, such as a large deletion, in little more memory than its message
-takes. As separate objects, a million events would take three times as much."""
+"""Stores a revision with a very large number of events, such as a large deletion, in little more memory than
+its serialized message. As separate objects, a million events would take three times as much."""
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator

@@ -28,7 +28,7 @@ kind: Secret
 metadata:
   {{- include "raftd.metadata" (list $ "tls" (printf "-%s" $purpose)) | nindent 2 }}
   annotations:
-    # The certificate is kept until its names or its authority change.
+    # The certificate is kept until its names or its CA change.
     checksum/inputs: {{ quote $inputs }}
 type: kubernetes.io/tls
 data:

@@ -1,5 +1,5 @@
 {{- /*
-A node with an empty volume founds a cluster only while this Job answers at its Service. The Job ends as soon as a node serves, and
+A node with an empty volume bootstraps a cluster only while this Job answers at its Service. The Job ends as soon as a node serves, and
 only an installation creates it, so nodes that later lose all their volumes wait. An upgrade renews a Job that has not ended,
 because it may be the repair of a failed installation.
 */}}

@@ -94,7 +94,7 @@ spec:
             - --initial-advertise-peer-urls=https://{{ $host }}:2380
             - --initial-cluster={{ include "raftd.members" . }}
             - --initial-cluster-token={{ $name }}
-            # Only the file NEW-CLUSTER lets a node found a cluster; see founding.yaml.
+            # Only the file NEW-CLUSTER lets a node bootstrap a cluster; see founding.yaml.
             - --initial-cluster-state=existing
             # A volume outlives its member, and is used again when the cluster grows.
             - --rejoin-if-removed

@@ -1,6 +1,6 @@
 """Exchanges vitals with the other members, and acts on the leader's judgement (`raftd.node.health`).
 
-Vitals travel beside the heartbeats, so they arrive wherever a member has a leader. They go to all members,
+Vitals travel alongside the heartbeats, so they arrive wherever a member has a leader. They go to all members,
 so that a new leader can judge at once, but an idle cluster repeats them only now and then.
 """
 

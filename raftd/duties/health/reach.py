@@ -1,4 +1,4 @@
-"""While nothing gets through to the leader, finds out with whom this member could form a majority instead."""
+"""While the leader is unreachable, finds out which other members this one could form a majority with."""
 
 import math
 from collections.abc import Callable

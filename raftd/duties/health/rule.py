@@ -1,4 +1,5 @@
-"""The rule that says who is sick (`judge`), and what a member then does (`decide`). Both are pure."""
+"""Decides which members are sick (`judge`), and what a member does about it (`decide`). Both functions are
+pure."""
 
 import math
 from collections.abc import Collection, Mapping
@@ -13,8 +14,9 @@ PATIENCE_S: Final = 0.5
 MAJORITY_FACTOR: Final = 3
 """Beyond that, it may wait this many times as long as the majority's has lately."""
 RECENT_S: Final = 2.0
-"""A wait counts against its member for this long, so that a slow disk is not cured by each of its syncs. So
-does a judgement, which thus outlasts its leader for long enough to elect another."""
+"""A wait counts against its member for this long, so that a slow disk does not look healthy each time a sync
+completes. A judgement lasts equally long, so it outlives the leader that made it until a new leader is
+elected."""
 GRACE_S: Final = 1.5
 """A member is unfit for this long before it turns its clients away. Members check their disks as often, so
 they notice at different times that all are full, or have space again."""
@@ -32,7 +34,7 @@ class Judgement(NamedTuple):
 
 def judge(vitals: Mapping[int, Vitals], voters: Collection[int], leader: int, patience_s: float) -> Judgement:
     """Compare the members that are in contact with the leader, itself included. A voter without vitals counts
-    as waiting forever, so that nobody is blamed whom the cluster needs."""
+    as waiting forever, so that no member that the cluster needs is judged sick."""
     needed = majority(len(voters))
     longest_ms = sorted(vitals[voter].longest_wait_ms if voter in vitals else math.inf for voter in voters)
     majority_ms = longest_ms[needed - 1]

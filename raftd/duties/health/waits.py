@@ -1,6 +1,6 @@
-"""Measures the age of this member's oldest unfinished work, and names what it waits for.
+"""Measures the age of this member's oldest unfinished work, and identifies what that work is waiting for.
 
-Time is counted in samples, so a pause of the process ages nothing.
+Time is counted in samples, so time during which the process was paused does not count.
 """
 
 from collections import defaultdict, deque

@@ -1,1 +1,1 @@
-"""Evaluating writes into write sets."""
+"""Evaluates write commands, and turns them into write sets."""

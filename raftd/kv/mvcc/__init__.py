@@ -1,1 +1,1 @@
-"""Versions of keys: history, compaction, lazy deletion."""
+"""Multi-version storage of keys: history, compaction and lazy deletion."""

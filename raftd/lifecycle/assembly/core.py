@@ -1,4 +1,4 @@
-"""Builds what all other parts of a node use: Raft, the links to its peers, and the path of a write."""
+"""Builds the parts that the rest of a node depends on: Raft, the links to its peers, and the write path."""
 
 import random
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """Hashes and verifies passwords with bcrypt, as etcd does, in worker threads.
 
 A check takes about 60 ms of CPU, so checks are queued fairly: round robin among hosts, and among the user
-names of one host. A host that sends many wrong passwords thus delays other sign-ins by only one check. The
+names of one host. A host that sends many wrong passwords thus delays other logins by only one check. The
 reply to a wrong password is delayed by a second.
 
 Go's client authenticates for every stream that it opens, so correct passwords are cached and skip bcrypt.

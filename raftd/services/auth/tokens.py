@@ -2,7 +2,7 @@
 
 Every member therefore accepts the others' tokens, even after a restart. The signature covers the password
 hash, so a password change revokes all earlier tokens. Using a token extends it beyond its signed expiry
-(`raftd.kv.auth.token_renewals`). All sign-ins of a user within one period get the same token, which lets a
+(`raftd.kv.auth.token_renewals`). All logins of a user within one period get the same token, which lets a
 proxy batch their calls.
 """
 

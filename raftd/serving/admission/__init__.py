@@ -1,1 +1,1 @@
-"""Overload control: fair queuing, the account of unsent bytes, shares of a limit."""
+"""Overload control: fair queuing, accounting for unsent bytes, and each client's share of a limit."""

@@ -217,7 +217,7 @@ class Lane:
     def _end_round(self, now: float) -> None:
         is_contended = now < self._lanes.contended_until
         delay_s = LATENCY_GOAL_S if is_contended else self._uncontended_delay_s
-        # Beside a modest client, one more large request is already a lot.
+        # While a modest client is present, one more large request is already a lot.
         self.window.end_round(now, delay_s, may_slow_start=not (self._always_adapts and is_contended))
         self.window.was_full = self._waiting > 0
 

@@ -1,4 +1,4 @@
-"""The one account of the bytes that clients have not read yet, and the one rule for a stall.
+"""Accounts for all bytes that clients have not read yet, and decides when a client has stalled.
 
 It covers everything that waits for a client: in the socket, in HTTP/2's queues, and in a stream's `Backlog`.
 The size of a reply is known only once it has been built. If it does not fit, it is discarded and its read is

@@ -1,4 +1,4 @@
-"""Serves one stream of keepalives, by callbacks.
+"""Serves one stream of keepalives, using callbacks.
 
 Many clients open a stream for each keepalive, and a task for it would nearly double the cost.
 """

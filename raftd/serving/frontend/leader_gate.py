@@ -1,9 +1,10 @@
 """The one place that holds or refuses the calls that require a leader (etcd's `WithRequireLeader`).
 
 Stock clients neither retry a refused write nor resume a refused watch. But a leader may hand over on a mere
-suspicion, which must fail no call. So these calls first wait briefly for the successor.
+suspicion, which must not cause calls to fail. So these calls first wait briefly for the successor.
 
-No handler checks again: the leader may be lost right behind the gate, and the call then waits like any other.
+No handler checks again: the leader may be lost just after a call has passed the gate, and the call then waits
+like any other.
 """
 
 import math

@@ -217,7 +217,7 @@ class WatchFrontend(ABC):
     # Implemented by nodes and proxies.
 
     def _extra_watches(self) -> int:
-        """Return the memory that the server needs beside its clients' watches, counted in watches."""
+        """Return the memory that the server needs in addition to its clients' watches, counted in watches."""
         return 0
 
     def _with_full_header(self, message: Serialized) -> Serialized:

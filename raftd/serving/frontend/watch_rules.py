@@ -59,7 +59,7 @@ def reason_to_refuse(request: WatchCreateRequest, ids: Container[int]) -> str:
 
 def refusal_text(status: Status) -> str:
     """Format an error as etcd's cancel reason for an unauthorized watch. The Go client matches on it to
-    decide whether to sign in again."""
+    decide whether to log in again."""
     name = CODE_NAMES[status.code].title().replace("_", "")
     return f"rpc error: code = {name} desc = {status.text}"
 

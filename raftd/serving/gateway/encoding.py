@@ -158,7 +158,7 @@ def _fill_nested(container: Any, field: Any, content: Any, depth: int) -> None:
 
 @cache
 def _fields_by_json_name(descriptor: Any) -> dict[str, Any]:
-    """A field goes by its own name, and by that name in camel case."""
+    """A field is accepted under its own name, and under that name in camel case."""
     return {name: field for field in descriptor.fields for name in (field.json_name, field.name)}
 
 

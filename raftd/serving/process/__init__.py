@@ -1,1 +1,1 @@
-"""What each daemon needs: signals, logs, systemd, metrics, health."""
+"""The infrastructure of a daemon: signals, logging, systemd integration, metrics and health checks."""

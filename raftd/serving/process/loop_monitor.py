@@ -1,4 +1,4 @@
-"""Measures for how long the event loop is blocked, and logs the cause if that exceeds the bound.
+"""Measures how long the event loop is blocked, and logs the cause if that exceeds the bound.
 
 A step's wall time is capped at the CPU time of its sample. So a pause of the process does not count, but a
 busy process that waits for a core can overstate a step.

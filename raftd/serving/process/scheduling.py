@@ -3,7 +3,7 @@
 A woken thread with a short slice preempts a busy process instead of waiting for it. Its share of the CPU
 stays the same, so this needs no privilege. It has no effect before Linux 6.12.
 
-A put wakes threads about ten times, so on a busy machine one client gets a quarter more puts. The units'
+A put wakes threads about ten times, so on a busy machine one client achieves 25 % more puts. The units'
 sandboxes must allow the system call.
 """
 

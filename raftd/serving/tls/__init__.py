@@ -1,1 +1,1 @@
-"""Decides, by their certificates, who may call a node or a proxy."""
+"""Certificate-based access control for nodes and proxies."""

@@ -4,9 +4,9 @@ The caller is identified by the connection's certificate, never by metadata or a
 name a client on whose behalf it calls, and that client is checked as well. Every refusal is logged with its
 reason. If the listener's own certificate has no identity, clients need none either, as with etcd.
 
-A server certificate that accidentally lacks an identity thus admits all clients of its authority, and the log
+A server certificate that accidentally lacks an identity thus admits all clients of its CA, and the log
 says so. Revocation is checked here and not in the handshake, so that the client learns the reason, and an
-overdue list locks nobody out. Clients do not notice a revoked server.
+expired revocation list locks nobody out. Clients do not notice a revoked server.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -114,7 +114,7 @@ class Guard:
         read = partial(
             _read,
             needs_identity=self._needs_identity,
-            # An authority that writes URIs may not restrict common names.
+            # A CA that writes URIs may not restrict common names.
             needs_uri=own is not None and own.has_identity_uri,
             names_users=names_users,
             unnamed=unnamed,
@@ -190,7 +190,7 @@ class Guard:
         return VerifiedCertificate(certificate, credentials.authorities)
 
     def has_lost_trust(self, certificate: bytes) -> bool:
-        """True if an authority that may have vouched for this certificate has been removed since."""
+        """True if a CA that may have signed this certificate has since been removed."""
         if self.certificates is None or not isinstance(certificate, VerifiedCertificate):
             return False
         former, present = certificate.authorities, self.certificates.material.credentials.authorities

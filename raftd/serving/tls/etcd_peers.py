@@ -20,7 +20,7 @@ REVERSE_LOOKUP_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class PeerRules:
-    """What a certificate must have besides the signature of a trusted authority. An empty list allows all."""
+    """What a certificate must have besides the signature of a trusted CA. An empty list allows all."""
 
     common_names: tuple[str, ...] = ()
     hostnames: tuple[str, ...] = ()

@@ -34,7 +34,7 @@ class Calls:
 
     async def expel(self) -> None:
         """Until cancelled: end the calls whose certificates have expired, or been revoked, or lost their
-        authority."""
+        CA."""
         if self._guard is None or self._guard.certificates is None:
             await trio.sleep_forever()
         while True:

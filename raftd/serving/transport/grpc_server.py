@@ -332,7 +332,7 @@ class GrpcServer:
 
     async def close_before_expiry(self) -> None:
         """Until cancelled: close connections gracefully before their clients' certificates expire, and once
-        their authorities have been removed."""
+        their CAs have been removed."""
         guard = self._port.guard
         while guard is not None and guard.certificates is not None:
             with trio.move_on_after(CERTIFICATES_POLL_S):

@@ -1,4 +1,5 @@
-"""Calls whose result a task of this process awaits: those of the HTTP gateway, and a server's own."""
+"""Calls whose result is awaited by a task in this process: the HTTP gateway's calls, and the server's
+internal ones."""
 
 import math
 from typing import Final

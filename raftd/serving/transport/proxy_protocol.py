@@ -29,7 +29,7 @@ def begins_header(data: bytes) -> bool:
 
 async def read_header(connected: socket.socket) -> tuple[str, int] | None:
     """Read the header, and nothing beyond it. Return the client's IP address and port, or None if the header
-    has none, as that of a health check. Raises ValueError with the reason for a refusal, or OSError."""
+    has none, as with a health check. Raises ValueError with the reason for a refusal, or OSError."""
     head = await _receive_exactly(connected, PREFIX_BYTES)
     if not begins_header(head):
         raise ValueError("it is in --proxy-protocol-networks, but did not send a PROXY header")

@@ -1,4 +1,4 @@
-"""Times out calls that have no task, and so no cancel scope to do that."""
+"""Times out calls that have no task, and therefore no cancel scope."""
 
 import math
 from collections.abc import Callable

@@ -1,1 +1,1 @@
-"""Who the clients are and what they do: rates, the slow log, the audit log."""
+"""Tracks who the clients are and what they do, for request rates, the slow request log and the audit log."""

@@ -1,4 +1,4 @@
-"""The audit log: a JSON line for each change, sign-in and refusal (docs/reference/formats.md).
+"""The audit log: a JSON line for each change, login and refusal (docs/reference/formats.md).
 
 Requests are parsed and written on a thread, after their replies have been sent, so a slow disk delays nobody.
 """

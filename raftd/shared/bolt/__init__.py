@@ -1,2 +1,2 @@
-"""etcd's database files, which are also its snapshots: reading and writing them, a temporary map for
-converting one, and the space that its restore needs."""
+"""Reads and writes etcd's database files, which are also its snapshots. This package also provides a
+temporary map for converting such a file, and calculates the space needed to restore it."""

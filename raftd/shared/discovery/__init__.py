@@ -1,1 +1,1 @@
-"""Finding out which server is at an address, for clients and proxies."""
+"""Lets clients and proxies find out which server is at an address."""

@@ -1,7 +1,7 @@
-"""Checks which server a connection ends at, before it carries a call.
+"""Checks which server a connection leads to, before it carries a call.
 
 A member advertises its address as it sees it. From another machine, or through a tunnel, that address may
-lead to an unrelated cluster, and behind a load balancer each connection may end at another member.
+lead to an unrelated cluster, and behind a load balancer each connection may reach a different member.
 """
 
 from typing import Any, Final, NamedTuple

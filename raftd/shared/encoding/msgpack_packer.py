@@ -4,7 +4,7 @@
 But threads must not share a packer: if `pack` runs Python code, such as a finalizer, another thread may get
 its turn, and both would then write into the same buffer.
 
-msgspec encodes faster, but its result takes half as much memory again. So it packs only messages, which are
+msgspec encodes faster, but its result takes 50 % more memory. So it packs only messages, which are
 not kept.
 """
 

@@ -3,7 +3,7 @@
 Keys have the same form as in etcd's Go client, `<name>/<lease in hexadecimal>`. So Go clients, `clientctl`,
 and callers of a node's lock service all wait in the same queues.
 
-As in etcd, every key below the name has a place in the queue, even if it is no claim to this lock.
+As in etcd, every key below the name has a place in the queue, even if it is unrelated to this lock.
 """
 
 from collections.abc import Awaitable, Callable
@@ -23,7 +23,8 @@ from raftd.shared.pb.rpc_pb2 import (
 
 
 class Obstructed(Exception):
-    """The head of a queue is a key without a lease. It is no claim, and nobody would ever release it."""
+    """The head of a queue is a key without a lease. It is not a claim to the lock, and nobody would ever
+    release it."""
 
     def __init__(self, name: bytes, key: bytes) -> None:
         super().__init__(
@@ -122,8 +123,8 @@ async def wait_for_turn(
 ) -> ResponseHeader | None:
     """Wait until the key created at `revision` is first in the queue. Return the header of the reply that
     shows this, or None if the key was deleted. `until_deleted` watches a key from a given revision, and may
-    return early. `warn` is called once with each key that is waited for although it is no claim to this name.
-    Raises `Obstructed`."""
+    return early. `warn` is called once with each key that is waited for although it is not a claim to this
+    name. Raises `Obstructed`."""
     oldest, older = first(name), first(name)
     oldest.max_create_revision = older.max_create_revision = revision - 1
     older.sort_order = RangeRequest.DESCEND

@@ -89,7 +89,7 @@ class ClientConnection(Connection[Response]):
         self._send_window(stream.id, LARGE_REPLY_WINDOW)
 
     def widen_window(self, stream: Stream, extra_bytes: int) -> None:
-        """Enlarge the windows of a stream and of the connection for good."""
+        """Permanently enlarge the windows of a stream and of the connection."""
         if stream.id in self.streams:
             stream.extra_window += extra_bytes
             self._send_window(0, extra_bytes)

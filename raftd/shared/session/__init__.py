@@ -1,5 +1,5 @@
 """The session stream between clients, proxies and nodes, and its sending side: sessions, batches, retries.
 
-It exists beside etcd's protocol because a call costs tens of microseconds in Python, and one more command in
-a message almost nothing.
+It exists in addition to etcd's protocol because a gRPC call costs tens of microseconds in Python, whereas
+adding one more command to a message costs almost nothing.
 """

@@ -1,4 +1,4 @@
-"""The loop that opens a session stream, drives a pipeline on it, and retries; for all programs."""
+"""The loop that opens a session stream, drives a pipeline on it, and retries. All programs use it."""
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Final, NamedTuple, Protocol

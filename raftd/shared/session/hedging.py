@@ -1,7 +1,8 @@
-"""When a proxy or the library sends a read to a second server too (Dean and Barroso, "The Tail at Scale").
+"""Decides when a proxy or the library also sends a read to a second server (Dean and Barroso, "The Tail at
+Scale").
 
 A read is *overdue* once it has taken much longer than reads usually do. If the second server then answers
-first, the caller leaves the first one for a while. If all servers are slow, the usual time grows. Until it
+first, the caller avoids the first one for a while. If all servers are slow, the usual time grows. Until it
 has, the extra load is small, because callers hedge one read or batch at a time.
 """
 

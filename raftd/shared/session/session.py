@@ -310,8 +310,8 @@ class Session(CommandQueue):
     # The window
 
     def _has_room(self, size: int, count: int) -> bool:
-        """True if the window and the pipeline can take `count` more commands of `size` bytes in all. A single
-        command may exceed the window's bytes if it is alone, or it could never be sent."""
+        """True if the window and the pipeline can take `count` more commands of `size` bytes in total. A
+        single command may exceed the window's bytes if it is alone, or it could never be sent."""
         limits = self._limits
         return (
             self._registration is not None

@@ -1,4 +1,5 @@
-"""The networks that an operator names, such as those which allow plaintext in addition to loopback."""
+"""Lists of networks that an operator configures, such as those on which plaintext is allowed in addition to
+loopback."""
 
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network

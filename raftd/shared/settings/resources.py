@@ -1,4 +1,4 @@
-"""What this process runs on, and how busy that machine has been."""
+"""Reports the resources of the machine that this process runs on, and how busy it has been."""
 
 import hashlib
 import os

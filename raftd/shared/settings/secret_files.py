@@ -37,7 +37,8 @@ def is_in_private_directory(path: Path) -> bool:
 
 
 def how_to_read(path: Path) -> str:
-    """Return the advice for somebody who may not read a secret file: the group to join, if that would do."""
+    """Return the advice for somebody who may not read a secret file: the group to join, if that would
+    help."""
     with suppress(OSError, KeyError, ImportError):  # Windows has no groups
         found = path.stat()
         if found.st_mode & stat.S_IRGRP and found.st_gid:

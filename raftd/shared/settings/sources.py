@@ -54,7 +54,8 @@ class Foreign:
     from_files: frozenset[str] = frozenset()
     """The flags whose variables have a second form, with `_FILE`, that names a file with the value."""
     waivers: tuple[str, ...] = ()
-    """Variables that say whether to do without a secret. Beside one, its variable for that may be empty."""
+    """Variables that allow running without a secret. If one is present, the secret's own variable may be
+    empty."""
     fulfilled: Mapping[str, str] = field(default_factory=dict)
     """For options in `without_effect`: a pattern of the values that only ask for what we always do. These are
     accepted without a warning."""

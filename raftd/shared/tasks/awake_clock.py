@@ -1,4 +1,4 @@
-"""A clock for the timeouts that blame a peer: it stops while this process does.
+"""A clock for timeouts that detect failed peers. It stops while this process is paused.
 
 A process that was paused, as in a frozen virtual machine, has not been listening, and its peers' answers wait
 in the kernel. So the pause must not count as their silence. A timer detects it by firing late.

@@ -1,7 +1,7 @@
-"""Keeps an unexpected error to the piece of a program in which it occurs.
+"""Confines an unexpected error to the part of the program in which it occurs.
 
-Every member meets the same requests, certificates and files, so a bug that ended one server would end them
-all. Each task and callback of a server, except those of Raft and the store, therefore runs below `Contained`,
+Every member sees the same requests, certificates and files, so a bug that crashed one server would crash them
+all. Each task and callback of a server, except those of Raft and the store, therefore runs under `Contained`,
 `supervise` or a handler that calls `report`.
 """
 

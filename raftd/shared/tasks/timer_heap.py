@@ -1,4 +1,4 @@
-"""A heap of timers, from which the cancelled ones vanish long before they would be due."""
+"""A heap of timers that removes cancelled timers long before they would be due."""
 
 import heapq
 from collections.abc import Callable, Iterable

@@ -1,1 +1,1 @@
-"""Certificates, identities, access control by role."""
+"""Loads and validates certificates, and extracts the identities and roles in them."""

@@ -18,7 +18,7 @@ _MFD_CLOEXEC: Final = 1
 
 @lru_cache(maxsize=16)
 def server_context(credentials: TlsCredentials, serves_http2: bool = True) -> ssl.SSLContext:
-    """Return a server's context. It requires a client certificate if the credentials have authorities."""
+    """Return a server's context. It requires a client certificate if the credentials have CAs."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_NONE if credentials.authorities is None else ssl.CERT_REQUIRED
     # Load balancers offer both protocols and need h2 for gRPC; either works for JSON.

@@ -43,8 +43,8 @@ def read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
 
 def read_private(path: Path, *, trusts_directory: bool) -> bytes:
     """Read a private key, refusing one that anyone but its owner and its group can read. With
-    `trusts_directory`, a private directory is enough, as many installations of etcd have. If we cannot read
-    the key at all, systemd may have provided a copy."""
+    `trusts_directory`, a private directory is enough, which is how many etcd installations are set up. If we
+    cannot read the key at all, systemd may have provided a copy."""
     try:
         with path.open("rb") as file:
             mode = mode_if_exposed(file.fileno(), trusts_group=True)

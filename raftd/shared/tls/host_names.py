@@ -62,7 +62,7 @@ def _address(host: str) -> str | None:
 
 def _names_in(certificate: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return the IP addresses and the DNS names. The common names count only if there is no alternative name
-    of any kind (RFC 6125, 6.4.4), and never as wildcards, which an authority's name constraints would not
+    of any kind (RFC 6125, 6.4.4), and never as wildcards, which a CA's name constraints would not
     cover."""
     alternatives = certificate.get("subjectAltName", ())
     if not alternatives:

@@ -1,7 +1,7 @@
 """Finds certificates that Go accepts and OpenSSL refuses, and says how to reissue them.
 
-OpenSSL cannot be made to accept them without switching a check off. An etcd still does, so they cause a
-warning and not a refusal. docs/guides/migrate.md lists them.
+OpenSSL cannot be made to accept them without switching a check off. etcd still accepts them, so they cause a
+warning rather than an error. docs/guides/migrate.md lists them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -42,18 +42,18 @@ def flaws_of(
 
 
 def ambiguous_names(authorities: Sequence[x509.Certificate]) -> list[x509.Name]:
-    """Return the names of several authorities with different keys. OpenSSL tries only one of them, unless a
-    certificate has the id of its authority's key."""
+    """Return the names of several CAs with different keys. OpenSSL tries only one of them, unless a
+    certificate has the id of its CA's key."""
     keys: dict[x509.Name, set[bytes]] = {}
     for authority in authorities:
-        with suppress(Exception):  # the library cannot parse every authority that OpenSSL can
+        with suppress(Exception):  # the library cannot parse every CA that OpenSSL can
             key = x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
             keys.setdefault(authority.subject, set()).add(key)
     return [name for name, of_name in keys.items() if len(of_name) > 1]
 
 
 def ambiguity_in(authorities: Sequence[x509.Certificate]) -> str:
-    """Return a warning about the certificates that these authorities have signed; empty if there is none."""
+    """Return a warning about the certificates that these CAs have signed; empty if there is none."""
     names = ", ".join(name.rfc4514_string() for name in ambiguous_names(authorities))
     return names and (
         f"several CAs are named {names}, so a certificate without its CA's key ID may be rejected; if that "

@@ -1,4 +1,4 @@
-"""Loads and validates a program's certificate files: its own certificate and key, and the authorities that it
+"""Loads and validates a program's certificate files: its own certificate and key, and the CAs that it
 trusts.
 
 Any problem raises `CertificateRefused`, with one line that names the file and says what to do.
@@ -68,7 +68,7 @@ Serial = tuple[bytes, int]
 
 
 class ListVersion(NamedTuple):
-    """Tells a revocation list from the earlier and later ones of its authority."""
+    """Tells a revocation list from the earlier and later ones of its CA."""
 
     issuer: bytes
     issued_s: int
@@ -76,7 +76,7 @@ class ListVersion(NamedTuple):
 
 
 class Revoked(NamedTuple):
-    """What one authority has revoked, and when it issued its latest list."""
+    """What one CA has revoked, and when it issued its latest list."""
 
     serials: frozenset[Serial] = frozenset()
     issued_s: int = 0
@@ -93,12 +93,12 @@ class Revocations:
     next_update: datetime | None = None
     versions: tuple[ListVersion, ...] = ()
     by_authority: Mapping[bytes, Revoked] = field(default_factory=dict, hash=False)
-    """For each trusted authority, by the id of its key."""
+    """For each trusted CA, by the id of its key."""
     unlisted: int = 0
     """How many of `serials` the file no longer lists."""
 
     def succeeding(self, former: Revocations, *, may_shrink: bool) -> Revocations:
-        """Return these revocations with those of `former` whose authorities are still trusted. With
+        """Return these revocations with those of `former` whose CAs are still trusted. With
         `may_shrink`, a list that was issued later replaces the former one."""
         joined = {}
         for authority, new in self.by_authority.items():
@@ -120,11 +120,11 @@ class Material:
     not_after: datetime
     revocations: Revocations
     authority_validity: tuple[datetime, datetime] | None = None
-    """The start and end of the trusted authority that lasts longest; an older one is being phased out."""
+    """The start and end of the trusted CA that lasts longest; an older one is being phased out."""
     has_identity_uri: bool = False
     """True if `identity` comes from a URI, not from the common name."""
     distrust: str = ""
-    """Why the program's own authorities do not accept its certificate; empty if they do."""
+    """Why the program's own CAs do not accept its certificate; empty if they do."""
     flaws: tuple[str, ...] = ()
     """Why other programs may refuse the certificate, or this one theirs. Each names its file."""
 
@@ -180,7 +180,7 @@ def load(
 
 
 def load_revocations(files: CertificateFiles, in_use: Material) -> Revocations:
-    """Load only the revocation lists, for the authorities in use. Raises CertificateRefused."""
+    """Load only the revocation lists, for the CAs in use. Raises CertificateRefused."""
     if files.revoked is None or files.authorities is None:
         return in_use.revocations
     return _revocations(
@@ -237,8 +237,8 @@ def parse_certificate(pem: bytes) -> x509.Certificate:
 
 
 def is_still_trusted(pem: bytes, former: bytes, present: bytes) -> bool:
-    """True if the `present` authorities are sure to accept a certificate that the `former` ones have. Only a
-    handshake shows the intermediates, so one that was issued through any needs all former authorities."""
+    """True if the `present` CAs are sure to accept a certificate that the `former` ones have. Only a
+    handshake shows the intermediates, so one that was issued through any needs all former CAs."""
     with suppress(*PARSE_ERRORS):
         certificate = parse_certificate(pem)
         before, now = (
@@ -375,12 +375,12 @@ def _flaws(
 
 def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations:
     """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
-    one of the authorities."""
+    one of the CAs."""
     content = read_file(path)
     parts = [] if content.startswith(_DER_STARTS) else blocks_of(path, content, REVOCATION_LIST)
     by_authority = {}
     for authority in authorities:
-        with suppress(*PARSE_ERRORS):  # such an authority signs no list either
+        with suppress(*PARSE_ERRORS):  # such a CA signs no list either
             by_authority[_key_id(authority)] = Revoked()
     updates = []
     versions = []
@@ -410,7 +410,7 @@ def version_of(listed: x509.CertificateRevocationList, authority: x509.Certifica
 
 
 def _key_id(authority: x509.Certificate) -> bytes:
-    """An authority and its successor have the same name, so only their keys tell them apart."""
+    """A CA and its successor have the same name, so only their keys tell them apart."""
     return x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
 
 

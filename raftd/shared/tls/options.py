@@ -24,7 +24,7 @@ _HOW_TO_MAKE: Final = "(clientctl certs init creates the certificates)"
 
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
-    """The paths of a certificate, its key, the authorities that verify the other side, and their revocation
+    """The paths of a certificate, its key, the CAs that verify the other side, and their revocation
     lists. `flags` are the option names of the first three. Without `authorities`, the other side needs no
     certificate."""
 

@@ -45,6 +45,6 @@ def _lines(content: bytes) -> Iterator[bytes]:
     if b"\0" in content:  # no block in a wider encoding would be found, not even a revocation list
         raise UnicodeError
     plain = content.replace(codecs.BOM_UTF8, b"").replace("\N{NO-BREAK SPACE}".encode(), b" ")
-    # An END line is followed by more if a file lacked its last newline.
+    # More text follows on an END line if one of the concatenated files had no final newline.
     separated = _END.sub(rb"\g<0>\n", plain)
     return filter(None, map(bytes.strip, separated.splitlines()))

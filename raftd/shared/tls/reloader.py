@@ -29,7 +29,7 @@ from raftd.shared.tls.steady_clock import SteadyWallClock
 log = get_logger()
 
 AUTHORITY_WARNING = timedelta(days=180)
-"""How long before its end an authority is warned of: replacing one takes an operator three steps."""
+"""How long before its end a CA is warned of: replacing one takes an operator three steps."""
 
 
 class Certificates:
@@ -121,7 +121,7 @@ class Certificates:
             self._use(replace(self.material, revocations=revocations), "revocation lists reloaded")
 
     def _use(self, material: Material, event: str = "certificates reloaded") -> None:
-        # `clientctl certs` never takes a revocation back, but other authorities drop expired certificates.
+        # `clientctl certs` never takes a revocation back, but other CAs drop expired certificates.
         former = self.material.revocations
         revocations = material.revocations.succeeding(former, may_shrink=material.identity is None)
         material = replace(material, revocations=revocations)
@@ -189,7 +189,7 @@ class Certificates:
     def warning(self) -> str:
         """What is due for renewal; empty if nothing is."""
         material, now = self.material, datetime.now(UTC)
-        # First, because no certificate outlives its authority, so renewing would not help.
+        # First, because no certificate outlives its CA, so renewing would not help.
         if warning := self._authority_warning:
             return warning
         if warning := expiry_warning(self._files.certificate, material.not_before, material.not_after, now):

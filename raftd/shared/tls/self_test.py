@@ -1,4 +1,4 @@
-"""Tries a program's credentials in handshakes with themselves, in memory, before they are used."""
+"""Tests a program's credentials with in-memory handshakes against themselves, before they are used."""
 
 import ssl
 from typing import Final, NamedTuple
@@ -12,7 +12,7 @@ FLIGHTS_MAX: Final = 4
 
 
 class Distrust(NamedTuple):
-    """Why a certificate is refused by somebody who has the same authorities; empty if it is accepted. That
+    """Why a peer that trusts the same CAs would reject the certificate; empty if it is accepted. That
     need not be a fault, because the other side of a connection may have different ones."""
 
     as_server: str = ""

@@ -1,1 +1,1 @@
-"""Implements gRPC on Trio's sockets; this level has what clients and servers share."""
+"""Implements gRPC on Trio's sockets. The modules at this level are shared by clients and servers."""

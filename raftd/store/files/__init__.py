@@ -1,1 +1,1 @@
-"""The data directory, LMDB environments, disk errors."""
+"""Manages the data directory and its LMDB environments, and handles disk errors."""

@@ -1,1 +1,1 @@
-"""Identity, membership, term and vote."""
+"""A member's persistent metadata: its identity, the membership, the term and the vote."""

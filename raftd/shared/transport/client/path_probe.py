@@ -1,7 +1,7 @@
-"""Tests the network path to a server with a small message, and then with one of many packets.
+"""Tests the network path to a server with a small message, and then with one that spans many packets.
 
-A path with a wrong MTU passes heartbeats and pings, and loses the messages that do the work. The first lost
-packet stalls its connection for good, so a probe needs a connection of its own.
+A path with a wrong MTU passes heartbeats and pings, but drops the larger messages that carry data. The first
+lost packet stalls its connection permanently, so a probe needs a connection of its own.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
