@@ -36,7 +36,7 @@ def test_the_whole_report(site):
     done = subprocess.run(site["app"].typing(step.command, as_user=True), capture_output=True, text=True)
     print(done.stderr, done.stdout)
     assert (done.returncode, step.accepts(done.stdout)) == (0, True)
-    assert "Loading https://10.0.1.10:5379 with TLS, below app/bench-" in done.stderr
+    assert "Loading https://10.0.1.10:5379 with TLS, under app/bench-" in done.stderr
     check_that_nothing_is_left(site)
 
 

@@ -83,4 +83,4 @@ def test_a_set_of_revisions_is_compact():
 def test_a_restore_that_is_killed_says_so(monkeypatch, capfd):
     monkeypatch.setattr(subprocess, "run", lambda *_, **__: subprocess.CompletedProcess([], -9, "", ""))
     assert run(["snapshot", "restore", "file"])
-    assert "killed by SIGKILL, probably for lack of memory" in capfd.readouterr().err
+    assert "killed by SIGKILL, probably because the machine ran out of memory" in capfd.readouterr().err

@@ -162,7 +162,9 @@ async def test_processes_whose_warm_ups_end_apart_share_one_period(autojump_cloc
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_counts_add_up_to_the_rate_and_to_the_servers_count(mode, autojump_clock):
     figures = await run(mode, server := ScriptedServer(0.405))
-    assert "100.0 operations/s, 400 in all, besides 60 in the warm-up and 40 answered" in summary(figures)
+    assert "100.0 operations/s, 400 in total, not counting 60 in the warm-up and 40 answered" in summary(
+        figures
+    )
     assert sum(second["operations"] for second in figures["series"]) == 400
     assert figures["operations"] + figures["warmup_operations"] == server.calls - (mode == "watch")  # its END
 

@@ -65,11 +65,13 @@ from tests.unit.bench.commands import bench, refused
         (("failover", "--cluster", "."), "no raftd-bench cluster is running in "),
         pytest.param(
             ("compare", "--peer-load", "/nowhere/load"),
-            "no program /nowhere/load",
+            "cannot find the program /nowhere/load",
             marks=pytest.mark.needs("etcd"),
         ),
         pytest.param(
-            ("compare", "--third", "/nowhere"), "no program /nowhere", marks=pytest.mark.needs("etcd")
+            ("compare", "--third", "/nowhere"),
+            "cannot find the program /nowhere",
+            marks=pytest.mark.needs("etcd"),
         ),
         (("disk", "/nonexistent"), "does not exist"),
     ],
@@ -212,7 +214,7 @@ async def test_a_server_that_is_not_for_clients_is_not_taken_for_an_etcd(protoco
         nursery.cancel_scope.cancel()
     assert status == 1
     assert complaint.splitlines() == [
-        f"Loading {endpoint} in plaintext, below bench/",
+        f"Loading {endpoint} in plaintext, under bench/",
         f"Error: {endpoint} does not serve clients (is it a peer address?)",
     ]
 

@@ -30,7 +30,7 @@ def test_other_output_is_refused(output: str) -> None:
 
 
 def test_a_missing_program_is_noticed_before_anything_runs() -> None:
-    with pytest.raises(LoadFailed, match="no program /nowhere/etcdload"):
+    with pytest.raises(LoadFailed, match="cannot find the program /nowhere/etcdload"):
         PeerLoad("/nowhere/etcdload -conns 5")
 
 

@@ -81,7 +81,10 @@ def test_good_news_is_no_warning():
     ("changes", "words"),
     [
         ({"rates": (200, 5000, 6000)}, "puts was still rising"),
-        ({"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]}, "50% beside n1 and n2"),
+        (
+            {"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]},
+            "50% on the machine of n1 and n2",
+        ),
         ({"problems": ["k is lost"]}, "k is lost"),
         (
             {"sustainable": search(None, attempt(10, 70))},
@@ -104,7 +107,7 @@ def test_a_warning_is_at_the_top(changes, words):
 def test_busy_machines_share_one_warning():
     shares = {"n1": 0.5, "n2": 0.1, "p1": 0.3}
     (line,) = caveats(report(machines=[{"programs": [it], "other_cpu_share": shares[it]} for it in shares]))
-    assert "on 2 machines (50% beside n1; 30% beside p1)" in line
+    assert "on 2 machines (50% on the machine of n1; 30% on the machine of p1)" in line
 
 
 def test_proxies_that_share_a_name_are_told_apart_by_address():

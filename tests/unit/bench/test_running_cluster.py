@@ -94,7 +94,7 @@ async def test_a_run_with_a_prefix_leaves_nothing_behind(tmp_path, command):
         status, _, complaint = await bench(*arguments, "--prefix", "a/")
         assert (status, f"Loading {channel.address}" in complaint) == (0, True), complaint
         status, _, complaint = await bench(*arguments)
-        assert (status, "as ann, below a/bench-" in complaint) == (0, True), complaint
+        assert (status, "as ann, under a/bench-" in complaint) == (0, True), complaint
         assert (await call("root", ALL_KEYS)).kvs == before
 
 

@@ -42,7 +42,7 @@ def test_endpoints(text: str, address: str) -> None:
         ("a:1 b:1", "separate several by commas"),
         ("http://joe:secret@h:1", "^endpoint 'h:1': it has no user"),
         ("h:", "not a valid port"),
-        ("h:0", "not a valid port"),
+        ("h:0", "not a port"),
         ("h:65536", "not a valid port"),
         ("h:x", "not a valid port"),
         ("h:١", "not a valid port"),

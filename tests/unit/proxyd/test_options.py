@@ -43,7 +43,7 @@ def test_endpoints_from_the_environment() -> None:
             "--listen-http-addr 0.0.0.0:1: the gateway has no TLS, so it serves on loopback addresses only",
         ),
         (["--endpoints", "[::1]:1", "--cert", "a"], "--cert is given without --key and --cacert"),
-        (["--endpoints", "[::1]:1,[::1]:1"], "--endpoints names [::1]:1 twice"),
+        (["--endpoints", "[::1]:1,[::1]:1"], "--endpoints lists [::1]:1 twice"),
         (["--endpoints", "[::1]:1", "--listen-addr", "[::1]:1"], "a proxyd cannot be its own endpoint"),
         (["--endpoints", "[::1]:1", "--listen-addr", "n1"], "--listen-addr must be HOST:PORT"),
         (["--endpoints", "[::1]:1", "--endpoint", "n2:1"], "unknown flag --endpoint"),

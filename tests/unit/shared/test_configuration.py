@@ -279,9 +279,9 @@ def test_comments_and_quotes_in_yaml_may_have_any_character(tmp_path):
     ("name", "content", "cause"),
     [
         ("raftd.conf", "# a comment\nname: [n1", "is not valid YAML"),
-        ("raftd.yaml", "verify: true\nname:\u00a0n1", "no-break space (U+00A0) in line 2"),
-        ("raftd.yaml", "verify: true\n\u00a0\nname: n1", "no-break space (U+00A0) in line 2"),
-        ("raftd.yaml", "name: n1\u200b", "zero width space (U+200B) in line 1"),
+        ("raftd.yaml", "verify: true\nname:\u00a0n1", "no-break space (U+00A0) on line 2"),
+        ("raftd.yaml", "verify: true\n\u00a0\nname: n1", "no-break space (U+00A0) on line 2"),
+        ("raftd.yaml", "name: n1\u200b", "zero width space (U+200B) on line 1"),
         ("raftd.yaml", "name: n1\n---\nverify: true", "several documents"),
         pytest.param("raftd.yaml", "- " * 100_000, "is not valid YAML", id="deep"),
         ("raftd.toml", 'name\u00a0= "n1"', "line 1, column 5"),

@@ -83,8 +83,8 @@ def test_flags_as_in_go() -> None:
     [
         (["--auto-tls", "--listen-client-urls=https://h:1"], "needs certificates.*clientctl certs"),
         (["--discovery=http://d"], "--discovery=? is not available: list all members"),
-        (["--proxy", "on"], "--proxy is not available: run proxyd"),
-        (["grpc-proxy", "start"], "unexpected argument 'grpc-proxy'; run proxyd"),
+        (["--proxy", "on"], "--proxy is not available: use proxyd"),
+        (["grpc-proxy", "start"], "unexpected argument 'grpc-proxy'; use proxyd"),
         (["-nam", "n"], r"unknown flag --nam \(did you mean --name\?\)"),
     ],
 )

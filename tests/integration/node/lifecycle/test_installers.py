@@ -161,7 +161,7 @@ def test_a_key_outside_its_section_lifts_no_restriction(tmp_path, stray, is_firs
     [
         ({"trusted-ca-fle": "ca.crt"}, "did you mean trusted-ca-file"),
         ({"allowed-cn": "x"}, "is not available"),
-        ({"initial-cluster": "m=https://PEER,n=http://SPARE"}, "write https://"),
+        ({"initial-cluster": "m=https://PEER,n=http://SPARE"}, "use https://"),
         ({"listen-client-urls": "https://CLIENT,http://0.0.0.0:1"}, "plaintext is for loopback"),
         ({"initial-cluster": "m=https://127.0.0.2:1"}, "correct one of them"),
         ({**SETTINGS["plaintext peers"], "peer-cert-allowed-cn": "m"}, "needs .* https:// peer URLs"),

@@ -128,7 +128,8 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ),
         (
             "--client-crl-file a",
-            "--client-crl-file is given without --cert-file and --key-file and --trusted-ca-file; give all",
+            "--client-crl-file is given without --cert-file and --key-file and --trusted-ca-file; "
+            "specify all of them",
         ),
         (
             "--listen-client-urls http://127.0.0.1:2380",
@@ -151,16 +152,16 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ),
         (
             "--name n1 --initial-cluster n1=http://127.0.0.1:2380,n1=http://127.0.0.1:2390",
-            "--initial-cluster has n1 at http://127.0.0.1:2390, but --initial-advertise-peer-urls is "
+            "--initial-cluster lists n1 at http://127.0.0.1:2390, but --initial-advertise-peer-urls is "
             "http://127.0.0.1:2380; correct one of them",
         ),
         (
             "--name n1 --initial-cluster n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2380",
-            "--initial-cluster has http://127.0.0.1:2380 twice; each member needs its own URL",
+            "--initial-cluster lists http://127.0.0.1:2380 twice; each member needs its own URL",
         ),
         (
             "--name n1 --initial-cluster n1=http://127.0.0.1:9999",
-            "--initial-cluster has n1 at http://127.0.0.1:9999, but --initial-advertise-peer-urls is "
+            "--initial-cluster lists n1 at http://127.0.0.1:9999, but --initial-advertise-peer-urls is "
             "http://127.0.0.1:2380; correct one of them",
         ),
         (
@@ -270,6 +271,6 @@ def test_the_interval_of_notifications_as_in_etcd() -> None:
 
 def test_a_retention_that_makes_no_sense_is_named() -> None:
     with pytest.raises(
-        ConfigurationError, match="--auto-compaction-retention 5m: give a number of revisions"
+        ConfigurationError, match="--auto-compaction-retention 5m: expected a number of revisions"
     ):
         configured("--auto-compaction-mode", "revision", "--auto-compaction-retention", "5m")

@@ -42,10 +42,10 @@ def test_a_learner_stays_a_learner() -> None:
 @pytest.mark.parametrize(
     ("situation", "asked_ms", "reason"),
     [
-        ({"silent_ms": {3: 29_999}}, 30_000, "silent for 30 s"),
-        ({}, 60_000, "silent for 60 s"),
-        ({"replace_after_ms": 60_000}, 1, "silent for 60 s"),
-        ({"reachable": (1, 2, 3), "replace_after_ms": 1}, 1, "silent for"),
+        ({"silent_ms": {3: 29_999}}, 30_000, "unresponsive for 30 s"),
+        ({}, 60_000, "unresponsive for 60 s"),
+        ({"replace_after_ms": 60_000}, 1, "unresponsive for 60 s"),
+        ({"reachable": (1, 2, 3), "replace_after_ms": 1}, 1, "unresponsive for"),
         ({"replace_after_ms": 0}, 30_000, "replace it with `clientctl member replace n3`"),
         ({}, 0, "replace it with `clientctl member replace n3`"),
         ({"reachable": (1,)}, 30_000, "majority of the members are healthy"),

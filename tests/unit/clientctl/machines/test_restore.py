@@ -239,7 +239,7 @@ def test_a_file_is_checked_before_any_machine_is_asked(tmp_path):
 
 
 def test_a_killed_child_is_reported_with_its_signal():
-    with pytest.raises(Refused, match="SIGKILL, probably for lack of memory"):
+    with pytest.raises(Refused, match="SIGKILL, probably because the machine ran out of memory"):
         observation.check_exit({"status": -9, "output": "", "errors": ""}, "restoring")
 
 

@@ -30,10 +30,10 @@ async def test_a_list_from_an_older_copy_ends_no_revocation(tmp_path, revoked_in
         await in_use.reload()
         assert alice in in_use.material.revocations.serials
         assert len(in_use.material.revocations.serials) == 1 + len(revoked_in_copy)
-        assert "lacks 1 of the revocations" in list(in_use.warnings)[-1]
+        assert "is missing 1 of the revocations" in list(in_use.warnings)[-1]
     assert run(["certs", "revoke", f"--dir={certs}", "bob"]) == 0
     await in_use.reload()
-    assert "lacks" not in "".join(in_use.warnings)
+    assert "is missing" not in "".join(in_use.warnings)
 
 
 @pytest.mark.parametrize(
