@@ -35,10 +35,10 @@ class CompactionSteps:
         self._node = node
         self._wakeup = trio.Event()
         self._awaits_pruning = False
-        self._new_versions = 0
-        """How many versions have been written since the last step was proposed."""
-        self._pending_revision = 0
-        """The revision of the compaction in progress; 0 if there is none."""
+        self._unmatched_versions = 0
+        """The versions written during this compaction, minus `WRITES_PER_STEP` for each step."""
+        self._has_writes = False
+        """Whether clients have written since the last step was proposed."""
         self._is_urgent = False
         node.follow(self._on_applied)
 
@@ -53,13 +53,13 @@ class CompactionSteps:
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         versions = applied.new_versions
-        self._new_versions += WRITES_PER_STEP if versions is None else sum(map(len, versions))
         if not applied.compaction_pending:
-            self._pending_revision, self._is_urgent = 0, False
-        else:
-            # If a compaction begins before the last one has ended, the steps have not kept up.
-            self._is_urgent |= 0 < self._pending_revision < applied.compacted_revision
-            self._pending_revision = applied.compacted_revision
+            self._unmatched_versions, self._is_urgent = 0, False
+        elif versions is None:  # too many to count, so the steps could fall behind unnoticed
+            self._is_urgent = True
+        elif count := sum(map(len, versions)):
+            self._unmatched_versions += count
+            self._has_writes = True
         # An election appends an entry, so an idle cluster gets here too.
         self._awaits_pruning = applied.awaits_pruning
         if applied.compaction_pending or self._awaits_pruning:
@@ -88,7 +88,9 @@ class CompactionSteps:
 
     async def _pause_after(self, has_ended: trio.Event) -> None:
         """Wait until the step after the one that was just proposed is due."""
-        began, self._new_versions = current_time(), 0
+        began, self._has_writes = current_time(), False
+        # Writes beyond this step's share count towards the next one, or a busy cluster would fall behind.
+        self._unmatched_versions = max(0, self._unmatched_versions - WRITES_PER_STEP)
         with trio.move_on_after(COMPACTION_STEP_S):
             await has_ended.wait()
         if not self._node.applier.is_in_memory:
@@ -107,7 +109,7 @@ class CompactionSteps:
         gates = self._node.gates
         if self._is_urgent or gates.lacks_space or gates.write_stall is not None:
             return False
-        return 0 < self._new_versions < WRITES_PER_STEP
+        return self._has_writes and self._unmatched_versions < WRITES_PER_STEP
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
         kind = Kind.ENABLE_PRUNING if self._awaits_pruning else Kind.COMPACT_STEP

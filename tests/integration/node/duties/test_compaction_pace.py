@@ -38,8 +38,10 @@ async def test_steps_take_half_of_the_time_while_the_cache_is_cold(
     [
         (0, None, 85_000),
         (1000, None, 10_000),
-        (20_000, None, 24_500),
-        *((1000, trouble, 85_000) for trouble in ("alarm", "stall", "short of space", "overtaken")),
+        (20_000, None, 26_700),
+        (60_000, None, 80_000),
+        (1000, "overtaken", 10_000),
+        *((1000, trouble, 85_000) for trouble in ("alarm", "stall", "short of space", "huge entry")),
     ],
 )
 async def test_steps_keep_up_with_the_writes_and_otherwise_yield_to_them(
@@ -51,7 +53,8 @@ async def test_steps_keep_up_with_the_writes_and_otherwise_yield_to_them(
         return Mock(code=errors.OK)
 
     def apply(versions, compacted_revision=5):
-        applied = SimpleNamespace(new_versions=[range(versions)], compacted_revision=compacted_revision)
+        applied = SimpleNamespace(compacted_revision=compacted_revision)
+        applied.new_versions = None if versions is None else [range(versions)]
         applied.compaction_pending, applied.awaits_pruning = True, False
         node.follow.call_args.args[0](None, applied)
 
@@ -60,7 +63,7 @@ async def test_steps_keep_up_with_the_writes_and_otherwise_yield_to_them(
     node.tables.compaction_pending = True
     monkeypatch.setattr(compaction_steps, "execute", execute)
     compaction = compaction_steps.CompactionSteps(node)
-    apply(0, compacted_revision=4 if trouble == "overtaken" else 5)
+    apply(None if trouble == "huge entry" else 0, compacted_revision=4 if trouble == "overtaken" else 5)
     gates.lacks_space = trouble == "alarm"
     gates.stall_writes(trouble == "stall")
     if trouble == "short of space":
@@ -71,4 +74,4 @@ async def test_steps_keep_up_with_the_writes_and_otherwise_yield_to_them(
             await trio.sleep(0.001)
             apply(writes_per_s // 1000)
         nursery.cancel_scope.cancel()
-    assert len(steps) * LIMITS.compaction_step_rows == pytest.approx(versions_per_s, rel=0.1)
+    assert len(steps) * LIMITS.compaction_step_rows == pytest.approx(versions_per_s, rel=0.05)
