@@ -22,7 +22,7 @@ from bench.clusters.records import ClusterRecord
 from bench.clusters.scratch import own_directory
 from bench.clusters.sites import relay_ports, spread
 from bench.clusters.slow_syncs import delaying_prefixes
-from bench.clusters.users import QUICK_SIGN_IN, enable_users, sign_in_flags
+from bench.clusters.users import FAST_LOGIN, enable_users, login_flags
 from bench.clusters.write_limits import WriteLimits
 from bench.comparison import (
     ACCESS_PATHS,
@@ -240,7 +240,7 @@ def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
         with own_directory(base, "compare") as made, closing(PortGuard()) as guard, ExitStack() as stack:
             planned = _planned(made, binary, flags, guard)
             if flags["production"] and peer_load is not None:
-                peer_load.add_flags(sign_in_flags(made / "raftd"))
+                peer_load.add_flags(login_flags(made / "raftd"))
                 peer_load.add_flags(["-random"] if flags["random_keys"] else [])
             iops = flags["write_iops"]
             limits = stack.enter_context(closing(WriteLimits(made, iops))) if iops else None
@@ -278,7 +278,7 @@ def _planned(made: Path, binary: str, flags: CompareFlags, guard: PortGuard) -> 
     round_trip_ms, tls = flags.get("round_trip_ms"), flags["production"]
     layout = open_layout(made / "raftd", 3, 1, guard, tls=tls, round_trip_ms=round_trip_ms)
     planned: dict[System, ClusterRecord] = {"raftd": plan(made / "raftd", layout)}
-    peer_flags = [QUICK_SIGN_IN] * tls + shlex.split(flags["peer_flags"])
+    peer_flags = [FAST_LOGIN] * tls + shlex.split(flags["peer_flags"])
     for system, program in programs.items():
         planned[system] = etcd.plan(
             program, made / system, peer_flags, guard, made / "raftd" if tls else None

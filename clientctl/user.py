@@ -107,7 +107,7 @@ class User:
 
 def _needs_token(status: Status) -> bool:
     """True if the call needs a new token: the old one is invalid, or authentication has been enabled."""
-    return status.code == errors.UNAUTHENTICATED or errors.needs_sign_in(status)
+    return status.code == errors.UNAUTHENTICATED or errors.needs_login(status)
 
 
 def _as_retryable(status: Status) -> Status:

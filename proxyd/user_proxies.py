@@ -270,7 +270,7 @@ class UserProxies:
             raise Status(errors.RESOURCE_EXHAUSTED, text, Outcome.NOT_DONE)
 
         def refused(status: Status) -> None:
-            if errors.needs_sign_in(status):
+            if errors.needs_login(status):
                 self._evict(key, created)
                 created.end_streams()
 

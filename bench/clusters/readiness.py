@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dial
-from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status, needs_sign_in
+from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status, needs_login
 from raftd.shared.pb import health_pb2, rpc_pb2
 
 CALL_TIMEOUT_S = 1.0
@@ -47,6 +47,6 @@ async def _until(
                 if good(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
                     return
             except Status as status:  # otherwise it is not up yet, or restarting
-                if needs_sign_in(status) or PERMISSION_DENIED_ERROR.matches(status):
+                if needs_login(status) or PERMISSION_DENIED_ERROR.matches(status):
                     raise
             await trio.sleep(RETRY_DELAY_S)

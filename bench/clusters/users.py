@@ -13,7 +13,7 @@ from raftd.shared.pb import auth_pb2
 _AUTH: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
 _USER: Final = "app"
 _PASSWORD: Final = "benchmark"
-QUICK_SIGN_IN: Final = "--bcrypt-cost=4"
+FAST_LOGIN: Final = "--bcrypt-cost=4"
 """A flag for etcd, which would otherwise spend seconds before each run on the connections' passwords."""
 
 
@@ -39,7 +39,7 @@ async def enable_users(cluster: ClusterUnderTest) -> None:
         raise ClusterFailed(f"cannot enable authentication: {error}") from None
 
 
-def sign_in_flags(directory: Path) -> tuple[str, ...]:
+def login_flags(directory: Path) -> tuple[str, ...]:
     """Return the flags with which etcdload is that user. `directory` has the clusters' certificates."""
     tls, folder = client_tls(directory, CLIENT), directory / "etcdload"
     folder.mkdir()

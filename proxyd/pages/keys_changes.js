@@ -7,7 +7,7 @@
 const DONE = "done", REFUSED = "refused", UNKNOWN = "unknown";
 const REFUSED_CODES = [3, 5, 7, 9, 11, 12, 16];  // gRPC's codes for a request that is invalid or forbidden
 const TOO_MANY_REQUESTS = "etcdserver: too many requests";
-const SIGNED_OUT = "You are not logged in. Try again to log in and continue.";
+const LOGGED_OUT = "You are not logged in. Try again to log in and continue.";
 
 function outcomeOf(error) {  // REFUSED if no earlier copy of the request can still take effect
   if (isOutage(error) || error.message === TOO_MANY_REQUESTS) return UNKNOWN;
@@ -42,7 +42,7 @@ function changeDialog({ act, ...options }) {
       message = await act(tell, (hash) => { next = hash; });
     } catch (error) {
       const reason = error.name === "AbortError" ? "the view has changed" : reasonOf(error);
-      tell(`${told.replace(/ ?[^.]*…$/, "")} ${wantsUser(error) ? SIGNED_OUT : `The result could not be checked: ${reason}.`}`.trim());
+      tell(`${told.replace(/ ?[^.]*…$/, "")} ${wantsUser(error) ? LOGGED_OUT : `The result could not be checked: ${reason}.`}`.trim());
     }
     if (!message) return false;
     if (location.hash === opened) {

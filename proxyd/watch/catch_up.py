@@ -134,7 +134,7 @@ class _CatchUp:
             refusal = refusal_of(response.cancel_reason)
             if response.compact_revision:
                 watch.sink.on_compacted(watch, response.compact_revision)
-            elif errors.needs_sign_in(refusal):
+            elif errors.needs_login(refusal):
                 raise refusal
             elif response.cancel_reason and is_permanent(refusal):
                 watch.sink.on_failed(watch, Status(errors.INTERNAL, response.cancel_reason))

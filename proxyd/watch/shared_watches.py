@@ -151,7 +151,7 @@ class SharedWatches:
         probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
         deadline = current_time() + ATTEMPT_S
         result = await self._reads.execute(probe, deadline, txn=True)
-        is_refused = errors.PERMISSION_DENIED_ERROR.matches(result) or errors.needs_sign_in(result)
+        is_refused = errors.PERMISSION_DENIED_ERROR.matches(result) or errors.needs_login(result)
         return refusal_text(Status(result.code, result.text)) if is_refused else ""
 
     async def has_all_since(self, revision: int, key: bytes) -> bool:

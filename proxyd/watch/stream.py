@@ -234,7 +234,7 @@ class WatchStream(WatchFrontend):
     @ends_its_call
     def on_failed(self, watch: ClientWatch, error: Exception) -> None:
         status = self._stream.status_of(error)
-        if errors.needs_sign_in(status):
+        if errors.needs_login(status):
             # Clients never resume a cancelled watch, so fail the stream: they then reconnect and
             # authenticate.
             self._stream.fail(Status(errors.UNAVAILABLE, status.text))

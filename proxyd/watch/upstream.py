@@ -442,7 +442,7 @@ class Upstream:
         """Fail the feed whose watch a node refused to create. Return False if another node might accept it.
         Raises Status if the caller must authenticate again."""
         refusal = refusal_of(reason)
-        if errors.needs_sign_in(refusal):
+        if errors.needs_login(refusal):
             raise refusal
         if not is_permanent(refusal):
             return False

@@ -7,7 +7,7 @@ import trio
 
 from raftd.backup.restore import restored_from
 from raftd.backup.revision_bump import adopt_revision
-from raftd.lifecycle.founding import end_founding, how_to_found, may_found, record_state
+from raftd.lifecycle.bootstrap_permission import end_bootstrap, how_to_bootstrap, may_bootstrap, record_state
 from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
@@ -42,15 +42,17 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
             "has no data to recover: specify a member's data directory, or remove the flag to start without "
             "data"
         )
-    if not may_found(configuration, store):
+    if not may_bootstrap(configuration, store):
         if len(configuration.members) == 1:
             raise StoreRefused(
                 f"data directory {configuration.directory} does not belong to a cluster, and "
                 "--initial-cluster-state is existing: specify this member's previous data directory, or "
                 "list the cluster's members in --initial-cluster, as `clientctl deliver` does; "
-                f"{how_to_found(store)}"
+                f"{how_to_bootstrap(store)}"
             )
-        log.info("this node has no data, and will only join an existing cluster", remedy=how_to_found(store))
+        log.info(
+            "this node has no data, and will only join an existing cluster", remedy=how_to_bootstrap(store)
+        )
     if is_former_member(store):
         remedy = f"to bootstrap a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
         if len(configuration.members) == 1:
@@ -89,7 +91,7 @@ async def enter_cluster(
     """Form or join the cluster, waiting for other members as long as necessary. Afterwards the store has a
     log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
     StoreRefused."""
-    is_existing = not await trio.to_thread.run_sync(may_found, configuration, store)
+    is_existing = not await trio.to_thread.run_sync(may_bootstrap, configuration, store)
     is_existing |= introductions.has_seen_cluster
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
@@ -133,7 +135,7 @@ async def _form(store: Store, introductions: Introductions, daemon: Daemon) -> C
     with trio.CancelScope(shield=True):  # the others may already rely on this node
         await trio.to_thread.run_sync(adopt_revision, store, introductions.first_revision)
         await trio.to_thread.run_sync(store.bootstrap, cluster)
-        await trio.to_thread.run_sync(end_founding, store)
+        await trio.to_thread.run_sync(end_bootstrap, store)
     return None
 
 
@@ -161,7 +163,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
             cluster = decode_membership(reply.members, META, "")
             if store.identity.cluster_id is None:
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)
-                await trio.to_thread.run_sync(end_founding, store)
+                await trio.to_thread.run_sync(end_bootstrap, store)
                 log.info("joined the cluster", cluster=f"{cluster.cluster_id:x}", member=f"{reply.id:x}")
             if fetcher is None:
                 identity = PeerIdentity(reply.id, cluster.cluster_id)

@@ -87,13 +87,13 @@ async def force_on_request(configuration: NodeConfiguration, store: Store, dial:
             await trio.to_thread.run_sync(allow_next_use, store)
             await ask_and_force(configuration, store, dial)
         else:
-            await _found_alone(configuration, store, dial)
+            await _bootstrap_alone(configuration, store, dial)
     except StoreRefused:
         await trio.to_thread.run_sync(drop_request, store)
         raise
 
 
-async def _found_alone(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
+async def _bootstrap_alone(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
     """Bootstrap a restored cluster without waiting for the other initial members. Raises StoreRefused."""
     if not (snapshot := await trio.to_thread.run_sync(restored_from, store)):
         raise StoreRefused(

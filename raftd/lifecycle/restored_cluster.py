@@ -53,8 +53,8 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
                 f"{configuration.directory}: use --data-dir {directory} to start from it, or remove it"
             )
         # A node that joins a running cluster gets its data from the others.
-        is_founder = configuration.initial_cluster_state != "existing" and configuration.restore is None
-        if has_etcd_data and is_founder and _is_new(configuration):
+        would_bootstrap = configuration.initial_cluster_state != "existing" and configuration.restore is None
+        if has_etcd_data and would_bootstrap and _is_new(configuration):
             raise StoreRefused(
                 f"{directory} contains etcd data: import it with --restore and a file from `etcdctl "
                 f"snapshot save`, or use --data-dir {configuration.directory} to start empty"
@@ -66,17 +66,17 @@ def _is_new(configuration: NodeConfiguration) -> bool:
         return not is_present(configuration.directory / LOG_FILE)
 
 
-def awaits_founding(store: Store) -> bool:
+def awaits_bootstrap(store: Store) -> bool:
     """True if `snapshot restore` has filled the directory, and it has no cluster yet. Blocks."""
     # The file outlasts the data of a former member, whose tables --restore may have filled again.
     is_marked = is_present(store.files / RESTORED_MEMBERS_FILE) and not is_former_member(store)
     return store.identity.cluster_id is None and is_marked and bool(restored_from(store))
 
 
-def for_founding(configuration: NodeConfiguration, store: Store) -> NodeConfiguration:
+def for_bootstrap(configuration: NodeConfiguration, store: Store) -> NodeConfiguration:
     """Return the configuration with which the node enters its cluster: with the restore's members, if it is
     still to be bootstrapped. Raises StoreRefused. Blocks."""
-    if not awaits_founding(store):
+    if not awaits_bootstrap(store):
         return configuration
     # Replacing the member of a running cluster would discard the restore.
     configuration = replace(configuration, auto_replace_after_s=0.0)
@@ -84,11 +84,11 @@ def for_founding(configuration: NodeConfiguration, store: Store) -> NodeConfigur
     return _with_members(configuration, members, store.directory) if members else configuration
 
 
-async def check_founders(given: NodeConfiguration, founding: NodeConfiguration, dial: Dial) -> None:
+async def check_initial_members(given: NodeConfiguration, initial: NodeConfiguration, dial: Dial) -> None:
     """Raise StoreRefused if a cluster runs at members that the flags list and the restore has left out."""
-    if founding.members == given.members:
+    if initial.members == given.members:
         return
-    left_out = {name: url for name, url in given.members.items() if name not in founding.members}
+    left_out = {name: url for name, url in given.members.items() if name not in initial.members}
     found = await clusters_at(left_out, given.name, dial)
     if running := sorted(name for name, cluster_id in found.items() if cluster_id):
         raise StoreRefused(
@@ -96,7 +96,7 @@ async def check_founders(given: NodeConfiguration, founding: NodeConfiguration, 
             "is still running: stop it, or remove those members from --initial-cluster"
         )
     log.warning(
-        "bootstrapping the cluster with the members specified in the restore", members=dict(founding.members)
+        "bootstrapping the cluster with the members specified in the restore", members=dict(initial.members)
     )
 
 

@@ -20,6 +20,7 @@ from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.assembly.core import REMOVED_TEXT
+from raftd.lifecycle.bootstrap_permission import may_bootstrap
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, is_former_member, unless_stopped
 from raftd.lifecycle.force_new_cluster import (
     allow_next_use,
@@ -29,14 +30,13 @@ from raftd.lifecycle.force_new_cluster import (
     force_on_request,
     is_force_requested,
 )
-from raftd.lifecycle.founding import may_found
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.moved_data import refuse_overlooked_data
 from raftd.lifecycle.preflight import load_security
 from raftd.lifecycle.repair import Damage, members_of, stored_cluster, without_others
 from raftd.lifecycle.restored_cluster import (
-    check_founders,
-    for_founding,
+    check_initial_members,
+    for_bootstrap,
     refuse_overlooked_restore,
     with_restored_address,
 )
@@ -217,13 +217,13 @@ async def _open(configuration: NodeConfiguration, security: Security) -> tuple[S
     configuration = configuration.with_name(store.identity.name or configuration.name)
     try:
         configuration = await trio.to_thread.run_sync(with_restored_address, configuration, store.files)
-        founding = await trio.to_thread.run_sync(for_founding, configuration, store)
-        await check_founders(configuration, founding, security.dial)
+        initial = await trio.to_thread.run_sync(for_bootstrap, configuration, store)
+        await check_initial_members(configuration, initial, security.dial)
         if await trio.to_thread.run_sync(is_force_requested, store):
             await force_on_request(configuration, store, security.dial)
         elif configuration.force_new_cluster and store.identity.cluster_id is not None:
             await ask_and_force(configuration, store, security.dial)
-        await trio.to_thread.run_sync(check_first_start, founding, store)
+        await trio.to_thread.run_sync(check_first_start, initial, store)
     except Exception:
         await trio.to_thread.run_sync(store.abandon)
         raise
@@ -316,9 +316,9 @@ async def _serve_as_member(
     servers: list[Server],
 ) -> None:
     """Serve until asked to stop. The server is appended to `servers` as soon as it exists."""
-    founding = await trio.to_thread.run_sync(for_founding, configuration, store)
-    me = Member(store.identity.member_id, founding.name, founding.peer_urls, founding.client_urls)
-    introductions = await _introductions(founding, security, store, me)
+    initial = await trio.to_thread.run_sync(for_bootstrap, configuration, store)
+    me = Member(store.identity.member_id, initial.name, initial.peer_urls, initial.client_urls)
+    introductions = await _introductions(initial, security, store, me)
     peer_service = PeerService(introductions)
     monitoring = NodeMonitoring(store, configuration.allowed_hosts)
     async with trio.open_nursery() as nursery:
@@ -342,7 +342,7 @@ async def _serve_as_member(
         )
         await nursery.start(serve_members, addresses, [peer_service.service()])
         if damage.reason or not store.has_log:
-            await enter_cluster(founding, store, me, introductions, security.dial, daemon)
+            await enter_cluster(initial, store, me, introductions, security.dial, daemon)
         if store.has_log and not damage.reason:
             recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
             server = Server(configuration, security, store, recovered, peer_service)
@@ -369,8 +369,8 @@ async def _introductions(
         restored_from=await trio.to_thread.run_sync(restored_from, store),
         cluster_id=lambda: store.identity.cluster_id,
         first_revision=await trio.to_thread.run_sync(proposed_revision, store),
-        may_found=await trio.to_thread.run_sync(may_found, configuration, store),
+        may_bootstrap=await trio.to_thread.run_sync(may_bootstrap, configuration, store),
     )
     introductions.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
-    introductions.may_found = await trio.to_thread.run_sync(may_found, configuration, store)
+    introductions.may_bootstrap = await trio.to_thread.run_sync(may_bootstrap, configuration, store)
     return introductions

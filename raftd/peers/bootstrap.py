@@ -112,18 +112,19 @@ class Introductions:
         restored_from: str = "",
         cluster_id: Callable[[], int | None] = lambda: None,
         first_revision: int = 0,
-        may_found: bool = False,
+        may_bootstrap: bool = False,
     ) -> None:
         """`restored_from` identifies the snapshot that this member was restored from. Members restored from
         another snapshot, or from none, are refused. `cluster_id` returns the cluster that the data directory
-        belongs to. With `may_found`, a restored node does not give way to a cluster that is still running."""
-        self._keeps_restore = may_found and bool(restored_from)
+        belongs to. With `may_bootstrap`, a restored node does not yield to a cluster that is still
+        running."""
+        self._keeps_restore = may_bootstrap and bool(restored_from)
         self.token = token
         self.first_revision = first_revision
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True if this empty node has been a member, or a peer has told it that the cluster exists."""
-        self.may_found = True
+        self.may_bootstrap = True
         """False if this node waits to join a cluster that others have bootstrapped."""
         self._cluster_id = cluster_id
         self._token = token + restored_from
@@ -184,7 +185,7 @@ class Introductions:
             first_revision=self.first_revision,
             payload_format=PAYLOAD_FORMAT,
             founded_as=self._founded_as,
-            only_joins=not (self.may_found or self._knows_cluster),
+            only_joins=not (self.may_bootstrap or self._knows_cluster),
         )
 
     @property
@@ -248,7 +249,7 @@ class Introductions:
                 # gone.
                 return decode_membership(founded, META, "")
             ids = {name: reply.member_id for name, reply in replies.items()}
-            missing = [name for name in others if name not in replies] or self._needed_founders(replies)
+            missing = [name for name in others if name not in replies] or self._awaited_members(replies)
             if not missing and ids == previous:
                 return self._cluster_of(replies)
             previous = ids
@@ -262,7 +263,7 @@ class Introductions:
             if missing:
                 await self._wait_for_any(missing)
 
-    def _needed_founders(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> list[str]:
+    def _awaited_members(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> list[str]:
         """Return the members that only join, if the others could not elect the leader that they wait for."""
         joiners = [name for name, reply in replies.items() if reply.only_joins]
         return joiners if 2 * len(joiners) >= len(self._initial_cluster) else []
@@ -277,7 +278,7 @@ class Introductions:
 
     def _remedy(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> str:
         """Return the advice for initial members that are waiting."""
-        if self._needed_founders(replies):
+        if self._awaited_members(replies):
             return (
                 f"they will only join an existing cluster: create {NEW_CLUSTER_FILE} in their data "
                 "directories, and restart them"
@@ -292,14 +293,14 @@ class Introductions:
             raise ClusterExists(
                 "a member of an existing cluster expects a different data directory at this address"
             )
-        founders = [self._me]
+        initial_members = [self._me]
         for reply in replies.values():
-            founders.append(
+            initial_members.append(
                 Member(reply.member_id, reply.name, tuple(reply.peer_urls), tuple(reply.client_urls))
             )
             self.first_revision = max(self.first_revision, reply.first_revision)
-        for member in founders:
-            same = [other.name for other in founders if other.id == member.id]
+        for member in initial_members:
+            same = [other.name for other in initial_members if other.id == member.id]
             if len(same) > 1:
                 raise FormationRefused(
                     f"nodes {' and '.join(same)} have the same data directory identity: one is a copy"
@@ -308,7 +309,7 @@ class Introductions:
             if reply.payload_format < OLDEST_LEVEL:
                 raise FormationRefused(too_old_text(name))
         payload_format = min([PAYLOAD_FORMAT, *(reply.payload_format for reply in replies.values())])
-        cluster = form_cluster(self._token, founders, payload_format)
+        cluster = form_cluster(self._token, initial_members, payload_format)
         for name, reply in replies.items():
             if reply.cluster_id not in (0, cluster.cluster_id):
                 raise ClusterExists(

@@ -317,7 +317,7 @@ INVALID_AUTH_TOKEN: Final = Error(UNAUTHENTICATED, "etcdserver: invalid auth tok
 USERS_CHANGED: Final = OwnError(
     UNAVAILABLE, "raftd: users or roles have changed: make the call again", Reason.USERS_CHANGED
 )
-SIGN_IN_NEEDED: Final = (INVALID_AUTH_TOKEN, USER_EMPTY)
+LOGIN_NEEDED: Final = (INVALID_AUTH_TOKEN, USER_EMPTY)
 """Errors that reject a caller's credentials, after which clients log in again."""
 
 # Leadership and availability.
@@ -362,9 +362,9 @@ def is_etcd_error(failure: Failure) -> bool:
     return failure.text.startswith("etcdserver: ")
 
 
-def needs_sign_in(failure: Failure) -> bool:
+def needs_login(failure: Failure) -> bool:
     """True if a server has rejected the caller's credentials, so that the caller should log in again."""
-    return any(error.matches(failure) for error in SIGN_IN_NEEDED)
+    return any(error.matches(failure) for error in LOGIN_NEEDED)
 
 
 def is_refusal(status: Status) -> bool:

@@ -543,7 +543,7 @@ def _is_unread(end: DriveResult) -> bool:
     credentials were rejected."""
     if end.served or end.error is None:
         return False
-    is_refused = errors.needs_sign_in(end.error)
+    is_refused = errors.needs_login(end.error)
     return is_refused or never_sent(end.error) or end.error.code == errors.UNIMPLEMENTED
 
 

@@ -101,7 +101,7 @@ async def test_a_restored_node_does_not_give_way_to_the_old_cluster(tmp_path):
         listed = {**members.all[0].configuration.members, "n2": "http://127.0.0.1:1"}
         me = Member(7, "n2", (listed["n2"],), ())
         restored = Introductions(
-            "raftd-cluster", me, listed, restored_from=" restored from 12ab", may_found=True
+            "raftd-cluster", me, listed, restored_from=" restored from 12ab", may_bootstrap=True
         )
         restored.dialled_as("8")
         assert not restored.has_seen_cluster

@@ -15,7 +15,7 @@ from raftd.store import Store
 from raftd.store.files.directory import NEW_CLUSTER_FILE, NO_DATA_FILE, mark_directory, unmark_directory
 
 
-def may_found(configuration: NodeConfiguration, store: Store) -> bool:
+def may_bootstrap(configuration: NodeConfiguration, store: Store) -> bool:
     """True if the node may bootstrap a cluster, unless it learns that there is one."""
     if store.identity.cluster_id is not None:
         return False
@@ -25,7 +25,7 @@ def may_found(configuration: NodeConfiguration, store: Store) -> bool:
     return configuration.initial_cluster_state == "new" or is_restored or is_permitted
 
 
-def how_to_found(store: Store) -> str:
+def how_to_bootstrap(store: Store) -> str:
     """Return the advice for a node that may not bootstrap a cluster."""
     return (
         'if no node has data any more, see "All nodes have lost their data" in the runbook; a node only '
@@ -36,12 +36,12 @@ def how_to_found(store: Store) -> str:
 def record_state(store: Store) -> None:
     """Bring the directory's marks up to date when the node starts. Raises StoreRefused."""
     if store.identity.cluster_id is not None:
-        end_founding(store)
+        end_bootstrap(store)
     elif not restored_from(store):
         mark_directory(store.files, NO_DATA_FILE)
 
 
-def end_founding(store: Store) -> None:
+def end_bootstrap(store: Store) -> None:
     """Record that the directory belongs to a cluster. Raises StoreRefused."""
     unmark_directory(store.files, NO_DATA_FILE)
     unmark_directory(store.files, NEW_CLUSTER_FILE)
