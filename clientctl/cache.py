@@ -146,7 +146,7 @@ class Cache(CacheView):
         seen: Seen | None = None,
     ) -> None:
         if not (stale_after := seconds_of(stale_after, "stale_after")) > 0:
-            raise ValueError(f"stale_after must be above 0, not {stale_after}")
+            raise ValueError(f"stale_after must be greater than 0, not {stale_after}")
         self.fallback: Snapshot | None = None
         """Stale contents to start from if no server answers when the cache is entered."""
         self._nursery = nursery
@@ -253,7 +253,7 @@ class _Follower:
         self._trusts_progress = False
         """True once the server is known to send no progress notification ahead of its events."""
         name = f"the cache {quoted(prefix)}"
-        refusals = FailureLog(f"{name} is no longer updated", f"{name} is updated again")
+        refusals = FailureLog(f"{name} is no longer being updated", f"{name} is being updated again")
         self._follow_attempts, self._confirm_attempts = Attempts(refusals), Attempts(refusals)
 
     def __repr__(self) -> str:
@@ -282,7 +282,7 @@ class _Follower:
     def snapshot(self) -> Snapshot:
         if self._snapshot is None:
             raise RuntimeError(
-                "the cache is not entered: use it within `async with client.cache(…) as cache:`"
+                "the cache has not been entered: use it within `async with client.cache(…) as cache:`"
             )
         return self._snapshot
 

@@ -306,7 +306,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         )
         if ttl is not None:
             if request.lease:
-                raise ValueError("lease and ttl exclude each other")
+                raise ValueError("lease and ttl are mutually exclusive")
             request.lease = (await self.lease_grant(key_ttl_of(ttl), timeout=timeout)).ID
         return await self.execute_put(request, timeout=timeout)
 

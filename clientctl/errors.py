@@ -158,7 +158,7 @@ class ReplyLost(OutcomeUnknown):
     """The write has happened, so do not repeat it. Its reply was lost with a connection, and was too large
     for the cluster to store. For a transaction, it is unknown which branch has run."""
 
-    outcome_note = " (the write has happened, but its reply was too large to store for a retry)"
+    outcome_note = " (the write was applied, but its reply was too large to store for a retry)"
 
 
 def error_of_result(result: Result) -> KeyValueError | None:

@@ -133,7 +133,7 @@ class Queue:
         """
         value, delay_s = to_bytes(value), _delay_of(delay, "delay")
         if id is not None and not (isinstance(id, str) and id):
-            raise (ValueError if id == "" else TypeError)("id must be a string that is not empty")
+            raise (ValueError if id == "" else TypeError)("id must be a non-empty string")
         if (unique_s := _delay_of(unique_for, "unique_for")) and id is None:
             raise ValueError("unique_for must be given together with an id")
         name, deadline = (id or "").encode(), trio.current_time() + timeout_of(timeout)

@@ -190,7 +190,7 @@ class LeaseKeeper:
         is on Trio's clock, and must not be later than the server's grant or last renewal.
         """
         if lease_id in self._leases:
-            raise ValueError(f"lease {lease_id:016x} is kept already")
+            raise ValueError(f"lease {lease_id:016x} is already being kept alive")
         with trio.CancelScope(deadline=_trusted_until(granted_at, ttl)) as scope:
             lease = self._leases[lease_id] = Lease(lease_id, ttl, scope)
             lease.due_at = granted_at + ttl / 3
@@ -293,7 +293,7 @@ class LeaseKeeper:
             while True:
                 self._work = trio.Event()
                 if not await self._renew_due(stream):
-                    return Status(errors.UNAVAILABLE, "the server does not answer lease keepalives")
+                    return Status(errors.UNAVAILABLE, "the server is not responding to lease keepalives")
                 with trio.CancelScope(deadline=self._due.peek()[0] if self._due else float("inf")):
                     await self._work.wait()
         except StreamEnded, Status:

@@ -33,7 +33,7 @@ LOCK_FAILURES_KEPT: Final = 64
 """A held lock remembers this many callers who have failed to acquire it, to refuse their `release`."""
 
 NOT_ACQUIRED: Final = "the lock is not acquired"
-NOT_THE_CALLERS: Final = f"{NOT_ACQUIRED} by this caller, and others must release what they have acquired"
+NOT_THE_CALLERS: Final = f"{NOT_ACQUIRED} by this caller, and only the caller that acquired it can release it"
 
 
 def describe_holder(kind: str, key: bytes, revision: int, is_lost: bool) -> str:
@@ -199,11 +199,11 @@ class BaseMutex[LeaseT](ABC):
         """Return how long `acquire` waits. Unlike in `threading.Lock.acquire`, a timeout of -1 does not mean
         "forever", because a computed one can have that value."""
         if not isinstance(blocking, int):
-            raise TypeError("blocking must be True or False: give a duration as timeout=")
+            raise TypeError("blocking must be True or False: pass a duration as timeout=")
         if timeout is None:
             return self._timeout_s if blocking else 0
         if not blocking:
-            raise ValueError("blocking=False and timeout exclude each other")
+            raise ValueError("blocking=False and timeout are mutually exclusive")
         if seconds_of(timeout) < 0:
             raise ValueError("timeout must not be negative; pass 0 to try once, or None to keep waiting")
         return seconds_of(timeout)
@@ -281,7 +281,9 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
         self._check_release(self._caller(trio.lowlevel.current_task()))
         keeper, self._keeper = self._keeper, None
         if keeper is None:
-            raise RuntimeError(NOT_ACQUIRED if self._block is None else "only its block releases this lock")
+            raise RuntimeError(
+                NOT_ACQUIRED if self._block is None else "this lock can only be released by leaving its block"
+            )
         try:
             await keeper.stop()
         finally:

@@ -112,7 +112,7 @@ def _cause_of(error: Exception) -> str:
     if isinstance(error, MemoryError):
         return "out of memory"
     if isinstance(error, ModuleNotFoundError):
-        return f"the module {error.name} is missing, so install raftd again"
+        return f"the module {error.name} is missing, so reinstall raftd"
     sys.excepthook(type(error), error, error.__traceback__)
     return "this is a bug in clientctl"
 

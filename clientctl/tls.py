@@ -45,13 +45,11 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Network
     for endpoint in endpoints:
         scheme = scheme_of(endpoint)
         if tls and scheme == "http":
-            raise ValueError(
-                f"endpoint {endpoint!r} is plaintext, but certificates are given: write https://"
-            )
+            raise ValueError(f"endpoint {endpoint!r} is plaintext, but certificates are given: use https://")
         if not tls and scheme == "https":
             installed = flags_and_toml.INSTALLED_FILE
             # Not --config-file, which would replace endpoints that have come from the environment.
-            advice = f"for this machine's, set CLIENTCTL_CONFIG_FILE={installed}; or "
+            advice = f"to use this machine's, set CLIENTCTL_CONFIG_FILE={installed}; or "
             own = advice if os.path.exists(installed) else ""
             raise ValueError(f"endpoint {endpoint!r} needs certificates: {own}{_TLS_HINT}")
         if tls or is_loopback(host_of(endpoint)) or may_dial(networks, host_of(endpoint)):
@@ -112,7 +110,7 @@ class Credentials:
     def _read(self) -> TlsCredentials:
         tls = self._tls
         if bool(tls.cert) != bool(tls.key):
-            raise ValueError("--cert and --key go together: give both")
+            raise ValueError("--cert and --key must be given together")
         try:
             return load_caller(
                 Path(tls.cacert) if tls.cacert else None,

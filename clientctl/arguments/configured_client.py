@@ -47,7 +47,7 @@ def arguments_of(
     name, configured = name_and_password(values.get("user", ""), values.get("password", ""))
     password = password or configured or ""
     if name and not password and configured is None:
-        raise ValueError(f"user {name!r} needs a password: set CLIENTCTL_PASSWORD, or give password=")
+        raise ValueError(f"user {name!r} needs a password: set CLIENTCTL_PASSWORD, or pass password=")
     return Arguments(
         endpoints=values.get("endpoints", DEFAULT_ENDPOINTS),
         timeout=values.get("timeout", TIMEOUT_S) if timeout is None else timeout,

@@ -29,11 +29,14 @@ def parse_endpoint(text: str) -> str:
         if socket_path(address):
             return address
         if scheme not in ("http", "https"):
-            raise ValueError(f"endpoint {text!r}: write http://HOST:PORT, https://HOST:PORT or unix://PATH")
+            raise ValueError(
+                f"endpoint {text!r}: expected http://HOST:PORT, https://HOST:PORT or unix://PATH"
+            )
         address = rest.rstrip("/")
     if "@" in address:  # the part before it may be a password, which must not be printed
         raise ValueError(
-            f"endpoint {address.rpartition('@')[2]!r}: it has no user; give --user NAME:PASSWORD"
+            f"endpoint {address.rpartition('@')[2]!r}: an endpoint cannot include a user; give --user "
+            "NAME:PASSWORD"
         )
     if address.startswith(":") and address.count(":") == 1:  # as in Go, no host means this machine
         address = f"127.0.0.1{address}"
@@ -49,7 +52,7 @@ def parse_endpoint(text: str) -> str:
 def _problem_of(address: str) -> str:
     """Return why an address is not a valid HOST:PORT, or "" if it is valid."""
     if len(address.split()) > 1:
-        return "expected HOST:PORT; separate several by commas"
+        return "expected HOST:PORT; separate multiple endpoints with commas"
     if "/" in address:
         return "expected HOST:PORT, without a path"
     if ":" not in address[1:] or address.endswith("]"):
@@ -60,9 +63,9 @@ def _problem_of(address: str) -> str:
     except ValueError as error:
         return str(error)
     if not port:
-        return "'0' is not a port"
+        return "'0' is not a valid port"
     if ":" in host and not address.startswith(f"[{host}]"):
-        return "an IPv6 address is written [ADDRESS]:PORT"
+        return "an IPv6 address must be written as [ADDRESS]:PORT"
     return ""
 
 

@@ -161,7 +161,7 @@ def parse_endpoints(text: str) -> tuple[str, ...]:
     """
     endpoints = tuple(part.strip() for part in text.split(",") if part.strip())
     if not endpoints:
-        raise ValueError("names no endpoint")
+        raise ValueError("must name at least one endpoint")
     for endpoint in endpoints:
         parse_endpoint(endpoint)
     return endpoints
@@ -184,7 +184,7 @@ def is_text(argument: str) -> bool:
 def parse_user(text: str) -> str:
     """Validate `name` or `name:password`. Raises ValueError if the name is empty or the text is not UTF-8."""
     if text.startswith(":"):
-        raise ValueError("names no user")
+        raise ValueError("must name a user")
     if not is_text(text):
         raise ValueError("it is not UTF-8 text")
     return text
@@ -193,7 +193,7 @@ def parse_user(text: str) -> str:
 def parse_path(text: str) -> str:
     """Return a path, unchanged. Raises ValueError if it is empty."""
     if not text:
-        raise ValueError("names no file")
+        raise ValueError("must name a file")
     return text
 
 
@@ -218,7 +218,7 @@ def networks_from_environment() -> str:
 def parse_domain(text: str) -> str:
     """Raise ValueError unless the text is empty: DNS discovery is not supported."""
     if text:
-        raise ValueError("DNS discovery is not supported; name them with --endpoints")
+        raise ValueError("DNS discovery is not supported; list the servers with --endpoints")
     return text
 
 
@@ -258,7 +258,10 @@ def _warn_if_exposed(path: str) -> None:
     with open(path, "rb") as file:
         if (mode := mode_if_exposed(file.fileno())) and (path, mode) not in _WARNED_OF:
             _WARNED_OF.add((path, mode))
-            text = f"Warning: {path} holds a password, and others have access (mode {mode}); chmod 600 it"
+            text = (
+                f"Warning: {path} contains a password, and other users can access it (mode {mode}); chmod "
+                "600 it"
+            )
             print(text, file=sys.stderr)
 
 
@@ -286,11 +289,11 @@ FLAGS: Mapping[str, Flag] = {
     "timeout": Flag(
         ("--timeout", "--command-timeout"),
         parse_interval,
-        "Timeout of the command, such as 300ms. Default: 5s.",
+        "Timeout for the command, such as 300ms. Default: 5s.",
         "DURATION",
     ),
     "dial_timeout": Flag(
-        ("--dial-timeout",), parse_interval, "Timeout of the first connection. Default: 2s.", "DURATION"
+        ("--dial-timeout",), parse_interval, "Timeout for the initial connection. Default: 2s.", "DURATION"
     ),
     "hex": Flag(
         ("--hex",),
@@ -299,23 +302,27 @@ FLAGS: Mapping[str, Flag] = {
     ),
     "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
     "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),
-    "key": Flag(("--key",), parse_path, "Its private key; must be accessible only to you.", "FILE"),
-    "user": Flag(("--user",), parse_user, "User to sign in as.", "NAME[:PASSWORD]"),
+    "key": Flag(
+        ("--key",), parse_path, "Private key for --cert. Only you may have access to the file.", "FILE"
+    ),
+    "user": Flag(("--user",), parse_user, "User to log in as.", "NAME[:PASSWORD]"),
     "password": Flag(("--password",), str, "The user's password.", "PASSWORD"),
     "insecure_transport": Flag(
-        ("--insecure-transport",), parse_boolean, "Use plaintext without certificates; =false: use TLS."
+        ("--insecure-transport",),
+        parse_boolean,
+        "Connect in plaintext if no certificates are given; =false requires TLS.",
     ),
     "plaintext_networks": Flag(
         ("--plaintext-networks",),
         parse_plaintext_networks,
-        "Allow plaintext on these networks, besides loopback; private means all private ranges.",
+        'Allow plaintext on these networks, in addition to loopback; "private" means all private ranges.',
         "CIDR,…",
     ),
-    "debug": Flag(("--debug",), parse_boolean, "Show the settings on standard error."),
+    "debug": Flag(("--debug",), parse_boolean, "Print the effective settings to standard error."),
     "config_file": Flag(
         ("--config-file",),
         read_config_file,
-        "TOML file with these settings. In its paths, %(here)s is its directory.",
+        "TOML file to read these settings from. In paths, %(here)s stands for the file's directory.",
         "FILE",
     ),
     "insecure_skip_tls_verify": Flag(("--insecure-skip-tls-verify",), parse_boolean),

@@ -8,7 +8,7 @@ Data = bytes | str
 def key_range(key: Data, range_end: Data | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
     """Return a request's `key` and `range_end`. An empty key with `prefix` or `from_key` means all keys."""
     if sum((range_end is not None, prefix, from_key)) > 1:
-        raise ValueError("range_end, prefix and from_key exclude each other")
+        raise ValueError("range_end, prefix and from_key are mutually exclusive")
     start = to_bytes(key)
     if prefix:
         return (start, prefix_end(start)) if start else (b"\0", b"\0")
@@ -23,7 +23,7 @@ def to_bytes(data: Data) -> bytes:
     if isinstance(data, str):
         return data.encode("utf-8", "surrogateescape")
     if not isinstance(data, bytes):
-        raise TypeError(f"keys and values are bytes or str, and not {type(data).__name__}")
+        raise TypeError(f"keys and values must be bytes or str, not {type(data).__name__}")
     return data
 
 

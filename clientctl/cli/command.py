@@ -29,7 +29,7 @@ lazy from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
 _Handler = Callable[..., int]
 
 _OUTPUT_CHECK_S: Final = 0.1
-_EPILOG: Final = "The flags of `clientctl --help` are accepted here as well, where they apply."
+_EPILOG: Final = "The global flags listed by `clientctl --help` are also accepted here, where they apply."
 _UNSET: Final = (0, "0", "")
 _NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "restore", "setup", "snapshot restore", "teardown")
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""

@@ -27,7 +27,7 @@ SUBJECTS: Final = {
         "import": Entry("keys.bulk.importing", "Write the keys in FILE to the cluster; - is standard input."),
     },
     "Leases and locks": {
-        "lease": Entry("locks.lease", "Manage leases, which delete their keys when they end."),
+        "lease": Entry("locks.lease", "Manage leases, which delete their keys when they expire."),
         "lock": Entry("locks.lock", "Hold the lock NAME until interrupted, or while a command runs."),
         "elect": Entry("locks.lock", "Campaign in the election NAME, or show its leader."),
     },
@@ -36,12 +36,12 @@ SUBJECTS: Final = {
         "endpoint": Entry("diagnosis.endpoint", "Inspect servers."),
         "top": Entry(
             "diagnosis.usage",
-            "Show the clients and key prefixes with the most calls, bytes, watches, "
-            "connections and refusals.",
+            "Show the clients and key prefixes with the most calls, bytes, watches, connections and "
+            "rejected requests.",
         ),
         "du": Entry(
             "diagnosis.usage",
-            "Show keys, live bytes and history bytes by key prefix (the column FOLDER), largest first.",
+            "Show keys, live bytes and history bytes by key prefix (the FOLDER column), largest first.",
         ),
         "check": Entry("diagnosis.check", "Check a cluster's performance and memory use."),
     },
@@ -53,7 +53,7 @@ SUBJECTS: Final = {
         "defrag": Entry(
             "maintenance.defrag", "Release the disk space that deleted data left in the servers' databases."
         ),
-        "downgrade": Entry("maintenance.downgrade", "Prepare an etcd cluster for an older release."),
+        "downgrade": Entry("maintenance.downgrade", "Prepare an etcd cluster for a downgrade."),
     },
     "Backup": {
         "backup": Entry(
@@ -70,14 +70,16 @@ SUBJECTS: Final = {
             "machines.setup", "Describe a cluster to install, and write its certificates and configuration."
         ),
         "deliver": Entry(
-            "machines.deliver", "Install, change or upgrade the cluster of DIR/cluster.toml, over SSH."
+            "machines.deliver",
+            "Install, change or upgrade the cluster described in DIR/cluster.toml, over SSH.",
         ),
         "restore": Entry(
             "machines.restore",
-            "Roll the cluster of DIR/cluster.toml back to its backup, or to the snapshot in FILE.",
+            "Roll the cluster described in DIR/cluster.toml back to its backup, or to the snapshot in FILE.",
         ),
         "teardown": Entry(
-            "machines.teardown", "Stop the cluster of DIR/cluster.toml, and uninstall it from its machines."
+            "machines.teardown",
+            "Stop the cluster described in DIR/cluster.toml, and uninstall it from its machines.",
         ),
     },
     "Security": {

@@ -105,11 +105,11 @@ def dialling(settings: Settings, user: User | None = None) -> links.Dial | None:
     )
     if settings.insecure_skip_tls_verify and (tls or uses_system_cas or "https" in schemes):
         raise ValueError(
-            "--insecure-skip-tls-verify is not supported: name the authority of the server's certificate "
-            "with --cacert"
+            "--insecure-skip-tls-verify is not supported: use --cacert to specify the CA that signed the "
+            "server's certificate"
         )
     if uses_system_cas and "http" in schemes:
-        raise ValueError("--insecure-transport=false excludes endpoints that begin with http://")
+        raise ValueError("--insecure-transport=false cannot be used with endpoints that begin with http://")
     if not (uses_system_cas or user or settings.directory):
         return None
     networks = networks_of(settings.plaintext_networks)

@@ -33,26 +33,30 @@ EXAMPLES: Final[Mapping[str, str]] = {
     "lock": "clientctl lock app/nightly -- ./report.sh",
     "role grant-permission": "clientctl role grant-permission billing readwrite billing/ --prefix",
     "certs init": "clientctl certs init --node n1=10.0.1.11 --client app",
-    "auth enable": """
-        clientctl user add root
-        clientctl user add billing --no-password   # known by its certificate
-        clientctl role add billing
-        clientctl role grant-permission billing readwrite billing/ --prefix
-        clientctl user grant-role billing billing
-        clientctl auth enable
-    """,
-    "setup": r"""
-        # Install three nodes, a proxy and a client machine. The proxy keeps the
-        # backup, and gets the authorities' keys to renew the certificates.
-        clientctl setup --ssh-user ubuntu --ssh-key ~/cluster.pem \
-          --node n1=10.0.1.11 --node n2=10.0.1.12 --node n3=10.0.1.13 \
-          --proxy p1=10.0.1.10 --client app=10.0.1.20 \
-          --backup /var/lib/raftd-backup --renew-on p1
-        clientctl deliver
-
-        # Upgrade them to the source tree from which clientctl was installed.
-        clientctl deliver --upgrade
-    """,
+    "auth enable": (
+        "\n"
+        "        clientctl user add root\n"
+        "        clientctl user add billing --no-password   # identified by its certificate\n"
+        "        clientctl role add billing\n"
+        "        clientctl role grant-permission billing readwrite billing/ --prefix\n"
+        "        clientctl user grant-role billing billing\n"
+        "        clientctl auth enable\n"
+        "    "
+    ),
+    "setup": (
+        "\n"
+        "        # Install three nodes, a proxy and a client machine. The proxy keeps the\n"
+        "        # backup, and gets the CA keys so that it can renew the certificates.\n"
+        "        clientctl setup --ssh-user ubuntu --ssh-key ~/cluster.pem \\\n"
+        "          --node n1=10.0.1.11 --node n2=10.0.1.12 --node n3=10.0.1.13 \\\n"
+        "          --proxy p1=10.0.1.10 --client app=10.0.1.20 \\\n"
+        "          --backup /var/lib/raftd-backup --renew-on p1\n"
+        "        clientctl deliver\n"
+        "\n"
+        "        # Upgrade them to the source tree from which clientctl was installed.\n"
+        "        clientctl deliver --upgrade\n"
+        "    "
+    ),
     "restore": """
         clientctl restore                  # the newest state of the backup
         clientctl restore --to '15m ago'   # an earlier one

@@ -61,7 +61,7 @@ def directory_option(*, is_root: bool) -> click.Option:
     return click.Option(
         ["--dir", "_directory"],
         metavar="DIR",
-        help="Reach the cluster of this directory of `setup` over SSH, as root.",
+        help="Connect over SSH, as root, to the cluster described in this `setup` directory.",
         expose_value=False,
         allow_from_autoenv=False,
         hidden=not is_root,
@@ -71,7 +71,7 @@ def directory_option(*, is_root: bool) -> click.Option:
 
 def _store_directory(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     if value == "":
-        raise click.BadParameter("names no directory", context, parameter)
+        raise click.BadParameter("must name a directory", context, parameter)
     if value is not None:
         _sources(context).directory = value
 

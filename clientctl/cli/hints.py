@@ -12,12 +12,12 @@ lazy from clientctl.cli.machines.plans import find_directory
 
 _BY_ETCD_TEXT: Final = {
     errors.USER_EMPTY.text: (
-        "Authentication is on: give --user NAME, or a certificate whose common name is a user's."
+        "Authentication is enabled: give --user NAME, or use a certificate whose common name is a user name."
     ),
     errors.PERMISSION_DENIED_ERROR.text: (
-        "The user (--user, or the certificate's common name) must exist, and needs a role with "
-        "permission for the keys, or the role root to administer. Root runs `clientctl user add NAME` "
-        "and `clientctl user grant-role NAME ROLE` for that."
+        "The user (--user, or the certificate's common name) must exist and have a role with permission for "
+        "these keys. Administration requires the root role. To set this up, run `clientctl user add NAME` "
+        "and `clientctl user grant-role NAME ROLE` as root."
     ),
 }
 """Without the codes, which a refused watch does not have."""
@@ -38,13 +38,18 @@ def hint_for(error: KeyValueError) -> str:
             return "The server requires a client certificate: give --cert and --key."
         case Reason.CONNECTION_REFUSED if cause.details.get("address") == _DEFAULT_ADDRESS:
             if os.path.exists((directory := find_directory(None)) / "cluster.toml"):
-                return f"No server listens there. To reach your cluster over SSH, give --dir {directory}."
+                return (
+                    f"No server is listening there. To reach your cluster over SSH, give --dir {directory}."
+                )
             return (
-                "No server listens there. Start one with `raftd`, "
-                "or name your cluster with --endpoints HOST:PORT."
+                "No server is listening there. Start one with `raftd`, or name your cluster with "
+                "--endpoints HOST:PORT."
             )
         case Reason.METHOD_NOT_FOUND if re.fullmatch(_CLIENT_METHODS, cause.details.get("method", "")):
-            return "This seems to be a peer port. Give --endpoints the client port, which is 2379 by default."
+            return (
+                "This seems to be a peer port. Point --endpoints at the client port, which is 2379 by "
+                "default."
+            )
     return _BY_ETCD_TEXT.get(cause.text, "")
 
 

@@ -34,7 +34,7 @@ class InputLines:
         self._used_bytes += len(line)
         if len(line) > limit:
             what = "the input" if self._is_total else "a line"
-            raise click.UsageError(f"{what} has more than {self._bytes_max} bytes")
+            raise click.UsageError(f"{what} is longer than {self._bytes_max} bytes")
         # Neither a command nor a password begins with a NUL or with the mark of a wider encoding.
         if b"\0" in line[:2] or line.startswith((b"\xff\xfe", b"\xfe\xff")):
             raise click.UsageError(f"the input {NOT_UTF_8}")

@@ -29,13 +29,13 @@ class WholeNumber(click.ParamType[int]):
         if number < self._low:
             self.fail(f"{number} is less than {self._low}", param, ctx)
         if number > self._high:
-            self.fail(f"{number} is more than {self._high}", param, ctx)
+            self.fail(f"{number} is greater than {self._high}", param, ctx)
         return number
 
 
 INT64 = WholeNumber(0)
 PREFIX = click.option("--prefix", is_flag=True, help="All keys that start with KEY.")
-FROM_KEY = click.option("--from-key", is_flag=True, help="All keys from KEY on.")
+FROM_KEY = click.option("--from-key", is_flag=True, help="All keys from KEY onwards.")
 
 
 class Quantity(click.ParamType[Any]):
@@ -110,7 +110,7 @@ class Directory(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "":
-            self.fail("names no directory", param, ctx)
+            self.fail("must name a directory", param, ctx)
         return super().convert(value, param, ctx)
 
 
@@ -128,7 +128,7 @@ def parse_lease_id(context: click.Context, parameter: click.Parameter, value: st
     except ValueError:
         lease = -1
     if not 0 <= lease < 1 << 63:
-        text = f"{value!r} is not the id of a lease; give it in hexadecimal, as lease list and --hex show it"
+        text = f"{value!r} is not a lease ID; give it in hexadecimal, as shown by lease list and --hex"
         raise click.BadParameter(text, context, parameter)
     return lease
 
@@ -136,7 +136,7 @@ def parse_lease_id(context: click.Context, parameter: click.Parameter, value: st
 def check_range(range_end: bytes | str | None, prefix: bool, from_key: bool) -> None:
     """Raise click's UsageError if a range is given in two ways."""
     if prefix and from_key:
-        raise click.UsageError("--prefix and --from-key exclude each other")
+        raise click.UsageError("--prefix and --from-key are mutually exclusive")
     if range_end is not None and (prefix or from_key):
         raise click.UsageError("RANGE_END cannot be given with --prefix or --from-key")
 
@@ -149,7 +149,7 @@ KEYS_TO_CHANGE = combined(
     click.option(
         "--range", "is_range", is_flag=True, help="All keys from KEY up to but excluding RANGE_END."
     ),
-    click.option("--all", "all_keys", is_flag=True, allow_from_autoenv=False, help="All keys; give no KEY."),
+    click.option("--all", "all_keys", is_flag=True, allow_from_autoenv=False, help="All keys; omit KEY."),
 )
 """The arguments of `keys_to_change`."""
 
@@ -163,7 +163,10 @@ def keys_to_change(
     check_range(range_end, prefix, from_key)
     if all_keys:
         if key or range_end is not None:
-            raise click.UsageError("--all excludes KEY and RANGE_END; for the keys below KEY, give --prefix")
+            raise click.UsageError(
+                "--all cannot be used with KEY or RANGE_END; to select the keys that start with KEY, give "
+                "--prefix"
+            )
         return key_range(b"", None, prefix=True, from_key=False)
     if key is None:
         raise click.MissingParameter(
@@ -174,6 +177,6 @@ def keys_to_change(
             raise click.UsageError("KEY is empty; if you mean all keys, give --all instead")
         if range_end is not None and not is_range:
             raise click.UsageError(
-                f"{context.info_name} takes one key; for all from the first up to the second, add --range"
+                f"{context.info_name} takes one key; to select the range between two keys, add --range"
             )
     return key_range(key, range_end, prefix=prefix, from_key=from_key)

@@ -58,7 +58,9 @@ def _logins(folders: MachineFolders) -> Logins:
         context.meta[_LOGINS] = made
         made.open(it for it in folders.in_service().machines if it.role is not Role.CLIENT)
         if failure := made.failure_of_all():
-            plans.progress(f"Warning: SSH reaches no server, so the cluster is dialled directly: {failure}")
+            plans.progress(
+                f"Warning: no server is reachable over SSH, so connecting to the cluster directly: {failure}"
+            )
     return made
 
 

@@ -25,8 +25,8 @@ async def explain_denial(error: Exception, client: Client, settings: Settings) -
         if (permissions := await permissions_of(client, name)) is None:
             return  # it has all permissions, so the cause is another
         error.add_note(
-            f"The user {name} may {describe(permissions)}. "
-            "Granting more, like all administration, needs the role root."
+            f"The user {name} may {describe(permissions)}. Granting more, like all administration, requires "
+            "the root role."
         )
 
 

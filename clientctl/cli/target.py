@@ -68,15 +68,17 @@ def decide_target(context: click.Context) -> Settings:
     if directory and (url := context.params.get("url")) and command != "backup run":
         _refuse_remote_backup(directory, url)
     if directory and target is Target.ARGUMENTS:
-        raise click.UsageError("--dir has no effect, because this command calls no cluster; leave it out")
+        raise click.UsageError(
+            "--dir has no effect, because this command does not contact a cluster; leave it out"
+        )
     if command == "doctor" and directory and os.path.exists(f"{directory}/cluster.toml") and not IS_WINDOWS:
         target = Target.MACHINES
     if not follows_etcdctl(context):
         _refuse_ignored_flags(command, target, typed_flags(context))
     if target is Target.MACHINES and not directory and names_cluster(context):
         raise click.UsageError(
-            "this acts on the cluster of a directory, whatever the endpoints in the environment are; "
-            "give --dir"
+            "this command acts on the cluster described in a directory, and ignores the endpoints in the "
+            "environment; give --dir"
         )
     if target is not Target.SERVERS or command == "doctor":  # these open the directory themselves
         forget_directory(context)
@@ -93,17 +95,21 @@ def _refuse_ignored_flags(command: str, target: Target, typed: dict[str, object]
     for name, value in typed.items():
         flag = next(spelling for spelling in FLAGS[name].spellings if spelling.startswith("--"))
         if name == "write_out":
-            reason = "has only one format" if value != "simple" and _is_in(command, _HAVE_ONE_FORMAT) else ""
+            reason = (
+                "has only one output format"
+                if value != "simple" and _is_in(command, _HAVE_ONE_FORMAT)
+                else ""
+            )
         elif name == "hex":
-            reason = "shows nothing in hexadecimal" if value and not _is_in(command, _HAVE_HEX) else ""
+            reason = "has no hexadecimal output" if value and not _is_in(command, _HAVE_HEX) else ""
         elif target is Target.SERVERS:
             reason = ""
         elif name in _TIMEOUTS:  # a command that makes no call exceeds none
             reason = "has its own timeouts" if target is Target.MACHINES and command != "doctor" else ""
         elif target is Target.ARGUMENTS:
-            reason = "calls no cluster"
+            reason = "does not contact a cluster"
         else:
-            reason = "acts on the cluster of a directory, which you give with --dir"
+            reason = "acts on the cluster described in the directory that you give with --dir"
         if reason:
             raise click.UsageError(f"{flag} has no effect, because this command {reason}")
 
@@ -132,6 +138,6 @@ def _refuse_to_guess(settings: Settings) -> None:
         and os.path.exists(directory / "founded")
     ):
         raise click.UsageError(
-            f"name the cluster: give --dir {directory}, or --endpoints {settings.endpoints[0]} for a server "
-            "on this computer"
+            f"specify the cluster: give --dir {directory}, or --endpoints {settings.endpoints[0]} for a "
+            "server on this computer"
         )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 CLOSED: Final = "the client is closed"
-NOT_ENTERED: Final = "the client is not entered: use it within `async with Client(…) as client:`"
+NOT_ENTERED: Final = "the client has not been entered: use it within `async with Client(…) as client:`"
 
 
 class AsyncOnly:

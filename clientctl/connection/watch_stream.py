@@ -271,7 +271,7 @@ class WatchStreams:
             raise errors.INVALID_AUTH_TOKEN.status()
         else:
             reason = response.cancel_reason.partition(" desc = ")[2] or response.cancel_reason
-            reason = reason or "the server refuses the watch"
+            reason = reason or "the server rejected the watch"
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
 
     def _requested_id(self, response: WatchResponse) -> int:

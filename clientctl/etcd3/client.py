@@ -97,9 +97,9 @@ class Etcd3Client:
         if not host:
             raise ValueError("host is empty")
         if (user is None) != (password is None):
-            raise Etcd3Exception("user and password belong together: give both or none")
+            raise Etcd3Exception("user and password must be given together")
         if ca_cert is not None and (cert_key is None) != (cert_cert is None):
-            raise ValueError("cert_key and cert_cert belong together: give both or none")
+            raise ValueError("cert_key and cert_cert must be given together")
         self.uses_secure_channel = ca_cert is not None
         self.timeout = timeout
         self.transactions = Transactions()

@@ -127,7 +127,7 @@ class Lock:
     def __exit__(self, *_: object) -> None:
         was_acquired = not self._is_released
         if not self.release() and was_acquired:  # python-etcd3 raises nothing here
-            log("the lock %r has expired before the end of its block", self.name)
+            log("the lock %r expired before the end of its block", self.name)
 
 
 _by_lease: WeakValueDictionary[int, Lock] = WeakValueDictionary()

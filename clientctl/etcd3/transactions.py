@@ -128,4 +128,4 @@ def request_of(part: Part) -> Operation:
                 [request_of(each) for each in part.success or ()],
                 [request_of(each) for each in part.failure or ()],
             )
-    raise TypeError(f"{part!r} is not a part of a transaction")
+    raise TypeError(f"{part!r} is not a valid part of a transaction")

@@ -126,7 +126,7 @@ class OutputFile:
         try:
             os.fsync(self._descriptor)
             if not self._claim(self._temporary):
-                raise OSError(errno.EBUSY, "another program is writing it as well", str(self._path))
+                raise OSError(errno.EBUSY, "another program is also writing to it", str(self._path))
             move_into_place(self._temporary, self._target)
         finally:
             self.discard()

@@ -40,7 +40,7 @@ class Deferred[Source]:
         self._call = call
         self._source = source
         self._in_use = threading.Lock()
-        text = f"{call}(…) was never entered, so it has done nothing: use it in `with` or `async with`"
+        text = f"{call}(…) was never entered, so it had no effect: use it in `with` or `async with`"
         self._unused = when_dropped(self, partial(_warn_of_unused, text))
 
     def __repr__(self) -> str:
@@ -49,7 +49,9 @@ class Deferred[Source]:
     def _begin(self) -> None:
         self._unused.detach()
         if not self._in_use.acquire(blocking=False):
-            raise RuntimeError(f"this {self._call}(…) is entered already: call `{self._call}` for each block")
+            raise RuntimeError(
+                f"this {self._call}(…) has already been entered: call `{self._call}` for each block"
+            )
 
     def _end(self) -> None:
         self._in_use.release()

@@ -72,4 +72,4 @@ def warn_of_drop(text: str, category: type[Warning] = ResourceWarning) -> None:
 
 def unreleasable(what: str) -> str:
     """Return the warning for something that is held, and whose handle was dropped."""
-    return f"{what} stays held, but nobody can release it any more: keep a reference, or use `with`"
+    return f"{what} is still held, but can no longer be released: keep a reference, or use `with`"

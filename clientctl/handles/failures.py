@@ -79,4 +79,4 @@ class Attempts:
 
 def cluster_failures() -> FailureLog:
     """Return the log of one client for the time in which no server serves it."""
-    return FailureLog("waiting for the cluster", "the cluster serves again")
+    return FailureLog("waiting for the cluster", "the cluster is available again")

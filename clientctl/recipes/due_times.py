@@ -36,7 +36,7 @@ class Times:
         if seconds is not None and not 0.001 <= period_s <= 1e9:
             raise ValueError(f"seconds must be between 0.001 and 1e9, not {period_s}")
         if not isinstance(cron, str | None):
-            raise TypeError('cron must be text, such as "0 3 * * *"')
+            raise TypeError('cron must be a string, such as "0 3 * * *"')
         if not isinstance(timezone, tzinfo):
             raise TypeError('timezone must be a tzinfo, such as zoneinfo.ZoneInfo("Europe/Berlin")')
         self.timezone = timezone
@@ -85,7 +85,7 @@ class _Cron:
         self._expression, self._timezone = expression, timezone
         fields = _MACROS.get(expression.strip().lower(), expression).upper().split()
         if len(fields) not in (5, 6):
-            raise self._error("give five fields: minute, hour, day, month and weekday")
+            raise self._error("expected five fields: minute, hour, day, month and weekday")
         self._seconds, self._minutes = fields[0] if fields[5:] else "0", " ".join(fields[-5:])
         self._offsets = [timedelta(0)]
         if self._seconds != "0":

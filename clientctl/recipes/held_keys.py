@@ -77,7 +77,7 @@ class HeldKeys:
         self._nursery = nursery
         self._outages = outages
         self._by_ttl: dict[int, _Rounds] = {}
-        self._refusals = FailureLog("a holder cannot read its key", "holders can read their keys again")
+        self._refusals = FailureLog("a lock holder cannot read its key", "holders can read their keys again")
 
     @contextmanager
     def guard(self, key: HeldKey) -> Iterator[None]:

@@ -114,7 +114,7 @@ class Update:
         """Store `value` and return True, unless the key has changed since `read`. Then pause, and return
         False."""
         if not isinstance(value, bytes | str):
-            raise TypeError(f"the function of an update must return bytes or str, not {type(value).__name__}")
+            raise TypeError(f"the update function must return bytes or str, not {type(value).__name__}")
         self.value = to_bytes(value)
         unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
         put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
@@ -195,7 +195,10 @@ class Update:
         if remaining_s is not None and pause_s >= remaining_s:
             raise self._timed_out()
         if self._conflicts >= UPDATE_CONFLICTS_MAX:
-            text = f"the update of {quoted(self._key)} met {self._conflicts} conflicts with other writers"
+            text = (
+                f"the update of {quoted(self._key)} failed after {self._conflicts} conflicts with other "
+                "writers"
+            )
             raise NotDone(errors.ABORTED, text)
         self._pause_s = min(2 * self._pause_s, UPDATE_PAUSE_MAX_S)
         await trio.sleep(pause_s)

@@ -163,7 +163,7 @@ class KeyQueue:
         Raises `WaitTimeout` if others are still ahead after `timeout`, and `WaitCancelled`.
         """
         if not isinstance(lease, Lease | None):
-            raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
+            raise TypeError(f"lease must come from a `client.lease(…)` block, not {type(lease).__name__}")
         timeout_s = timeout_of(timeout)
         deadline = trio.current_time() + timeout_s
         attempt = partial(self._acquire_under_one_lease, value, ttl, lease, deadline, timeout_s)
@@ -224,7 +224,9 @@ class KeyQueue:
                 entry.lease.confirm(reply.header)
                 is_held = reply.succeeded
         if not is_held and not entry.has_left:
-            raise LeaseLost(errors.NOT_FOUND, f"{lock_recipe.quoted(self._name)} was lost before its release")
+            raise LeaseLost(
+                errors.NOT_FOUND, f"{lock_recipe.quoted(self._name)} was lost before it was released"
+            )
 
     async def _entry_of(self, lease: Lease) -> QueueEntry:
         """Return the entry that other users of the lease have, or a new one once its last one is deleted."""
@@ -322,7 +324,8 @@ class KeyQueue:
 
     def _warn(self, key: bytes) -> None:
         log(
-            "%s waits for the key %s: every key below the name of a lock or an election counts as a holder",
+            "%s is waiting for the key %s: every key below the name of a lock or an election counts as a "
+            "holder",
             lock_recipe.quoted(self._name),
             lock_recipe.quoted(key),
         )

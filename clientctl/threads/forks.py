@@ -9,8 +9,8 @@ import trio
 from clientctl.handles.program_code import warn
 
 UWSGI_WARNING: Final = (
-    "a clientctl client is being opened before uWSGI forks, so workers may hang at their start: "
-    "give uWSGI --lazy-apps, or open the client in the worker"
+    "a clientctl client is being opened before uWSGI forks, so workers may hang on startup: give uWSGI "
+    "--lazy-apps, or open the client in the worker"
 )
 
 _last_pid = os.getpid()

@@ -86,11 +86,11 @@ def check_trio() -> None:
     """Raise RuntimeError if Trio cannot run in a greenlet."""
     if not _IS_TRIO_READY:
         raise RuntimeError(
-            "gevent or eventlet have replaced the threads of this process after the import of clientctl: "
-            "apply their monkey patching first"
+            "gevent or eventlet patched this process's threads after clientctl was imported: apply the "
+            "monkey patching before importing clientctl"
         )
     if _real_epoll is None:
-        raise RuntimeError("with gevent or eventlet clientctl needs a system with epoll, such as Linux")
+        raise RuntimeError("with gevent or eventlet, clientctl needs a system with epoll, such as Linux")
 
 
 @contextmanager

@@ -30,6 +30,6 @@ def explained_imports() -> Iterator[None]:
         if not is_subinterpreter or isinstance(error, ModuleNotFoundError):
             raise
         raise ImportError(
-            "clientctl needs a module that only one application of a mod_wsgi process can load: give this "
-            "one its own WSGIDaemonProcess, and set WSGIApplicationGroup %{GLOBAL}"
+            "clientctl needs a module that only one application per mod_wsgi process can load: give this "
+            "application its own WSGIDaemonProcess, and set WSGIApplicationGroup %{GLOBAL}"
         ) from error

@@ -62,7 +62,7 @@ def lease_on_trio(lease: Lease | None) -> leases.Lease | None:
     if lease is None:
         return None
     if not isinstance(lease, Lease):
-        raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
+        raise TypeError(f"lease must come from a `client.lease(…)` block, not {type(lease).__name__}")
     lease.check()
     return lease.on_trio
 

@@ -65,12 +65,17 @@ def _parse_metrics_url(url: str) -> str:
     raise ValueError(f"{url!r} is not a URL such as http://127.0.0.1:6381")
 
 
-S3_ENDPOINT = click.option("--s3-endpoint", metavar="URL", help="An S3 server other than Amazon's.")
+S3_ENDPOINT = click.option(
+    "--s3-endpoint", metavar="URL", help="URL of an S3-compatible server to use instead of Amazon S3."
+)
 TIMELINE = click.option(
-    "--timeline", type=click.IntRange(1), metavar="N", help="Use this lineage, a TIMELINE of `backup list`."
+    "--timeline",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Use this timeline, as shown in the TIMELINE column of `backup list`.",
 )
 REVISION = click.option("--rev", type=click.IntRange(1), metavar="N", help="The revision to restore.")
-TO_HELP = "The moment: 2026-03-01T14:32:00Z, 14:32 (local time), or '15m ago'."
+TO_HELP = "The point in time to restore: 2026-03-01T14:32:00Z, 14:32 (local time), or '15m ago'."
 TO = click.option(
     "--to",
     metavar="TIME",
@@ -136,7 +141,9 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
 
 @subcommand(GROUP, "run")
 @_PLACE
-@_duration_option("--interval", _DEFAULT.interval_s, "How far the backup may be behind", parse_interval)
+@_duration_option(
+    "--interval", _DEFAULT.interval_s, "How far the backup may lag behind the cluster", parse_interval
+)
 @_duration_option(
     "--snapshot-interval", _DEFAULT.snapshot_interval_s, "Time between snapshots", parse_interval
 )
@@ -157,15 +164,18 @@ def opened(url: str, s3_endpoint: str | None) -> Iterator[Repository]:
     metavar="SIZE",
     envvar=config.MAX_SIZE_VARIABLE,
     callback=_parsed(config.parse_max_size),
-    help="Delete the oldest restore points above this size, such as 20GiB; default "
-    f"{config.MAX_SIZE_VARIABLE}, or else half of a directory's space, and no limit for a bucket.",
+    help=(
+        "Delete the oldest restore points when the backup exceeds this size, such as 20GiB. Defaults to "
+        f"{config.MAX_SIZE_VARIABLE} if that is set; otherwise to half of the available space for a "
+        "directory, and no limit for a bucket."
+    ),
 )
 @click.option("--new-timeline", is_flag=True, help="Accept a cluster that is unrelated to the backup.")
 @click.option(
     "--listen-metrics-url",
     metavar="URL",
     callback=_parsed(_parse_metrics_url),
-    help="Serve /metrics here, such as http://127.0.0.1:6381.",
+    help="Serve /metrics at this URL, such as http://127.0.0.1:6381.",
 )
 def _run(
     settings: Settings,
@@ -280,9 +290,11 @@ def _restore(
     """
     refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
-        raise click.UsageError("--to and --rev exclude each other")
+        raise click.UsageError("--to and --rev are mutually exclusive")
     if file.exists() or str(file) == "-":
-        raise click.UsageError(f"{file} is not a new file, and a restore overwrites nothing: name another")
+        raise click.UsageError(
+            f"{file} is not a new file, and a restore never overwrites one: choose another name"
+        )
     if not file.parent.is_dir():
         raise click.UsageError(f"{file.parent} is not a directory: create it, or name another file")
     with opened(url, s3_endpoint) as repository:
@@ -299,8 +311,8 @@ def _restore(
     if timeline is None:
         for other in outlived(timelines, chosen):
             say(
-                f"timeline {other.id.number} went on after timeline {chosen.id.number} began, until "
-                f"{format_time(other.last_ms)}; if that is your cluster's, give --timeline {other.id.number}"
+                f"timeline {other.id.number} continued after timeline {chosen.id.number} began, until "
+                f"{format_time(other.last_ms)}; if it is the one you want, give --timeline {other.id.number}"
             )
     _warn(chosen, restored, to)
     bump = first_revision(reached, now_ms() / 1000) - restored.revision
@@ -325,7 +337,7 @@ def _write_moment(
         timeline = trusted(repository, timeline, moment)
     except Mismatch as error:
         if rev is None:
-            raise Mismatch(f"{error}, and --rev {moment.revision} takes this state nevertheless") from None
+            raise Mismatch(f"{error}, and --rev {moment.revision} restores this state anyway") from None
         say(str(error))
     return restore(repository, timeline, moment, file, reached)
 
@@ -335,7 +347,7 @@ def warn_of_gap(timeline: Timeline, revision: int, to: int) -> None:
     if doubtful := backdated(timeline, to):
         say(
             f"the uploader's clock went back before revision {doubtful[0].revision}, so {format_time(to)} "
-            "may also mean a later state; --rev is exact"
+            "could also refer to a later state; use --rev to be exact"
         )
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
     seen_ms = max(min(entry.end_ms, to) for entry in entries if entry.begin_ms <= to)
@@ -350,13 +362,16 @@ def _warn(timeline: Timeline, restored: Restored, to: int | None) -> None:
     if to is not None:
         warn_of_gap(timeline, restored.revision, to)
     if restored.stale_auth_ms is not None:
-        say(f"users and roles are those of {format_time(restored.stale_auth_ms)}; they changed after that")
+        say(
+            f"users and roles are restored as of {format_time(restored.stale_auth_ms)}; later changes to "
+            "them are not included"
+        )
     if guessed := restored.guessed_ttls:
         some = ", ".join(f"{lease % 2**64:016x}" for lease in sorted(guessed)[:_LEASES_NAMED])
         more = f" and {len(guessed) - _LEASES_NAMED} more" if len(guessed) > _LEASES_NAMED else ""
         say(
-            f"the backup lacks the TTL of lease {some}{more}; to keep their keys, they get "
-            f"{max(guessed.values())} s: revoke those that nobody needs"
+            f"the backup has no TTL for lease {some}{more}; to preserve the attached keys, the TTL is set "
+            f"to {max(guessed.values())} s: revoke any leases that are no longer needed"
         )
 
 
@@ -382,9 +397,11 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
     problems = dict.fromkeys(str(result) for _, result in results if isinstance(result, BackupError))
     for number, result in results:
         if isinstance(result, int):
-            write_line(f"revision {result} of timeline {number} has the cluster's HashKV")
+            write_line(f"revision {result} of timeline {number} matches the cluster's HashKV")
     if not results:
-        problems["the objects are intact, but no HashKV is recorded yet: let `backup run` continue"] = None
+        problems["the objects are intact, but no HashKV has been recorded yet: keep `backup run` running"] = (
+            None
+        )
     for problem in problems:
         say_error(problem)
     return settings.negative if problems else DONE

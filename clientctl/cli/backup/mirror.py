@@ -42,7 +42,9 @@ def _parse_destination(context: click.Context, parameter: click.Parameter, value
 @subcommand(root, "make-mirror")
 @click.argument("destination", callback=_parse_destination)
 @click.option("--prefix", callback=parse_prefix, help="Mirror the keys with this prefix.")
-@click.option("--dest-prefix", callback=parse_prefix, help="Replace --prefix with this.")
+@click.option(
+    "--dest-prefix", callback=parse_prefix, help="Replace --prefix with this prefix at DESTINATION."
+)
 @click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix from the keys.")
 @click.option(
     "--rev",
@@ -51,25 +53,25 @@ def _parse_destination(context: click.Context, parameter: click.Parameter, value
     help="Replay changes from this revision, and copy only the keys with a lease.",
 )
 @click.option(
-    "--keep-other-keys", is_flag=True, help="Start although DESTINATION has keys that the source lacks."
+    "--keep-other-keys", is_flag=True, help="Start even if DESTINATION has keys that the source does not."
 )
 @click.option(
     "--max-txn-ops",
     type=WholeNumber(1, bits=32),
     default=_OPERATIONS_MAX,
-    help=f"Changes per transaction; default {_OPERATIONS_MAX}.",
+    help=f"Maximum number of changes per transaction; default {_OPERATIONS_MAX}.",
 )
-@click.option("--dest-cacert", default="", help="As --cacert, for DESTINATION.", metavar="FILE")
-@click.option("--dest-cert", default="", help="As --cert, for DESTINATION.", metavar="FILE")
-@click.option("--dest-key", default="", help="As --key, for DESTINATION.", metavar="FILE")
-@click.option("--dest-user", default="", help="As --user, for DESTINATION.", metavar="NAME[:PASSWORD]")
-@click.option("--dest-password", default="", help="As --password, for DESTINATION.", metavar="PASSWORD")
+@click.option("--dest-cacert", default="", help="Like --cacert, for DESTINATION.", metavar="FILE")
+@click.option("--dest-cert", default="", help="Like --cert, for DESTINATION.", metavar="FILE")
+@click.option("--dest-key", default="", help="Like --key, for DESTINATION.", metavar="FILE")
+@click.option("--dest-user", default="", help="Like --user, for DESTINATION.", metavar="NAME[:PASSWORD]")
+@click.option("--dest-password", default="", help="Like --password, for DESTINATION.", metavar="PASSWORD")
 @click.option(
     _PLAINTEXT,
     is_flag=True,
     flag_value=True,
     default=True,
-    help="Without certificates, connect in plaintext (see --plaintext-networks); =false forbids it.",
+    help="Connect in plaintext if no certificates are given (see --plaintext-networks); =false requires TLS.",
 )
 def _make_mirror(
     settings: Settings,
@@ -90,7 +92,7 @@ def _make_mirror(
     may have been deleted while no mirror ran.
     """
     if no_dest_prefix and dest_prefix:
-        raise click.UsageError("--dest-prefix and --no-dest-prefix exclude each other")
+        raise click.UsageError("--dest-prefix and --no-dest-prefix are mutually exclusive")
     new_prefix = b"" if no_dest_prefix else dest_prefix or prefix
     target = _destination_client(settings, destination, **dest_settings)
 
@@ -159,7 +161,7 @@ async def _report(mirror: Mirror) -> None:
 def _resume_hint(mirror: Mirror) -> str:
     if mirror.next_revision:
         return f"to resume, start again with --rev {mirror.next_revision}"
-    return "not all keys are copied"
+    return "not all keys have been copied"
 
 
 def _explained(error: InvalidRequest, mirror: Mirror) -> str:
@@ -174,10 +176,10 @@ def _explained(error: InvalidRequest, mirror: Mirror) -> str:
         return error.text
     if not mirror.next_revision:
         return (
-            "the source has compacted the revision that was being copied: start again, and if this repeats, "
-            "have the source keep more history"
+            "the source has compacted the revision that was being copied: start again, and if this happens "
+            "again, increase the source's history retention"
         )
     return (
-        f"the source has compacted revision {mirror.next_revision}, which comes next: start again without "
-        "--rev to copy all keys"
+        f"the source has compacted revision {mirror.next_revision}, which the mirror needs next: start "
+        "again without --rev to copy all keys"
     )

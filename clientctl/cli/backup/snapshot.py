@@ -65,7 +65,7 @@ def _members(value: str) -> str:
 
 @subcommand(GROUP, "save")
 @_FILE
-@consistency_option("With s, accept the state of a node that has no quorum.")
+@consistency_option("Use s (serializable) to accept the state of a node that has no quorum.")
 def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
@@ -79,7 +79,7 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
         unapplied = with_client(settings, lambda client: client.save_snapshot(file, consistency=consistency))
     except NotDone as error:
         if STALE_SNAPSHOT.matches(error):
-            error.add_note("Ask another member or, to save this one's state anyway, add --consistency s.")
+            error.add_note("Use another member, or add --consistency s to save this member's state anyway.")
         raise
     except OSError as error:
         say_error(f"cannot write {file}: {error.strerror}")
@@ -99,7 +99,7 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
     click.option(
         "--data-dir",
         type=click.Path(file_okay=False, path_type=Path),
-        help="Data directory of the new member, empty or nonexistent; default NAME.raftd.",
+        help="Data directory of the new member, which must be empty or not exist yet; default NAME.raftd.",
     ),
     click.option("--name", default="default", help="Name of the new member."),
     click.option(
@@ -107,7 +107,10 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
         type=_members,
         default="",
         metavar="NAME=URL,…",
-        help="The members of the new cluster, whatever raftd's flags say later. Default: as those say.",
+        help=(
+            "The members of the new cluster. This overrides the flags that raftd is later started with. "
+            "Default: use those flags."
+        ),
     ),
     *(click.option(flag, hidden=True, expose_value=False) for flag in _IGNORED_FLAGS),
     _SKIP_HASH_CHECK,
@@ -115,13 +118,16 @@ def _save(settings: Settings, file: Path, consistency: Consistency) -> int:
         "--bump-revision",
         type=_revision_bump,
         metavar="REVISIONS",
-        help="Skip revisions, so that none is used twice: auto, or more than the backup lacks. 0 keeps "
-        "the revision and the history.  Default: auto, but 0 for a snapshot of etcd.",
+        help=(
+            "Skip ahead by this many revisions, so that none is reused: auto, or a number larger than the "
+            "count of revisions missing from the backup. 0 keeps the revision and the history.  Default: "
+            "auto, or 0 for an etcd snapshot."
+        ),
     ),
     click.option(
         "--mark-compacted",
         is_flag=True,
-        help="With a number to bump by: mark older revisions as compacted, so that watchers reload.",
+        help="With a numeric --bump-revision, mark older revisions as compacted, so that watchers reload.",
     ),
 )
 def _restore(
@@ -140,7 +146,7 @@ def _restore(
     does both in one step.
     """
     if bump_revision != BUMP_REVISION_AUTO and bool(bump_revision) != mark_compacted:
-        raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
+        raise click.UsageError("--bump-revision and --mark-compacted must be used together")
     refuse_without_lmdb("this command", click.UsageError)
     data_dir = data_dir or Path(f"{name}.raftd")
     # Run as a subprocess, because the client's packages do not depend on the node's storage code.

@@ -47,7 +47,7 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
         return DONE
     for problem in progress.problems():
         say(problem)
-    say_error("not all servers have caught up in time")
+    say_error("not all servers caught up in time")
     return NOT_DONE
 
 
@@ -83,10 +83,10 @@ class _Progress:
         ]
 
     def problems(self) -> Sequence[str]:
-        found = [] if self.target is not None else ["no leader is among the servers asked"]
+        found = [] if self.target is not None else ["none of the servers queried is the leader"]
         for endpoint, answer in self._answers:
             if isinstance(answer, str):
-                found.append(f"{endpoint} does not answer: {answer}")
+                found.append(f"{endpoint} is not responding: {answer}")
             elif self.target is not None and answer.raftAppliedIndex < self.target:
                 found.append(f"{endpoint} has applied {answer.raftAppliedIndex}, wanted {self.target}")
         return found

@@ -122,7 +122,7 @@ def _report_verdict(measured: Measured, load: Load) -> bool:
     ]
     _show(*lines)
     if not has_passed and measured.cpu_utilization > _CPU_SATURATED:
-        say("This program was itself limited by CPU, so the cluster may be faster than it seems.")
+        say("clientctl itself was CPU-bound, so the cluster may be faster than these results suggest.")
     return has_passed
 
 
@@ -207,7 +207,7 @@ class _Keys:
 
         if not await until_signal(work):
             await self._delete_all()
-            raise Interrupted("interrupted; the keys of the check are deleted")
+            raise Interrupted("interrupted; the keys written by the check have been deleted")
         return measured
 
     async def delete(self) -> None:

@@ -39,7 +39,8 @@ def _read(endpoint: str, context: ssl.SSLContext | None, networks: Networks) -> 
     address = parse_endpoint(endpoint)
     if socket_path(address):
         raise NotDone(
-            errors.INVALID_ARGUMENT, f"metrics are not read from Unix sockets; give HOST:PORT for {endpoint}"
+            errors.INVALID_ARGUMENT,
+            f"metrics cannot be read from a Unix socket; give HOST:PORT for {endpoint}",
         )
     host, port = split_address(address)
     connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)

@@ -44,13 +44,15 @@ _OPERATORS_SETTINGS = "root/clientctl.toml"
 
 
 @subcommand(root, "doctor")
-@click.option("--no-backup", is_flag=True, help="Accept a cluster without continuous backup.")
+@click.option(
+    "--no-backup", is_flag=True, help="Do not report the absence of a continuous backup as a problem."
+)
 @click.option(
     "--dir",
     "directory",
     type=Directory(exists=True),
     metavar="DIR",
-    help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
+    help="The directory created by `setup`.  Default: certs, or else /etc/raftd/certs.",
 )
 def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     """Exits with 0 if all is well, and with 1 otherwise. It needs no quorum and no user, and a proxy is

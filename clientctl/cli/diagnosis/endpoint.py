@@ -176,7 +176,7 @@ def _health_json(response: _Response) -> dict[str, Any]:
 
 @subcommand(GROUP, "hashkv")
 @CLUSTER
-@click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0: the newest.")
+@click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0 means the latest.")
 def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     """Show a hash of each server's history. Servers with equal histories have equal hashes."""
     refuse_formats(settings, "protobuf")

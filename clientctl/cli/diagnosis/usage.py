@@ -37,7 +37,9 @@ _Answers = dict[str, "TopResponse | str"]
 @subcommand(root, "top")
 @CLUSTER
 @click.option(
-    "--sort", type=click.Choice(_MEASURES), help="Rank by one measure, not by the largest share of any."
+    "--sort",
+    type=click.Choice(_MEASURES),
+    help="Sort by this metric. By default, rows are sorted by their largest share of any metric.",
 )
 @click.option("--limit", type=click.IntRange(1, 200), default=10, show_default=True, help="Rows per table.")
 @click.option("--once", is_flag=True, help="Print once, even on a terminal.")
@@ -188,9 +190,23 @@ def _json_value(value: Any) -> Any:
 
 @subcommand(root, "du")
 @click.argument("prefix", default="")
-@click.option("--depth", type=click.IntRange(1, 64), default=1, show_default=True, help="Levels of prefixes.")
-@click.option("--separator", default="/", show_default=True, help="What ends each level of a key.")
-@click.option("--limit", type=click.IntRange(0), default=50, show_default=True, help="Rows to show; 0: all.")
+@click.option(
+    "--depth",
+    type=click.IntRange(1, 64),
+    default=1,
+    show_default=True,
+    help="Number of prefix levels to show.",
+)
+@click.option(
+    "--separator", default="/", show_default=True, help="The separator between the levels of a key."
+)
+@click.option(
+    "--limit",
+    type=click.IntRange(0),
+    default=50,
+    show_default=True,
+    help="Number of rows to show; 0 shows all.",
+)
 def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int) -> int:
     """History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the
     keys that are directly under it. Needs permission to read all keys with PREFIX.

@@ -79,7 +79,7 @@ def _result(
             if (result.session, result.sequence) == (session, number):
                 return result
         if reply.HasField("not_leader"):
-            raise ConnectionError("the server does not take writes")
+            raise ConnectionError("the server does not accept writes")
 
 
 def _body(result: Result) -> bytes:

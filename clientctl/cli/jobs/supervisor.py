@@ -150,7 +150,7 @@ class Supervisor:
             return
         if running := await self._running():
             with suppress(OSError):  # the terminal may be gone
-                say(f"Waiting for processes that the command has started: {' '.join(map(str, running))}")
+                say(f"Waiting for processes started by the command: {' '.join(map(str, running))}")
         await self._until_all_ended()
 
     async def _until_all_ended(self) -> None:
@@ -168,7 +168,7 @@ class Supervisor:
                 await self._send(signal.SIGKILL)
                 await trio.sleep(POLL_S)
         if running := await self._running():
-            say(f"These processes of the command could not be stopped: {' '.join(map(str, running))}")
+            say(f"These processes started by the command could not be stopped: {' '.join(map(str, running))}")
         return not running
 
     async def _send(self, number: int, *, except_group: int | None = None) -> None:

@@ -35,7 +35,7 @@ _RANGE = combined(
     "--limit",
     type=WholeNumber(1, bits=32),
     default=HISTORY_CHANGES,
-    help=f"Show at most this many changes, the newest ones; default {HISTORY_CHANGES}.",
+    help=f"Show only this many of the most recent changes; default {HISTORY_CHANGES}.",
 )
 def _history(
     settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int

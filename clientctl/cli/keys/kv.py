@@ -69,7 +69,7 @@ _PUT = combined(
     click.argument("value", required=False, callback=parse_bytes),
     _PREV_KV,
     click.option("--ignore-value", is_flag=True, help="Write a new version with the current value."),
-    click.option("--ignore-lease", is_flag=True, help="Keep the lease."),
+    click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease."),
     click.option(
         "--lease",
         callback=parse_lease_id,
@@ -83,8 +83,8 @@ _GET = combined(
     _RANGE_END,
     PREFIX,
     FROM_KEY,
-    click.option("--limit", type=INT64, default=0, help="Show at most this many keys; 0: all."),
-    click.option("--rev", type=INT64, default=0, help="Read at this revision; 0: the newest."),
+    click.option("--limit", type=INT64, default=0, help="Show at most this many keys; 0 means no limit."),
+    click.option("--rev", type=INT64, default=0, help="Read at this revision; 0 means the latest."),
     click.option("--keys-only", is_flag=True, help="Show the keys without the values."),
     click.option("--count-only", is_flag=True, help="Show the number of keys."),
     click.option("--print-value-only", is_flag=True, help="Show the values without the keys."),
@@ -101,10 +101,18 @@ _GET = combined(
         help="Direction to sort in.",
     ),
     consistency_option("Linearizable (l) or serializable (s) read."),
-    click.option("--min-mod-rev", type=INT64, default=0, help="Keys changed at this revision or later."),
-    click.option("--max-mod-rev", type=INT64, default=0, help="Keys changed at this revision or earlier."),
-    click.option("--min-create-rev", type=INT64, default=0, help="Keys created at this revision or later."),
-    click.option("--max-create-rev", type=INT64, default=0, help="Keys created at this revision or earlier."),
+    click.option(
+        "--min-mod-rev", type=INT64, default=0, help="Only keys modified at this revision or later."
+    ),
+    click.option(
+        "--max-mod-rev", type=INT64, default=0, help="Only keys modified at this revision or earlier."
+    ),
+    click.option(
+        "--min-create-rev", type=INT64, default=0, help="Only keys created at this revision or later."
+    ),
+    click.option(
+        "--max-create-rev", type=INT64, default=0, help="Only keys created at this revision or earlier."
+    ),
 )
 _DEL = combined(KEYS_TO_CHANGE, _PREV_KV)
 
@@ -116,11 +124,11 @@ def _put_request(
     key: bytes, value: bytes | None, prev_kv: bool, ignore_value: bool, ignore_lease: bool, lease: int
 ) -> PutRequest:
     if ignore_value and value is not None:
-        raise click.UsageError("put needs no value when --ignore-value is set")
+        raise click.UsageError("put does not take a value when --ignore-value is set")
     if value is None and not ignore_value:
         raise click.UsageError("put needs a value")
     if ignore_lease and lease:
-        raise click.UsageError("--lease and --ignore-lease exclude each other")
+        raise click.UsageError("--lease and --ignore-lease are mutually exclusive")
     return put_request(
         key, value or b"", prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease, lease=lease
     )
@@ -146,7 +154,7 @@ def _get_request(
 ) -> RangeRequest:
     check_range(range_end, prefix, from_key)
     if keys_only and count_only:
-        raise click.UsageError("--keys-only and --count-only exclude each other")
+        raise click.UsageError("--keys-only and --count-only are mutually exclusive")
     return range_request(
         key,
         range_end,
@@ -200,7 +208,7 @@ def _put(
         value = _read_value(settings)
     request = _put_request(value=value, ignore_value=ignore_value, **parameters)
     if ttl and (request.lease or request.ignore_lease):
-        raise click.UsageError("--ttl excludes --lease and --ignore-lease")
+        raise click.UsageError("--ttl cannot be used with --lease or --ignore-lease")
 
     async def put(client: FastStartClient) -> PutResponse:
         if ttl:
@@ -211,7 +219,7 @@ def _put(
             typed = f"{parameters['lease']:x}"
             if LEASE_NOT_FOUND.matches(error) and re.fullmatch(_LIKE_SECONDS, typed):
                 error.add_note(
-                    f"--lease takes a lease's id. To keep the key for {typed} s, give --ttl {typed}."
+                    f"--lease takes a lease ID. To keep the key for {typed} s, give --ttl {typed}."
                 )
             raise
 
@@ -225,7 +233,7 @@ def _read_value(settings: Settings) -> bytes:
         say("Type the value, and end it with Ctrl-D.")
     value = read_input(lambda stream: stream.read(VALUE_BYTES_MAX + 1))
     if len(value) > VALUE_BYTES_MAX:
-        raise click.UsageError(f"the value on standard input has more than {VALUE_BYTES_MAX} bytes")
+        raise click.UsageError(f"the value on standard input is larger than {VALUE_BYTES_MAX} bytes")
     if settings.as_etcdctl and not value:
         raise click.UsageError("put command needs 1 argument and input from stdin or 2 arguments")
     if not value:
@@ -244,7 +252,7 @@ def _get(settings: Settings, **parameters: Any) -> int:
     """
     values_only = parameters["print_value_only"]
     if values_only and settings.write_out != "simple":
-        raise click.UsageError("--print-value-only is for simple output only")
+        raise click.UsageError("--print-value-only can only be used with simple output")
     request = _get_request(**parameters)
 
     output = range_output(settings, values_only=values_only, count_only=request.count_only)

@@ -76,7 +76,7 @@ class _Plan:
     metavar="REVISION",
     help="Undo the deletion at this revision.",
 )
-@click.option("--rev", type=INT64, default=0, help="Restore all keys that this revision had.")
+@click.option("--rev", type=INT64, default=0, help="Restore all keys that existed at this revision.")
 @click.option(
     "--exactly",
     is_flag=True,
@@ -84,7 +84,12 @@ class _Plan:
 )
 @click.option("--leased", is_flag=True, help="Include keys with a lease, and restore them without it.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--from", "url", metavar="URL", help="Read the past from this backup, not the cluster.")
+@click.option(
+    "--from",
+    "url",
+    metavar="URL",
+    help="Read the old values from this backup instead of the cluster's history.",
+)
 @backup.TO
 @backup.TIMELINE
 @backup.S3_ENDPOINT
@@ -114,9 +119,9 @@ def _undelete(
     if url is None and any(value is not None for value in in_backup.values()):
         raise click.UsageError("--to, --timeline and --s3-endpoint need --from URL")
     if request.rev and in_backup["to"] is not None:
-        raise click.UsageError("--to and --rev exclude each other")
+        raise click.UsageError("--to and --rev are mutually exclusive")
     if request.deletion and (request.rev or in_backup["to"] is not None):
-        raise click.UsageError("--deletion excludes --rev and --to")
+        raise click.UsageError("--deletion cannot be used with --rev or --to")
     with ExitStack() as stack:
         try:
             plan = _plan(request) if url is None else _plan_from_backup(request, stack, url, **in_backup)
@@ -149,7 +154,7 @@ def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int])
     older one is never chosen: once the newest has been undone, a repeated command would move on to it."""
     if not newest:
         hint = "" if request.leased else f"; {_LEASED}"
-        raise _NoChoice(f"nothing was deleted, within the retained history{hint}")
+        raise _NoChoice(f"nothing was deleted within the retained history{hint}")
     others = [revision for revision in open_revisions if revision != newest]
     if not others:
         return
@@ -183,7 +188,7 @@ def _show(settings: Settings, found: Sequence[Deletion], times_s: dict[int, int]
         rest = "" if deletion.missing == deletion.count else f"; {deletion.missing} still missing"
         say(f"revision {deletion.revision}, {when}: deleted {what}{rest}")
     if hidden := sum(bool(deletion.missing) for deletion in found) - len(shown):
-        say(f"and {hidden} older and smaller deletions, which `clientctl history` shows")
+        say(f"and {hidden} older, smaller deletions, which `clientctl history` shows")
 
 
 def _plan_from_backup(
@@ -240,7 +245,7 @@ def _find_deleted(request: _Request, repository: Repository, history: list[tuple
     past = undelete.find_deleted(repository, history, request.keys, recorded, has_missing_keys)
     _show(settings, found, recorded.times_s)
     if past is not None and past.revision >= recorded.log.newest:
-        say(f"the backup has keys of revision {past.revision} whose deletion it has not recorded")
+        say(f"the backup contains keys at revision {past.revision} whose deletion it did not record")
     try:
         _check_choice(
             request, past.revision + 1 if past else 0, [each.revision for each in found if each.missing]
@@ -257,15 +262,16 @@ def _carry_out(settings: Settings, plan: _Plan, yes: bool) -> int:
     plan, total = with_client(settings, lambda client: _list_changes(client, settings, plan))
     at = plan.selection.past_revision
     if not total:
-        say_error(f"there is nothing to bring back from revision {at}; --rev names an earlier one")
+        say_error(f"there is nothing to restore from revision {at}; use --rev to choose an earlier one")
         return settings.negative
     if not yes and not _is_confirmed(total, at):
         return settings.negative
     skipped = with_client(settings, lambda client: _revert(client, settings, plan, total), writes=True)
     done = total - skipped
-    say(f"{'1 key is as it was' if done == 1 else f'{done} keys are as they were'} at revision {at}")
+    restored = "1 key to its" if done == 1 else f"{done} keys to their"
+    say(f"restored {restored} state at revision {at}")
     if skipped:
-        say_error(f"{skipped} of the {total} keys were written meanwhile, and have been left alone")
+        say_error(f"{skipped} of the {total} keys were written in the meantime, and were left unchanged")
     return settings.not_done if skipped else DONE
 
 
@@ -297,6 +303,6 @@ async def _revert(client: Client, settings: Settings, plan: _Plan, total: int) -
 def _is_confirmed(total: int, revision: int) -> bool:
     """Ask for confirmation. Raises click's UsageError if there is no terminal."""
     if sys.stdin is None or not sys.stdin.isatty():
-        raise click.UsageError("there is no terminal to ask: give --yes to do this")
-    these = "this key what it was" if total == 1 else f"these {total} keys what they were"
-    return click.confirm(f"Make {these} at revision {revision}?", err=True)
+        raise click.UsageError("cannot ask for confirmation without a terminal: give --yes to proceed")
+    these = "this key to its state" if total == 1 else f"these {total} keys to their state"
+    return click.confirm(f"Restore {these} at revision {revision}?", err=True)

@@ -46,7 +46,7 @@ _WATCH = combined(
     click.argument("range_end", required=False, callback=parse_bytes),
     PREFIX,
     FROM_KEY,
-    click.option("--rev", type=INT64, default=0, help="Start at this revision; 0: now."),
+    click.option("--rev", type=INT64, default=0, help="Start at this revision; 0 means the current one."),
     click.option("--prev-kv", is_flag=True, help="Show the previous key and value too."),
     click.option(
         "--progress-notify", is_flag=True, help="Show the server's revision periodically while idle."

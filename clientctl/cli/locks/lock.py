@@ -26,7 +26,10 @@ lazy from clientctl.leases import Lease
 lazy from raftd.shared.errors import UNAVAILABLE
 lazy from raftd.shared.pb.rpc_pb2 import RangeResponse
 
-_TTL_HELP = "Seconds, or a duration such as 2m, until it is released if this program crashes."
+_TTL_HELP = (
+    "How long after this program crashes the lock or leadership is released: seconds, or a duration such as "
+    "2m."
+)
 _GRACE_SHARE: Final = 0.2
 """A command is stopped once only this share of the TTL remains. With more, a silent server would stop it
 before the renewal is repeated at another one, which happens when a third remains."""
@@ -47,8 +50,10 @@ _NAME = click.argument("name", callback=_parse_name)
 _WAIT = click.option(
     "--wait",
     type=Quantity("s", click.FloatRange(min=0)),
-    help="Give up after this long, and exit with 75. 0 tries once. Default: a --timeout on the command line, "
-    "or else no limit.",
+    help=(
+        "Give up after this long, and exit with status 75; 0 tries only once. Default: the value of "
+        "--timeout if it is given on the command line, otherwise no limit."
+    ),
 )
 
 

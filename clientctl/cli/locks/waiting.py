@@ -61,9 +61,7 @@ async def after_wait[Value](
                 raise
             announcing.cancel()
             other = "" if holder else await _holder_of(client, name)
-            raise WaitExpired(
-                f"the wait has timed out: {what} is held by {other or 'another client'}"
-            ) from None
+            raise WaitExpired(f"the wait timed out: {what} is held by {other or 'another client'}") from None
         finally:
             announcing.cancel()
         yield value

@@ -31,35 +31,41 @@ lazy from raftd.shared.tls.identity import Role
 @click.option(
     "--enable-auth",
     is_flag=True,
-    help="Turn authentication on in a cluster that runs without it.",
+    help="Enable authentication on an existing cluster.",
 )
 @plans.without_auth_option
 @plans.software_option
 @click.option(
     "--upgrade",
     is_flag=True,
-    help="Install that software on all machines, and restart the servers in turn.",
+    help="Install the software chosen by --software on all machines, and restart the servers one at a time.",
 )
 @click.option(
     "--rollback",
     is_flag=True,
-    help="Return to the release from before the last upgrade, and restart the servers in turn.",
+    help=(
+        "Roll back to the release that was installed before the last upgrade, and restart the servers one "
+        "at a time."
+    ),
 )
 @plans.pure_option
 @plans.wait_option
 @click.option(
-    "--new-cluster", is_flag=True, help="Bootstrap an empty cluster in place of one whose data is gone."
+    "--new-cluster", is_flag=True, help="Bootstrap an empty cluster to replace one whose data has been lost."
 )
 @click.option(
     "--replace",
     multiple=True,
     metavar="NAME",
-    help="Move this node's data aside, and let it join again, if the others have a quorum. May be repeated.",
+    help=(
+        "Move this node's data aside and have it rejoin the cluster, provided that the other nodes have a "
+        "quorum. May be repeated."
+    ),
 )
 @click.option(
     "--take-over",
     is_flag=True,
-    help="Deliver even if the machines were last given another directory, and undo its changes.",
+    help="Deliver even if the last delivery came from another directory, and undo that directory's changes.",
 )
 def _deliver(
     settings: Settings,
@@ -134,7 +140,7 @@ def _next_commands(
         yield f"    {clientctl} get {machine.name}/greeting"
     if proxy := next((machine for machine in description.of(Role.PROXY) if machine.ssh), None):
         address = f"127.0.0.1:{PROXY_METRICS_PORT}"
-        yield f"See its status at http://{address}/status while this runs:"
+        yield f"View its status at http://{address}/status while this command is running:"
         yield f"    {ssh.hint(proxy.ssh, '-N', '-L', f'{PROXY_METRICS_PORT}:{address}')}"
     if not has_users:
         yield "Limit each client to its own keys with:"

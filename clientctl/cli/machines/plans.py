@@ -26,26 +26,33 @@ directory_option: Final = click.option(
     "given",
     type=Directory(),
     metavar="DIR",
-    help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
+    help="The directory created by `setup`.  Default: certs, or else /etc/raftd/certs.",
 )
-dry_run_option: Final = click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
+dry_run_option: Final = click.option(
+    "--dry-run", is_flag=True, help="Print the plan without changing anything."
+)
 yes_option: Final = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 without_auth_option: Final = click.option(
     "--without-auth",
     is_flag=True,
-    help="Do without authentication in a new cluster, or in one that has lost it.",
+    help="Leave authentication disabled in a new cluster, or in one where it has been turned off.",
 )
 software_option: Final = click.option(
     "--software",
     type=click.Path(exists=True, path_type=Path),
     metavar="PATH",
-    help="The checkout, release archive or Debian package to install.  Default: for a new machine, the "
-    "release of the others; otherwise the source tree from which clientctl was installed.",
+    help=(
+        "The checkout, release archive or Debian package to install.  Default: for a new machine, the "
+        "release that the other machines run; otherwise the source tree from which clientctl was installed."
+    ),
 )
 pure_option: Final = click.option(
     "--pure/--no-pure",
     default=None,
-    help="Build a checkout as plain Python, or compile it.  Default: as last time; at first, compile.",
+    help=(
+        "Build a checkout as plain Python, or compile it.  Default: the same as last time, or compiled on "
+        "the first delivery."
+    ),
 )
 wait_option: Final = click.option(
     "--wait",
@@ -53,8 +60,10 @@ wait_option: Final = click.option(
     default="2m",
     show_default=True,
     metavar="DURATION",
-    help="How long to wait for another delivery, for all changes of members, for each restarted node to "
-    "catch up, for the client machines to reach the cluster, and for the backup.",
+    help=(
+        "How long to wait for each of these: another delivery to finish, membership changes, each restarted "
+        "node to catch up, the client machines to reach the cluster, and the backup."
+    ),
 )
 
 
@@ -91,7 +100,9 @@ def approve(plan: Plan, *, dry_run: bool, asks: bool) -> bool:
         return False
     is_final = any(step.is_final for step in plan.steps)
     lines = (
-        [f"The plan{' (! is permanent, widens access, or goes to an older release)' if is_final else ''}:"]
+        [
+            f"The plan{' (! marks a step that is permanent, widens access, or downgrades)' if is_final else ''}:"
+        ]
         if plan.steps
         else []
     )

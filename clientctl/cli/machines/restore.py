@@ -30,7 +30,7 @@ lazy from clientctl.tools.machines.ssh.logins import logins
 @backup.TIMELINE
 @click.option("--undo", is_flag=True, help="Return to the data from before the last restore.")
 @click.option(
-    "--enable-auth", is_flag=True, help="Turn authentication on, even if the cluster has not had it."
+    "--enable-auth", is_flag=True, help="Enable authentication, even if the cluster did not use it before."
 )
 @plans.without_auth_option
 @plans.directory_option
@@ -102,18 +102,20 @@ def _source(
 ) -> Source:
     if file and os.path.isdir(file):
         raise click.UsageError(
-            f"{file} is a directory; if it has a backup, make a snapshot with `clientctl backup restore "
-            f"{shlex.quote(str(file))} FILE`, and name FILE instead"
+            f"{file} is a directory; if it contains a backup, create a snapshot with `clientctl backup "
+            f"restore {shlex.quote(str(file))} FILE`, and pass FILE instead"
         )
     if not (file is None or os.path.exists(file)):
         raise click.UsageError(
-            f"{file} does not exist; leave it out for the cluster's backup, or make a snapshot of another "
-            "with `clientctl backup restore URL FILE`"
+            f"{file} does not exist; omit it to use the cluster's own backup, or create a snapshot from "
+            "another backup with `clientctl backup restore URL FILE`"
         )
     if sum((file is not None, to is not None, rev is not None, undo)) > 1:
         raise click.UsageError("give only one of FILE, --to, --rev and --undo")
     if timeline and (file or undo):
-        raise click.UsageError("--timeline chooses within the backup; give it without FILE and --undo")
+        raise click.UsageError(
+            "--timeline selects a timeline in the backup, so it cannot be used with FILE or --undo"
+        )
     if file or undo:
         return Source(shlex.quote(str(file.absolute())) if file else UNDO, file)
     flags = [f"--{name}={value}" for name, value in (("rev", rev), ("timeline", timeline)) if value]

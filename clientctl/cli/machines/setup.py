@@ -34,37 +34,55 @@ lazy from raftd.shared.tls.identity import Role
     "--client",
     multiple=True,
     metavar="NAME[=HOST]",
-    help="An application's machine or, without HOST, a person who may use keys. May be repeated.",
+    help="An application's machine or, without HOST, a person who may read and write keys. May be repeated.",
 )
-@click.option("--admin", multiple=True, metavar="NAME", help="A person who may administer. May be repeated.")
+@click.option(
+    "--admin", multiple=True, metavar="NAME", help="A person who may administer the cluster. May be repeated."
+)
 @click.option("--remove", multiple=True, metavar="NAME", help="Retire a machine or person. May be repeated.")
-@click.option("--backup", metavar="URL", help="Where the first proxy, or else node, keeps a backup.")
+@click.option(
+    "--backup",
+    metavar="URL",
+    help=(
+        "Where to store the backup. The uploader runs on the first proxy, or on the first node if there is "
+        "no proxy."
+    ),
+)
 @click.option(
     "--nginx",
     type=int,
     is_flag=False,
     flag_value=2,
     metavar="[COUNT]",
-    help="Run NGINX on each proxy's machine, in front of COUNT proxyd, or two. 0 turns it off.",
+    help=(
+        "Run NGINX on each proxy's machine, in front of COUNT proxyd processes (two if COUNT is omitted). 0 "
+        "turns it off."
+    ),
 )
 @click.option("--cluster", help="The name of a new cluster.  Default: raftd-cluster.")
-@click.option("--ssh-user", metavar="USER", help="Who logs in to the machines, and may sudo.  Default: root.")
+@click.option(
+    "--ssh-user",
+    metavar="USER",
+    help="The user to log in to the machines as, who must be able to use sudo.  Default: root.",
+)
 @click.option(
     "--ssh-key",
     type=click.Path(exists=True, dir_okay=False, resolve_path=True),
     metavar="FILE",
-    help="The private key for those logins.  Default: that of ssh.",
+    help="The SSH private key to log in with.  Default: the key that ssh chooses.",
 )
 @click.option(
     "--ssh",
     multiple=True,
     metavar="NAME=[USER@]HOST[:PORT]",
-    help="Where to log in to a machine, if not at its first HOST. May be repeated.",
+    help="A machine's SSH address, if it differs from its first HOST. May be repeated.",
 )
 @click.option(
     "--renew-on",
     metavar="NAME",
-    help="The machine that renews all certificates daily. It gets the authorities' keys. '' for none.",
+    help=(
+        "The machine that renews all certificates daily. It receives a copy of the CA keys. Use '' for none."
+    ),
 )
 @click.option("--lifetime", type=DAYS, help="Lifetime of all certificates from now on.  Default: 30d.")
 @click.option(
@@ -74,13 +92,13 @@ lazy from raftd.shared.tls.identity import Role
     metavar="DIR",
     default="certs",
     show_default=True,
-    help="The directory with cluster.toml, the folders and the authorities' keys.",
+    help="The directory that holds cluster.toml, the machines' folders and the CA keys.",
 )
 @click.option("--days", type=DAYS, help="Lifetime of the certificates that this run issues or extends.")
 @click.option(
     "--rebuild-from",
     metavar="[USER@]HOST[:PORT]",
-    help="Rebuild a lost DIR from the machine of --renew-on. Give the SSH flags too.",
+    help="Rebuild a lost DIR from the --renew-on machine. Give the SSH flags as well.",
 )
 def _setup(
     settings: Settings,
@@ -118,8 +136,8 @@ def _setup(
         is_chosen_now = renew_on is not None or lifetime is not None
         if is_chosen_now and description.renew_on and description.certificate_days < RENEWED_DAYS_MIN:
             raise click.UsageError(
-                "certificates must outlast a daily renewal that fails for some days; give --lifetime "
-                f"{RENEWED_DAYS_MIN}d or more"
+                "certificates must stay valid even if the daily renewal fails for several days; give "
+                f"--lifetime {RENEWED_DAYS_MIN}d or more"
             )
         granted_days = days or description.certificate_days
         changes = set_up(certificates, file, granted_days)
@@ -146,7 +164,7 @@ def _say_what_is_next(folders: MachineFolders, file: Path, *, has_changed: bool)
     if not has_changed and not retiring:
         say(f"The folders match {file}.")
     elif any(machine.ssh for machine in folders.description.machines):
-        say(f"The machines get this from: clientctl deliver --dir {shlex.quote(str(file.parent))}")
+        say(f"To apply this to the machines, run: clientctl deliver --dir {shlex.quote(str(file.parent))}")
 
 
 def _split_destination(text: str) -> tuple[str, str]:
@@ -163,18 +181,19 @@ def _cost_of_renewal(description: Description, days: float) -> str:
     lasting = f"Certificates last {lifetime}"
     if name := description.renew_on:
         return (
-            f"{lasting}, and {name} renews them daily. For that, `deliver` copies the authorities' keys to "
-            f"{name}: whoever controls it can assume any identity in the cluster."
+            f"{lasting}, and {name} renews them daily. To allow this, `deliver` copies the CA keys to "
+            f"{name}: anyone who controls that machine can assume any identity in the cluster."
         )
     if description.lifetime_days:
         return (
-            f"{lasting}: run `setup` and `deliver` in the last third of that time, or the cluster stops. The "
-            "authorities' keys stay here, but a stolen server's key can pose as that server for as long."
+            f"{lasting}: run `setup` and `deliver` during the last third of that time, or the cluster will "
+            "stop. The CA keys stay on this computer, but a stolen server key can be used to impersonate "
+            "that server until its certificate expires."
         )
     return (
-        f"{lasting}, and then the cluster stops. Give --renew-on NAME to have a machine renew them, which "
-        "gets the authorities' keys; or --lifetime 1825d, for which a stolen key lasts as long; or enable "
-        "raftd-renewal.timer on this machine, which must then stay on."
+        f"{lasting}, and then the cluster stops. To prevent this, give --renew-on NAME to have a machine "
+        "renew them (it receives the CA keys); or give --lifetime 1825d (a stolen key then stays valid for "
+        "just as long); or enable raftd-renewal.timer on this machine (which must then stay on)."
     )
 
 
@@ -184,7 +203,7 @@ def _holders(flags: dict[str, tuple[str, ...]]) -> list[Holder]:
         for text in flags[role]:
             name, _, hosts = text.partition("=")
             if hosts and role is Role.ADMIN:
-                raise click.UsageError(f"--admin {text}: give a name alone")
+                raise click.UsageError(f"--admin {text}: give only a name")
             holders.append(Holder(name, role, tuple(host.strip("[] ") for host in hosts.split(",") if host)))
     return holders
 

@@ -12,7 +12,11 @@ from clientctl.cli.settings import Settings
 
 @subcommand(root, "compaction")
 @click.argument("revision", type=INT64)
-@click.option("--physical", is_flag=True, help="With etcd, wait until it is erased; no effect on raftd.")
+@click.option(
+    "--physical",
+    is_flag=True,
+    help="With etcd, wait until the compacted history has been physically removed. Has no effect on raftd.",
+)
 def _compaction(settings: Settings, revision: int, physical: bool) -> int:
     """Older revisions can no longer be read or watched."""
     with_fast_start(settings, lambda client: client.compact(revision, physical=physical), writes=True)

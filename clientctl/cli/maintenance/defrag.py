@@ -22,7 +22,9 @@ def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
     each.
     """
     if data_dir:
-        raise click.UsageError("--data-dir is not supported: start the server, and defragment it then")
+        raise click.UsageError(
+            "--data-dir is not supported: start the server, and defragment it while it is running"
+        )
 
     async def ask(client: Client) -> Sequence[str]:
         failed = []

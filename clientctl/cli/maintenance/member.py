@@ -67,7 +67,11 @@ def _list(settings: Settings, consistency: str) -> int:
 @subcommand(GROUP, "add")
 @click.argument("name")
 @_PEER_URLS
-@click.option("--learner", is_flag=True, help="It becomes a voter only by `member promote`.")
+@click.option(
+    "--learner",
+    is_flag=True,
+    help="Add it as a learner, which becomes a voter only when you run `member promote`.",
+)
 def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     """Add a member, and show how to start it. It becomes a voter automatically once it has caught up."""
     refuse_formats(settings, "table")
@@ -94,10 +98,10 @@ def _check_new(settings: Settings, name: str, listed: MemberListResponse) -> Non
     """Raise click's UsageError if a member has this name already, because the new one could not join."""
     if any(member.name == name for member in listed.members):
         remedy = place_of(settings).format(
-            ("run ", Command("member replace", name), " if the other one is lost")
+            ("run ", Command("member replace", name), " if the existing one is lost")
         )
         raise click.UsageError(
-            f"there is a member {name} already: give the new one another name, or {remedy}"
+            f"a member named {name} already exists: give the new one another name, or {remedy}"
         )
 
 
@@ -239,7 +243,7 @@ def find_member(listed: MemberListResponse, member: str, *, is_id: bool = False,
         return Member(ID=int(member, 16))
     # A new or replaced member has no name until it starts.
     known = ", ".join(each.name or f"{each.ID:x} (not started yet)" for each in listed.members)
-    raise click.UsageError(f"there is no member {member}; there are {known}{remedy}")
+    raise click.UsageError(f"there is no member {member}; the members are {known}{remedy}")
 
 
 def _show(settings: Settings, reply: Any, *lines: str) -> None:

@@ -39,7 +39,7 @@ def _parse_members(_context: click.Context, _parameter: click.Parameter, text: s
     default="2m",
     show_default=True,
     metavar="DURATION",
-    help="How long to wait for all changes.",
+    help="How long to wait for all of the changes to complete.",
 )
 def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wait: float) -> int:
     """Change the members to exactly these, one safe step at a time. List them as in --initial-cluster.

@@ -27,7 +27,11 @@ lazy from clientctl.tools.machines.system_python.host import Refused
 lazy from raftd.shared.tls.identity import Role
 
 _PASSWORD_BYTES = 12
-_DAYS = click.option("--days", type=DAYS, help="Lifetime.  Default: that of `setup --lifetime`, or 30d.")
+_DAYS = click.option(
+    "--days",
+    type=DAYS,
+    help="Lifetime of the certificates.  Default: the value of `setup --lifetime`, or 30d.",
+)
 
 
 GROUP = subgroup(root, "certs")
@@ -41,7 +45,7 @@ def _directory[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
         metavar="DIR",
         default="certs",
         show_default=True,
-        help="Directory with the certificates; it has a folder for each holder.",
+        help="The certificate directory, which has a folder for each holder.",
     )(function)
 
 
@@ -51,9 +55,9 @@ def _holders[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
             (
                 "--node",
                 "NAME=HOST[,HOST]",
-                "The --name of a raftd node, and the hosts at which it is dialled.",
+                "The --name of a raftd node, and the hosts at which it is reached.",
             ),
-            ("--proxy", "NAME=HOST[,HOST]", "A proxyd, and the hosts at which clients dial it."),
+            ("--proxy", "NAME=HOST[,HOST]", "A proxyd, and the hosts at which clients reach it."),
             ("--client", "NAME", "A client that may read and write keys."),
             ("--admin", "NAME", "A client that may also manage members, snapshots and alarms."),
         )
@@ -70,7 +74,7 @@ def _holders[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     "--cluster",
     default="raftd-cluster",
     show_default=True,
-    help="The nodes' --initial-cluster-token. Certificates of another cluster are refused.",
+    help="The nodes' --initial-cluster-token. Certificates issued for another cluster are rejected.",
 )
 @_holders
 @_DAYS
@@ -79,7 +83,7 @@ def _holders[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
     type=DAYS,
     default="1825d",
     show_default=True,
-    help="Lifetime of the authorities.",
+    help="Lifetime of the CAs.",
 )
 def _init(
     settings: Settings,
@@ -148,7 +152,7 @@ def _issue(
 @subcommand(GROUP, "renew")
 @_directory
 @click.argument("names", metavar="[NAME]...", nargs=-1)
-@click.option("--all", "renew_all", is_flag=True, help="Renew all, due or not.")
+@click.option("--all", "renew_all", is_flag=True, help="Renew all certificates, even those that are not due.")
 @_DAYS
 def _renew(
     settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float | None
@@ -163,9 +167,9 @@ def _renew(
         certificates.refresh_shared_operator()
         _print_folders(directory, renewed)
         if not renewed:
-            say("No certificate is due.")
+            say("No certificate is due for renewal.")
         elif any((directory / name / "ssh-destination").exists() for name in renewed):
-            say("The keys have changed: raftd-renewal fails until you run `clientctl deliver`.")
+            say("The keys have changed: raftd-renewal will fail until you run `clientctl deliver`.")
 
     return run_in_directory(directory, renew)
 
@@ -174,7 +178,12 @@ def _renew(
 @_directory
 @click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
 @click.option(
-    "--days", type=DAYS, help="Lifetime.  Default: as for `issue`, but at least 7d and what is left."
+    "--days",
+    type=DAYS,
+    help=(
+        "New lifetime.  Default: the same as for `issue`, but at least 7d, and no less than the remaining "
+        "lifetime."
+    ),
 )
 def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days: float | None) -> int:
     """Give the certificates of all holders, or those in each FOLDER, a new lifetime with the same keys.
@@ -209,14 +218,14 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
         if file.exists:
             file.remove(name)
             file.save()
-            say("Run `clientctl setup` and `clientctl deliver`, so that the servers learn of it.")
+            say("Run `clientctl setup` and `clientctl deliver`, to distribute the revocation to the servers.")
         elif directory / name / OPERATOR_FOLDER in certificates.shared_operator_folders():
             say(
-                f"{name} also has the operator's key of {OPERATOR}, which all servers share, and that is "
-                "still valid. Run `clientctl setup` and `clientctl deliver`, which replace it."
+                f"{name} also has the operator key {OPERATOR}, which is shared by all servers and is still "
+                "valid. Run `clientctl setup` and `clientctl deliver` to replace it."
             )
         else:
-            say("Copy client.crl and peer.crl to the nodes and proxies, which then read them within seconds.")
+            say("Copy client.crl and peer.crl to the nodes and proxies, which reload them within seconds.")
 
     return run_in_directory(directory, revoke)
 
@@ -231,7 +240,7 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
     The file is in PKCS #12 format, and its password is printed.
     """
     if names_standard_output(file):
-        raise click.UsageError("standard output is for the password; name a file")
+        raise click.UsageError("standard output is used for the password; name a file")
 
     def export(certificates: CertificateDirectory) -> None:
         password = secrets.token_hex(_PASSWORD_BYTES)
@@ -297,7 +306,7 @@ def _parse_holders(
         for text in texts:
             name, equals, hosts = text.partition("=")
             if bool(equals) != (role in (Role.NODE, Role.PROXY)):
-                wanted = "a name alone" if equals else "NAME=HOST[,HOST]"
+                wanted = "only a name" if equals else "NAME=HOST[,HOST]"
                 raise click.UsageError(f"--{role} {text}: give {wanted}")
             holders.append(Holder(name, role, tuple(host for host in hosts.split(",") if host)))
     return holders

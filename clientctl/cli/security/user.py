@@ -24,7 +24,7 @@ _INTERACTIVE = click.option(
     is_flag=True,
     flag_value=True,
     default=True,
-    help="Ask for the password twice; =false: read it once from standard input.",
+    help="Ask for the password twice; =false reads it once from standard input.",
 )
 
 
@@ -52,7 +52,7 @@ def _add(
         raise click.UsageError("empty user name is not allowed")
     if not settings.as_etcdctl:
         if no_password and new_user_password is not None:
-            raise click.UsageError("--no-password and --new-user-password exclude each other")
+            raise click.UsageError("--no-password and --new-user-password are mutually exclusive")
         if not (password or no_password) and (separator or new_user_password is not None):
             raise click.UsageError(f"the password is empty; give one{_OR_NONE}")
     if not (separator or no_password or new_user_password):
@@ -109,7 +109,7 @@ def _change_password(settings: Settings, user: str, interactive: bool) -> int:
         return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
     reply = with_client(settings, lambda client: change_password(client, user, password), writes=True)
     if reply is None:
-        remedy = "add another user with the role root" if user == "root" else "delete it, and add it again"
+        remedy = "add another user with the root role" if user == "root" else "delete it, and add it again"
         say_error(f"{user} was added without a password, and cannot be given one; {remedy}")
         return NOT_DONE
     write_reply(settings, reply, lambda: b"Password updated\n")
@@ -147,8 +147,8 @@ def _read_password(settings: Settings, user: str, *, interactive: bool, or_else:
     again = password and passwords.ask(f"Type password of {user} again for confirmation")
     if not again:
         raise click.UsageError(
-            "there is no terminal to ask for the password: give it twice on standard input, "
-            f"or once with --interactive=false{or_else}"
+            "cannot prompt for the password without a terminal: give it twice on standard input, or once "
+            f"with --interactive=false{or_else}"
         )
     if password != again:
         raise click.UsageError("given passwords are different")

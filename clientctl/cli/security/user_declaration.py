@@ -49,9 +49,7 @@ def _user(entry: Mapping[str, Any]) -> User:
     name, variable = entry["name"], entry["passwordVariable"]
     password = os.environ.get(variable, "").replace("\r", "").replace("\n", "")
     if variable and not password:
-        raise click.UsageError(
-            f"the passwordSecret of {name} is empty; fill it, or remove it from the values"
-        )
+        raise click.UsageError(f"the passwordSecret of {name} is empty; set it, or remove it from the values")
     permissions: dict[tuple[bytes, bytes], str] = {}
     for permission in entry["permissions"]:
         if not (permission.get("all") or permission["prefix"]):

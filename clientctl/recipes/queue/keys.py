@@ -100,7 +100,9 @@ class JobKeys:
 
     def refusal_of(self, key: bytes) -> InvalidRequest:
         """Return the error for a key among the jobs that no producer has put. Taking it would delete it."""
-        text = f"{quoted(key)} is no job of the queue {quoted(self.name)}: move the key, or rename the queue"
+        text = (
+            f"{quoted(key)} is not a job in the queue {quoted(self.name)}: move the key, or rename the queue"
+        )
         return InvalidRequest(errors.FAILED_PRECONDITION, text)
 
     # Producers.

@@ -62,7 +62,7 @@ async def test_a_rolling_restart_needs_no_user(tmp_path):
             ended = await clientctl(address, "endpoint", "caught-up", *flags)
             assert (ended.status, " has caught up: " in ended.stdout) == (0, True), ended
         refused = await clientctl(ports.node, "member", "list")
-        assert "Authentication is on: give --user" in refused.stderr
+        assert "Authentication is enabled: give --user" in refused.stderr
 
 
 async def test_a_node_without_a_leader_is_not_healthy_because_it_refuses_the_caller(tmp_path, monkeypatch):

@@ -204,18 +204,18 @@ async def test_the_command_line(tmp_path):
         status, (*shown, complaint) = await clientctl("undelete", "a/", "--prefix")
         assert (status, shown) == (2, ["put a/1", "put a/2"])
         assert "give --yes" in complaint
-        told = ["put a/1", "put a/2", "2 keys are as they were at revision 3"]
+        told = ["put a/1", "put a/2", "restored 2 keys to their state at revision 3"]
         assert await clientctl("undelete", "a/", "--prefix", "--yes") == (0, told)
         assert await clientctl("get", "a/2") == (0, ["a/2", "two"])
         status, (complaint,) = await clientctl("undelete", "a/", "--prefix", "--yes")
-        assert (status, "nothing to bring back from revision 3" in complaint) == (1, True)
+        assert (status, "nothing to restore from revision 3" in complaint) == (1, True)
         status, (complaint,) = await clientctl("undelete", "b")
         assert (status, "nothing was deleted" in complaint) == (1, True)
         await clientctl("del", "a/2")
         async with Client([address], timeout=BOUND_S) as client, trio.open_nursery() as nursery:
             for number in range(HISTORY_CHANGES + 1):  # more than `history` shows
                 nursery.start_soon(client.put, "a/1", str(number))
-        told = ["put a/2", "1 key is as it was at revision 5"]
+        told = ["put a/2", "restored 1 key to its state at revision 5"]
         assert await clientctl("undelete", "a/", "--prefix", "--yes") == (0, told)
-        told = ["delete a/2", "1 key is as it was at revision 2"]
+        told = ["delete a/2", "restored 1 key to its state at revision 2"]
         assert await clientctl("undelete", "a/2", "--rev", "2", "--exactly", "--yes") == (0, told)

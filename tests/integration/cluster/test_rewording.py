@@ -134,7 +134,7 @@ async def test_a_retry_learns_that_its_write_has_happened(tmp_path):
     async with serving(tmp_path, 1) as members, proxy_of(members) as proxy:
         (node,) = members.all
         await node.put(b"key", bytes(LARGE_REPLY_BYTES // 2))
-        with pytest.raises(ReplyLost, match="the write has happened"):
+        with pytest.raises(ReplyLost, match="the write was applied"):
             await overwrite_and_retry(proxy, "key")
 
 

@@ -51,7 +51,7 @@ def test_the_backup_of_the_first_release_is_restored(clientctl):
             [b"ann"],
         )
     assert sorted(it.name for it in Path().iterdir()) == ["b", "out.db"]
-    assert clientctl("backup verify b") == (0, "revision 6 of timeline 1 has the cluster's HashKV\n")
+    assert clientctl("backup verify b") == (0, "revision 6 of timeline 1 matches the cluster's HashKV\n")
 
 
 def test_a_time_selects_the_last_write_seen_by_then(clientctl):
@@ -143,7 +143,7 @@ def test_a_guessed_ttl_is_warned_of(clientctl):
         segment.leases = {}
         repository.storage.delete(entry.name)
         repository.put_record(entry, segment)
-    assert "lacks the TTL of lease 0000000000000007" in clientctl("backup restore b out.db")[1]
+    assert "has no TTL for lease 0000000000000007" in clientctl("backup restore b out.db")[1]
 
 
 def test_the_list_shows_a_gap(clientctl):
@@ -165,7 +165,7 @@ def test_a_folder_comes_back_into_a_cluster_without_that_history(clientctl):
         client.put("app/b", "newer")
         status, printed = clientctl(undelete)
         assert (status, "put app/a\n" in printed, "UTC: deleted" in printed) == (0, True, True)
-        assert printed.endswith("1 key is as it was at revision 4\n")
+        assert printed.endswith("restored 1 key to its state at revision 4\n")
         assert [it.value for it in client.get("app/", prefix=True).kvs] == [b"1", b"newer"]
         assert clientctl(f"{undelete} --rev 2 --exactly")[0] == 0
         assert [it.key for it in client.get("app/", prefix=True).kvs] == [b"app/a"]
@@ -183,8 +183,8 @@ def test_a_deletion_in_a_short_gap_is_undone_and_a_time_in_it_is_warned_of(clien
     with Cluster() as cluster:
         undelete = f"--endpoints {cluster.endpoint} undelete --prefix app/ --from b --yes"
         status, printed = clientctl(undelete)
-        assert (status, "whose deletion it has not recorded" in printed) == (0, True)
-        assert printed.endswith("2 keys are as they were at revision 4\n")
+        assert (status, "whose deletion it did not record" in printed) == (0, True)
+        assert printed.endswith("restored 2 keys to their state at revision 4\n")
         assert "the backup has no record between" in clientctl(f"{undelete} {to}")[1]
 
 
@@ -204,10 +204,10 @@ def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_twin(clie
         ("backup restore nowhere new.db", 3, "there is no backup at this URL"),
         ("backup list nowhere", 3, "there is no backup at this URL"),
         ("backup list ftp://b", 3, "give a directory or s3://"),
-        ("backup restore b /dev/null", 2, "overwrites nothing"),
+        ("backup restore b /dev/null", 2, "never overwrites"),
         ("backup restore b no/out.db", 2, "no is not a directory"),
         ("backup restore b out.db --rev 1", 3, "no snapshot at or before revision 1"),
-        ("backup restore b out.db --rev 3 --to 2024-01-01T00:00Z", 2, "exclude each other"),
+        ("backup restore b out.db --rev 3 --to 2024-01-01T00:00Z", 2, "are mutually exclusive"),
         ("backup restore b out.db --to 2020-01-01T00:00Z", 3, "the backup begins after"),
         ("backup restore b out.db --timeline 2", 3, "there is no timeline 2"),
         ("backup run ftp://b --snapshot-interval 1d", 3, "give a directory or s3://"),

@@ -51,7 +51,7 @@ from tests.unit.bench.commands import bench, refused
         (("put", "--rate", "0.01"), "at --rate 0.01 no operation would be sent within 10 s"),
         (("put", "--value-size", "2000000"), "is not in the range"),
         (("put", "--endpoints", "nowhere"), "expected HOST:PORT"),
-        (("put", "--endpoints", ""), "names no endpoint"),
+        (("put", "--endpoints", ""), "must name at least one endpoint"),
         (("mixed", "--read-ratio", "1.5"), "1.5 is not in the range"),
         (("watch", "--value-size", "10"), "--value-size must be at least 24"),
         (("get", "--distribution", "odd"), "'odd' is not one of"),

@@ -98,7 +98,7 @@ def test_only_what_is_due_is_renewed(directory: Path, capfd: pytest.CaptureFixtu
     alice, node = serial(directory / "alice", "client"), serial(directory / "n1", "server")
     capfd.readouterr()
     assert certs(directory, "renew") == 0
-    assert capfd.readouterr().err == "No certificate is due.\n"
+    assert capfd.readouterr().err == "No certificate is due for renewal.\n"
     key = (directory / "alice" / "client.key").read_bytes()
     assert certs(directory, "issue", "--client", "alice", "--days", "0.001") == 0
     assert certs(directory, "renew") == 0
@@ -163,7 +163,7 @@ def test_show(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
         (("init", "--client", "bob"), 3, "has authorities already"),
         (("issue",), 2, "give --node, --proxy, --client or --admin"),
         (("issue", "--node", "n2"), 2, "--node n2: give NAME=HOST[,HOST]"),
-        (("issue", "--client", "a=b"), 2, "--client a=b: give a name alone"),
+        (("issue", "--client", "a=b"), 2, "--client a=b: give only a name"),
         (("issue", "--node", "n2=http://h"), 3, "neither an IP address nor a host name"),
         (("issue", "--node", "n2="), 3, "node n2 needs its host names"),
         (("issue", "--client", "n1"), 3, "n1 is a node; choose another name"),

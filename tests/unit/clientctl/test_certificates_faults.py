@@ -229,7 +229,7 @@ def test_two_at_once_do_not_forget_each_others_serials(made: Certs) -> None:
         (("--client", "a\nb"), 3, "folder"),
         (("--client", ".hidden"), 3, "folder"),
         (("--client", "authorities"), 3, "folder"),
-        (("--client", "alice=host"), 2, "name alone"),
+        (("--client", "alice=host"), 2, "only a name"),
         (("--node", "n1"), 2, "NAME=HOST"),
         (("--node", "n1="), 3, "host names"),
         (("--node", "n1=https://host"), 3, "without port"),

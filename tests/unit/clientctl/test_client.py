@@ -478,10 +478,10 @@ async def test_a_client_that_is_not_open_says_so_at_once(
         lambda: client.lease_keep_alive(1),
         lambda: client.lock("l").__aenter__(),
     ):
-        with pytest.raises(error, match=r"closed|not entered"):
+        with pytest.raises(error, match=r"closed|not been entered"):
             await operate()
     for begin in (lambda: client.watch("k"), lambda: client.keep_lease(1, 5)):
-        with pytest.raises(error, match=r"closed|not entered"):
+        with pytest.raises(error, match=r"closed|not been entered"):
             begin()
     assert trio.current_time() < 1
 

@@ -39,10 +39,10 @@ def test_endpoints(text: str, address: str) -> None:
         ("[::1]", "HOST:PORT; the port is missing"),
         ("a/b:1", "HOST:PORT, without a path"),
         ("http://h:1/v3", "HOST:PORT, without a path"),
-        ("a:1 b:1", "separate several by commas"),
-        ("http://joe:secret@h:1", "^endpoint 'h:1': it has no user"),
+        ("a:1 b:1", "separate multiple endpoints with commas"),
+        ("http://joe:secret@h:1", "^endpoint 'h:1': an endpoint cannot include a user"),
         ("h:", "not a valid port"),
-        ("h:0", "not a port"),
+        ("h:0", "not a valid port"),
         ("h:65536", "not a valid port"),
         ("h:x", "not a valid port"),
         ("h:١", "not a valid port"),
@@ -122,7 +122,7 @@ TLS = Tls("ca.crt", "client.crt", "client.key")
         ),
         ("http://localhost.example.org:1", None, "plaintext is for loopback addresses only"),
         ("https://127.0.0.1:1", None, "needs certificates"),
-        ("http://127.0.0.1:1", TLS, "plaintext, but certificates are given: write https://"),
+        ("http://127.0.0.1:1", TLS, "plaintext, but certificates are given: use https://"),
     ],
 )
 def test_tls_and_endpoints_go_together(endpoint: str, tls: Tls | None, complaint: str) -> None:

@@ -125,7 +125,7 @@ def test_what_is_refused_has_the_code_that_grpc_gives(client: etcd3.Etcd3Client)
 
 
 def test_invalid_arguments() -> None:
-    with pytest.raises(etcd3.Etcd3Exception, match="give both or none"):
+    with pytest.raises(etcd3.Etcd3Exception, match="must be given together"):
         etcd3.client(user="root")
     with pytest.raises(ValueError, match="cert_key and cert_cert"):
         etcd3.client(ca_cert="ca", cert_key="key")

@@ -94,7 +94,7 @@ def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> 
     [
         (
             f"from clientctl.sync import Client; {PATCHES['gevent']}; Client([address])",
-            "monkey patching first",
+            "monkey patching before importing clientctl",
         ),
         (f"{PATCHES['gevent']}; from raftd.testing import Cluster; Cluster(1)", "servers need real threads"),
     ],

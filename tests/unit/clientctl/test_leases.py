@@ -116,7 +116,7 @@ async def test_an_error_in_the_block_propagates_unchanged(
 
 async def test_one_lease_is_kept_once(autojump_clock: MockClock, server: WatchServer) -> None:
     async with client_of(server) as client, client.keep_lease(7, 9):
-        with pytest.raises(ValueError, match="kept already"):
+        with pytest.raises(ValueError, match="already being kept alive"):
             async with client.keep_lease(7, 9):
                 pass
 

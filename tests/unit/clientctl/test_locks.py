@@ -159,7 +159,7 @@ async def test_a_loss_that_no_keepalive_has_noticed_is_raised_at_the_end(
         ):
             rival.lease_revoke(held.lease.id) if fate == "revoked" else rival.delete(held.key)
 
-    with pytest.raises(LeaseLost, match="was lost before its release"):
+    with pytest.raises(LeaseLost, match="was lost before it was released"):
         await hold()
 
 
@@ -260,7 +260,7 @@ async def test_a_wait_for_a_lock_below_the_name_is_logged(client, cluster, rival
         assert not await done(client.lock("jobs").acquire(blocking=False))
         assert not await done(client.lock("jobs/1").acquire(blocking=False))
     (message,) = (it.getMessage() for it in caplog.records if it.name == "clientctl")
-    assert message.startswith(f"'jobs' waits for the key {below.key.decode()!r}")
+    assert message.startswith(f"'jobs' is waiting for the key {below.key.decode()!r}")
 
 
 @each_client
@@ -281,13 +281,13 @@ async def test_acquire_and_release(client, cluster, rival):
     assert revisions == sorted(set(revisions))
     with pytest.raises(RuntimeError, match="not acquired"):
         await done(lock.release())
-    with pytest.raises(ValueError, match="exclude each other"):
+    with pytest.raises(ValueError, match="are mutually exclusive"):
         await done(lock.acquire(False, 1))
 
 
 def test_an_acquired_lock_stays_held_without_a_reference(cluster, rival):
     client = cluster.client()
-    with pytest.warns(ResourceWarning, match="stays held"):
+    with pytest.warns(ResourceWarning, match="is still held"):
         client.lock("name").acquire()
     client.put("later", "")
     assert not is_free(rival)
@@ -331,7 +331,7 @@ async def test_a_cancelled_acquire_takes_nothing(cluster, rival):
 
 @pytest.mark.parametrize("way", ["lock", "acquire", "campaign"])
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*stays held", "ignore:.*was never entered")
+@pytest.mark.filterwarnings("ignore:.*is still held", "ignore:.*was never entered")
 def test_ctrl_c_at_any_call_of_entering_leaves_the_client_usable(cluster, way):
     """Real signals arrive between calls, also in the standard library, whose locks they can leave locked."""
     client, number, calls = cluster.client(), 0, 1

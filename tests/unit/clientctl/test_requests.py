@@ -114,7 +114,7 @@ def test_invalid_arguments_get_clear_errors() -> None:
     with pytest.raises(ValueError, match="target: 'foo'"):
         compare("k", "foo", "=", 1)
     for data in (None, 1, bytearray(b"k")):
-        with pytest.raises(TypeError, match="bytes or str, and not"):
+        with pytest.raises(TypeError, match="bytes or str, not"):
             put_request(data, b"")
     with pytest.raises(TypeError, match="Compare is not a transaction operation"):
         txn_request([], [Compare()])

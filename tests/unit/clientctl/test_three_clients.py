@@ -380,8 +380,8 @@ async def test_no_computed_duration_means_forever(client, cluster, other, second
     ("variable", "value", "message"),
     [
         ("CLIENTCTL_CONFIG_FILE", "absent.toml", "absent.toml"),
-        ("CLIENTCTL_CONFIG_FILE", "", "CLIENTCTL_CONFIG_FILE: names no file"),
-        ("CLIENTCTL_ENDPOINTS", "", "CLIENTCTL_ENDPOINTS: names no endpoint"),
+        ("CLIENTCTL_CONFIG_FILE", "", "CLIENTCTL_CONFIG_FILE: must name a file"),
+        ("CLIENTCTL_ENDPOINTS", "", "CLIENTCTL_ENDPOINTS: must name at least one endpoint"),
         ("CLIENTCTL_TIMEOUT", "soon", "CLIENTCTL_TIMEOUT: 'soon' is not"),
         ("ETCDCTL_INSECURE_TRANSPORT", "false", "no certificates are set"),
     ],

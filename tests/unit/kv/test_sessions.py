@@ -215,7 +215,7 @@ def test_a_retry_of_a_large_reply_only_reports_that_it_was_applied(same_entry: b
     assert len(first.body) > 200
     assert (second.outcome, second.body) == (UNKNOWN, b"reply-lost")
     assert second.text == "raftd: applied at revision 3, reply gone"
-    assert "the write has happened" in str(error_of_result(second))
+    assert "the write was applied" in str(error_of_result(second))
     assert current_revision(replica) == 3
     check_sessions(replica.transaction)
 

@@ -44,7 +44,7 @@ class BatchLeases:
                 await self._calls.make(partial(self._calls.client.lease_revoke, random_lease_id()))
             await for_each(self.ids.values(), self._revoke_if_unused, len(self.ids))
             return
-        say(f"Up to {len(self.ids)} unused leases could not be revoked; they end by themselves.")
+        say(f"Up to {len(self.ids)} unused leases could not be revoked; they will expire on their own.")
 
     async def _grant(self, ttl: int) -> None:
         grant = partial(self._calls.client.lease_grant, max(ttl, self._ttl_min_s), lease_id=self.ids[ttl])

@@ -22,7 +22,7 @@ lazy from raftd.shared.pb.kv_pb2 import KeyValue
 @subcommand(root, "export")
 @click.argument("prefix", callback=parse_bytes)
 @click.option(
-    "--leased", is_flag=True, help="Include the keys that have a lease, with the time that is left."
+    "--leased", is_flag=True, help="Include the keys that have a lease, along with their remaining TTL."
 )
 def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
     """They are in order, and all of one revision. Bytes that are not UTF-8 are written as key_base64 or

@@ -43,13 +43,20 @@ _TTL_AND_NUMBER: Final = Struct("qq")
     "--format",
     type=click.Choice(("jsonl", "consul", "etcdctl", "object"), case_sensitive=False),
     default="jsonl",
-    help="The output of `export`, `consul kv export` or `get -w json`, or an object of keys and values.",
+    help=(
+        "The input format: the output of `export`, `consul kv export` or `get -w json`, or a JSON object "
+        "that maps keys to values."
+    ),
 )
-@click.option("--prefix", callback=parse_prefix, help="Put this before each key.")
+@click.option("--prefix", callback=parse_prefix, help="Prepend this prefix to each key.")
 @click.option(
-    "--overwrite", is_flag=True, help="Replace the keys that differ, in value or in whether they expire."
+    "--overwrite",
+    is_flag=True,
+    help="Overwrite existing keys that differ in their value or in whether they expire.",
 )
-@click.option("--dry-run", is_flag=True, help="List the new and the different keys, and change nothing.")
+@click.option(
+    "--dry-run", is_flag=True, help="List the keys that are new or different, without changing anything."
+)
 def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite: bool, dry_run: bool) -> int:
     """All of them are checked before the first is written. No key is deleted, and an equal one is left alone.
     If this is interrupted, run it again.
@@ -105,7 +112,9 @@ class _Import:
             elif self._scratch.add(key, _TTL_AND_NUMBER.pack(record.ttl, record.number) + record.value):
                 self._count += 1
             else:
-                raise BadFile(f"{place_of(record, format)}: the key {quoted(record.key[:200])} is repeated")
+                raise BadFile(
+                    f"{place_of(record, format)}: the key {quoted(record.key[:200])} appears more than once"
+                )
         if leased:
             say(f"Keys left out: {leased:,}, because they had a lease, whose TTL is not in the file.")
 
@@ -141,7 +150,10 @@ class _Import:
             f"{created:,} created, {replaced:,} replaced, {self._count - created - replaced:,} unchanged"
         )
         if unconfirmed := self.tally.unconfirmed:
-            say(f"Keys that count as written, but whose reply was lost: {unconfirmed:,}. They are in place.")
+            say(
+                f"Keys counted as written although the reply was lost: {unconfirmed:,}. They are in the "
+                "cluster."
+            )
         return DONE
 
     def progress(self, *, can_resume: bool = True) -> str:
@@ -149,7 +161,7 @@ class _Import:
         if not self.has_begun_writing:
             return "nothing was changed"
         counts = f"at least {self.tally.states.total():,} of {self._count:,} keys are in place"
-        return f"{counts}, and the same command finishes the import" if can_resume else counts
+        return f"{counts}; run the same command again to finish the import" if can_resume else counts
 
     async def _for_each_batch(self, label: str, operate: Callable[[Batch], Awaitable[None]]) -> None:
 

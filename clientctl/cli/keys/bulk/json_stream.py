@@ -26,7 +26,7 @@ class Truncated(ValueError):
     """The file ends within a value."""
 
     def __init__(self) -> None:
-        super().__init__("the file is cut off here, so it is incomplete")
+        super().__init__("the file is truncated here, so it is incomplete")
 
 
 class JsonStream:
@@ -114,7 +114,7 @@ class JsonStream:
         if half:
             return ValueError(f"{half[1].decode()} is half of a surrogate pair; remove or complete it")
         if word := _NOT_A_NUMBER.match(self._window, position):
-            return ValueError(f"{word[0].decode()} is no JSON value; put it in quotes")
+            return ValueError(f"{word[0].decode()} is not a JSON value; put it in quotes")
         return Truncated() if position >= len(self._window) else ValueError(f"invalid JSON: {complaint}")
 
     def _move_to(self, position: int) -> None:
@@ -127,7 +127,7 @@ class JsonStream:
             return False
         kept_bytes = len(self._window) - self._position
         if kept_bytes >= VALUE_TEXT_BYTES_MAX:
-            raise ValueError(f"the value has more than {VALUE_TEXT_BYTES_MAX >> 20} MiB of text")
+            raise ValueError(f"the value is longer than {VALUE_TEXT_BYTES_MAX >> 20} MiB of text")
         # The window doubles, because each attempt scans the value from its start.
         wanted_bytes = min(max(READ_BYTES, kept_bytes), VALUE_TEXT_BYTES_MAX - kept_bytes)
         more = self._file.read(wanted_bytes)

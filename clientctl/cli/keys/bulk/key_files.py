@@ -17,7 +17,7 @@ VALUE_BYTES_MAX: Final = 16 << 20
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 """The longest TTL that servers grant."""
 
-_TOO_LARGE: Final = f"a key or a value has more than {VALUE_BYTES_MAX >> 20} MiB"
+_TOO_LARGE: Final = f"a key or a value is larger than {VALUE_BYTES_MAX >> 20} MiB"
 _HEADER: Final = rb'\s*\{\s*"(cluster_id|member_id|revision|raft_term)"'
 _REPLY: Final = re.compile(rb'"header"\s*:' + _HEADER)
 _PAIRS: Final = re.compile(rb'\s*\{\s*"kvs"\s*:\s*\[')
@@ -118,14 +118,14 @@ def _record(text: memoryview, line: int) -> Record:
 def _consul_record(text: memoryview, line: int) -> Record:
     entry = _decode_consul_entry(text)
     if entry.flags:
-        raise ValueError("keys here cannot keep Consul's flags; jq 'del(.. | .flags?)' drops them")
+        raise ValueError("Consul's flags cannot be imported; remove them with jq 'del(.. | .flags?)'")
     return Record(entry.key.encode(), entry.value, 0, line)
 
 
 def _either(name: str, member: msgspec.Raw, data: bytes | None) -> bytes:
     is_absent = (text := bytes(member)) in (b"", b"null")  # jq prints null for a misspelt name
     if is_absent == (data is None):
-        raise ValueError(f'it needs one of "{name}" and "{name}_base64"')
+        raise ValueError(f'exactly one of "{name}" and "{name}_base64" is required')
     return _bytes_of(text) if data is None else data
 
 
@@ -157,9 +157,9 @@ def _of_etcdctl(stream: JsonStream) -> Iterator[Record]:
     if "header" not in summary:
         raise BadFile("this is not the output of `get -w json`, which has a header")
     if summary.get("more") == b"true":
-        raise BadFile('this is only a part of the keys ("more": true); run `get` without --limit')
+        raise BadFile('the file contains only some of the keys ("more": true); run `get` without --limit')
     if not number and summary.get("count", b"0") != b"0":
-        raise BadFile("the keys are counted but missing; run `get` without --count-only")
+        raise BadFile("the file contains a count but no keys; run `get` without --count-only")
     # Only what a server has printed can be a listing.
     if number and not has_values and (has_revisions or "count" in summary):
         raise BadFile("no key has a value, as with `get --keys-only`; if they are empty, use `export`")
@@ -202,7 +202,7 @@ def _explained(failure: str, head: bytes, format: str) -> str:
     if b"\0" in head:
         return f"the file {NOT_UTF_8}"
     if head.lstrip()[:1] not in b"{[":
-        return f"{failure}; no --format reads such a file"
+        return f"{failure}; no --format can read this file"
     likely: tuple[str, ...]
     if _RECORDS.match(head):
         likely = ("consul",) if b'"flags"' in head else ("jsonl", "consul")

@@ -26,8 +26,8 @@ IMPORT_ATTEMPTS_MAX: Final = 100
 """How many times `import` tries to write a key that another program keeps changing."""
 
 _DIFFERS: Final = (
-    "the cluster has a different value, or only one of the two expires; --dry-run lists all such keys, and "
-    "--overwrite replaces them"
+    "the cluster has a different value, or the key has a TTL on only one side; --dry-run lists all such "
+    "keys, and --overwrite replaces them"
 )
 
 

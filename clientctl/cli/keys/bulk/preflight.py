@@ -21,8 +21,8 @@ _LEASE_BYTES: Final = 10
 """How much larger a put becomes with a lease from `random_lease_id`."""
 _JOB: Final = re.compile(rb"/jobs/(%b)\Z" % positions.PATTERN)
 _OVERTAKEN: Final = (
-    "new jobs would overtake this one, whose place in its queue is a revision that this cluster has not "
-    "reached; leave the queue out, or move it with `snapshot save` and a restore"
+    "new jobs would overtake this one, because its position in the queue is a revision that this cluster "
+    "has not reached yet; exclude the queue, or migrate it with `snapshot save` and a restore"
 )
 
 

@@ -40,7 +40,7 @@ def test_watch_takes_its_key_from_the_variables(
     assert clientctl("watch")[0] == 2
     monkeypatch.setenv("ETCDCTL_WATCH_KEY", "k")
     assert clientctl("watch", "--prefix", "--from-key")[0] == 2
-    assert "exclude each other" in clientctl.stderr
+    assert "are mutually exclusive" in clientctl.stderr
 
 
 def test_switches_may_have_values(clientctl: CommandLine) -> None:
@@ -93,7 +93,7 @@ def test_flags_without_an_effect_are_taken(clientctl: CommandLine) -> None:
     )
     assert clientctl("put", "k", "v", *flags) == (0, b"OK\n")
     assert clientctl("get", "k", "-d", "example.org") == (2, b"")
-    assert "name them with --endpoints" in clientctl.stderr
+    assert "list the servers with --endpoints" in clientctl.stderr
 
 
 def test_debug_shows_the_settings_without_the_password(clientctl: CommandLine) -> None:
@@ -163,7 +163,7 @@ def test_ids_of_members_in_hexadecimal(clientctl: CommandLine) -> None:
         ("get", 128, "Error: get command needs one argument as key and an optional argument as range_end"),
         ("lease grant", 128, "Error: lease grant command needs TTL argument"),
         ("user list x", 128, "Error: user list command requires no arguments"),
-        ("lease revoke zz", 128, "Error: Invalid value for 'LEASE': 'zz' is not the id of a lease; "),
+        ("lease revoke zz", 128, "Error: Invalid value for 'LEASE': 'zz' is not a lease ID; "),
         ("lease list -w table", 4, "Error: table not supported as output format"),
         ("get k -w xml", 4, "Error: unsupported output format"),
         ("get k --bogus", 1, "Error: unknown flag: --bogus"),

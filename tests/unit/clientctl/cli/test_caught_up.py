@@ -75,8 +75,8 @@ def test_a_lagging_member_is_named(members: list[Member], capsys: pytest.Capture
     written = capsys.readouterr()
     assert written.out.startswith("http://127.0.0.1:1 has caught up: applied ")
     assert "http://127.0.0.2:1 has applied 10" in written.err
-    assert "http://127.0.0.3:1 does not answer: " in written.err
-    assert written.err.endswith("Error: not all servers have caught up in time\n")
+    assert "http://127.0.0.3:1 is not responding: " in written.err
+    assert written.err.endswith("Error: not all servers caught up in time\n")
 
 
 def test_without_a_leader_nobody_has_caught_up(
@@ -85,4 +85,4 @@ def test_without_a_leader_nobody_has_caught_up(
     for member in members:
         member.leader = 0
     assert caught_up(timeout="300ms") == 3
-    assert "no leader is among the servers asked" in capsys.readouterr().err
+    assert "none of the servers queried is the leader" in capsys.readouterr().err

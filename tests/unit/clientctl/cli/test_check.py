@@ -165,7 +165,7 @@ def test_an_interrupted_check_deletes_its_keys(
 
     monkeypatch.setattr(Client, "put", interrupting)
     assert clientctl("check", "perf") == (130, b"")
-    assert clientctl.stderr == "interrupted; the keys of the check are deleted\n"
+    assert clientctl.stderr == "interrupted; the keys written by the check have been deleted\n"
     assert clientctl.node.writes > 20
     assert clientctl("get", "", "--prefix", "--count-only") == (0, b"0\n")
 

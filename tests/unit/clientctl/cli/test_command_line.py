@@ -224,7 +224,7 @@ def test_wrong_usage_is_status_2_and_sends_nothing(clientctl: CommandLine, argum
         ),
         (
             "put k v --ignore-value",
-            "put: needs no value when --ignore-value is set; see clientctl put --help",
+            "put: does not take a value when --ignore-value is set; see clientctl put --help",
         ),
     ],
 )
@@ -389,7 +389,7 @@ def test_a_password_that_others_may_read_is_named(clientctl: CommandLine, tmp_pa
     for mode, is_named in ((0o644, True), (0o600, False)):
         file.chmod(mode)
         clientctl("get", "k", "--config-file", str(file))
-        assert clientctl.stderr.count(f"{file} holds a password") == is_named
+        assert clientctl.stderr.count(f"{file} contains a password") == is_named
         assert "secret" not in clientctl.stderr
 
 

@@ -47,8 +47,14 @@ def test_tls_by_the_authorities_of_the_system(settings: Settings) -> None:
         (THERE._replace(as_etcdctl=True), "plaintext is for loopback addresses only"),
         (THERE._replace(user="joe:pw"), "plaintext is for loopback addresses only"),
         (Settings(endpoints=("https://example.org:1",)), "needs certificates"),
-        (Settings(endpoints=("http://127.0.0.1:1",), insecure_transport=False), "excludes endpoints"),
-        (THERE._replace(insecure_transport=False, insecure_skip_tls_verify=True), "name the authority"),
+        (
+            Settings(endpoints=("http://127.0.0.1:1",), insecure_transport=False),
+            "cannot be used with endpoints",
+        ),
+        (
+            THERE._replace(insecure_transport=False, insecure_skip_tls_verify=True),
+            "use --cacert to specify the CA that signed",
+        ),
         (HERE._replace(user="joe"), "needs a password"),
     ],
 )

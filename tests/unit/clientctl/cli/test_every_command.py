@@ -94,7 +94,7 @@ def test_an_empty_prefix_or_directory_is_refused(refusal):
         (["", "z", "--range"], "--all"),
         (["--prefix"], "missing argument KEY"),
         (["a", "z"], "--range"),
-        (["a", "--all"], "--all excludes"),
+        (["a", "--all"], "--all cannot be used with"),
     ],
 )
 def test_an_empty_or_surplus_key_selects_no_more_keys(clientctl, name, keys, advice):

@@ -352,21 +352,21 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
     ("format", "content", "complaint"),
     [
         ("jsonl", lines(a="1") + b"\n{", "line 3: "),
-        ("jsonl", b"\n\n" + lines(a="1") + lines(a="1"), 'line 4: the key "a" is repeated'),
+        ("jsonl", b"\n\n" + lines(a="1") + lines(a="1"), 'line 4: the key "a" appears more than once'),
         ("jsonl", lines(a="1", **{"": "2"}), "line 2: the key is empty"),
-        ("jsonl", lines(a="1") + b'{"key": "b"}', 'line 2: it needs one of "value"'),
-        ("jsonl", lines(a="1", b=None), 'line 2: it needs one of "value"'),
+        ("jsonl", lines(a="1") + b'{"key": "b"}', 'line 2: exactly one of "value"'),
+        ("jsonl", lines(a="1", b=None), 'line 2: exactly one of "value"'),
         ("jsonl", lines(a="1", b="\ud800"), r"line 2: \ud800 is half of a surrogate pair"),
         ("jsonl", lines(a="\ud800 and so on", b="1"), r"line 1: \ud800 is half of a surrogate pair"),
         ("jsonl", lines(a="\udc00", b="1"), r"line 1: \udc00 is half of a surrogate pair"),
-        ("jsonl", lines(a="\U0001f600")[:-2], "line 1: the file is cut off"),
+        ("jsonl", lines(a="\U0001f600")[:-2], "line 1: the file is truncated"),
         ("jsonl", gzip.compress(lines(a="1")), "the file is compressed"),
         ("object", b'{"a": 1,\n}', "line 2: invalid JSON: trailing comma"),
         ("jsonl", b"[]", "the input is empty"),
         ("jsonl", b'[{"key": "a", "flags": 0, "value": ""}]', "give --format consul"),
         ("object", b'[{"key": "a", "value": "YQ=="}]', "give --format jsonl; if its values are base64"),
         ("jsonl", b'{"kvs": [{"key": "YQ==", "value": "YQ=="}]}', "--format etcdctl fails too"),
-        ("consul", b'[{"key": "a", "flags": 7, "value": ""}]', "cannot keep Consul's flags"),
+        ("consul", b'[{"key": "a", "flags": 7, "value": ""}]', "Consul's flags cannot be imported"),
         ("consul", b'[{"key": "a", "flags": 0, "value": "?"}]', "Invalid base64"),
         ("etcdctl", dump(kvs=[{"key": "YQ=="}], count=1), "--keys-only"),
         ("etcdctl", dump(kvs=[{"key": "YQ==", "value": "", "mod_revision": "2"}]), "--keys-only"),
@@ -376,7 +376,7 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
         ("etcdctl", dump(responses=[{"kvs": [PAIR]}]), "the output of `txn`"),
         ("etcdctl", dump(kvs=[PAIR]) * 2, "more data after its JSON object"),
         ("jsonl", dump(kvs=[PAIR], more=True), "--limit"),
-        ("object", b'{"a": {"b": -Infinity}}', "Infinity is no JSON value"),
+        ("object", b'{"a": {"b": -Infinity}}', "Infinity is not a JSON value"),
         ("object", b'{"a": ["\xe9"]}', "UTF-8"),
         (
             "jsonl",
@@ -388,9 +388,9 @@ def test_a_lack_of_memory_while_reading_has_a_known_outcome(clientctl, monkeypat
         ("jsonl", lines(a="1").decode().encode("utf-16"), "is not UTF-8 text"),
         ("jsonl", b"", "the input is empty"),
         ("object", b"\xef\xbb\xbf\r\n", "the input is empty"),
-        ("jsonl", b"a,1\n", "no --format reads such a file"),
-        ("object", b'{"a": 1,\n"b": {\n},\n"a": 2}', 'line 4: the key "a" is repeated'),
-        ("object", b'{"a": 1,\n"b": NaN}', "line 2: NaN is no JSON value"),
+        ("jsonl", b"a,1\n", "no --format can read this file"),
+        ("object", b'{"a": 1,\n"b": {\n},\n"a": 2}', 'line 4: the key "a" appears more than once'),
+        ("object", b'{"a": 1,\n"b": NaN}', "line 2: NaN is not a JSON value"),
         ("object", b'{"a": ' + b"[" * 100_000, "line 1: "),
         ("object", b"[]", "expected '{'"),
     ],
@@ -608,7 +608,7 @@ def test_lower_limits_and_lost_replies_fail_nothing(clientctl, monkeypatch):
         b"300 created, 0 replaced, 0 unchanged\n",
     )
     assert [pair.version for pair in pairs(clientctl).values()] == [1] * 300
-    assert "whose reply was lost" in clientctl.stderr
+    assert "although the reply was lost" in clientctl.stderr
 
 
 def test_the_same_command_finishes_a_failed_import(clientctl, monkeypatch):

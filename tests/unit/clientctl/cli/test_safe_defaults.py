@@ -100,7 +100,7 @@ def test_a_quoted_value_takes_memory_in_proportion(parse, line, piece):
     ("script", "complaint"),
     [
         (b"\n" + b"get k\n" * 10_001, "more than 10,000 lines"),
-        (b"\n" + b"put k %b\n" % (b"v" * 40_000) * 3, "the input has more than 100000 bytes"),
+        (b"\n" + b"put k %b\n" % (b"v" * 40_000) * 3, "the input is longer than 100000 bytes"),
         (b"\nput k" + b" v" * 1000 + b"\n\n\n", "more than 1,000 words"),
         (b'\nput k "' + b"v" * 50_000 + b"\n\n\n", "unbalanced quotes"),
     ],

@@ -395,7 +395,9 @@ async def keeps_failing(scene, on_opened=lambda client: None):
         return "raises"
     # On a slow machine, calls may outlast their short timeout later too.
     return (
-        "logs" if logged()[:2] == ["waiting for the cluster", "the cluster serves again"] else str(logged())
+        "logs"
+        if logged()[:2] == ["waiting for the cluster", "the cluster is available again"]
+        else str(logged())
     )
 
 

@@ -57,7 +57,7 @@ def test_a_lock_on_a_dropped_exit_stack_stays_held(cluster, other, take):
         return held
 
     with cluster.client() as client:
-        with pytest.warns(ResourceWarning, match="'name' stays held"):
+        with pytest.warns(ResourceWarning, match="'name' is still held"):
             held = enter()
         assert not held.lost
         assert other.get("name/", prefix=True).count == 1
@@ -87,7 +87,7 @@ def test_a_with_statement_holds_nothing_after_ctrl_c_at_any_line(other, take):
 @each_client
 @pytest.mark.slow
 async def test_the_loss_of_a_lock_that_nobody_can_check_is_logged(client, cluster, other, caplog):
-    with pytest.warns(ResourceWarning, match="stays held"):
+    with pytest.warns(ResourceWarning, match="is still held"):
         await done(client.lock("name", ttl=1).acquire())
     for found in other.get("name/", prefix=True).kvs:
         other.lease_revoke(found.lease)

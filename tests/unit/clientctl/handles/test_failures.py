@@ -21,7 +21,7 @@ from tests.support.waiting import BOUND_S, block_until
 from tests.unit.clientctl.three_clients import block, done, each_client, with_clients
 from tests.unit.clientctl.watch.watch_servers import History, WatchNetwork, WatchServer
 
-WARNING, RECOVERY = "waiting for the cluster", "the cluster serves again"
+WARNING, RECOVERY = "waiting for the cluster", "the cluster is available again"
 
 
 def logged(caplog):
@@ -124,8 +124,8 @@ async def test_a_refused_cache_says_so_once(cluster, caplog, monkeypatch):
             await trio.to_thread.run_sync(block_until, lambda: len(refusals) > 2)
         await trio.to_thread.run_sync(block_until, lambda: len(logged(caplog)) > 1)
     assert caplog.messages[-2:] == [
-        f"the cache 'c/' is no longer updated: {errors.PERMISSION_DENIED_ERROR.text}",
-        "the cache 'c/' is updated again",
+        f"the cache 'c/' is no longer being updated: {errors.PERMISSION_DENIED_ERROR.text}",
+        "the cache 'c/' is being updated again",
     ]
     assert len(logged(caplog)) == 2
 

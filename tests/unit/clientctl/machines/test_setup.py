@@ -274,7 +274,7 @@ def test_a_directory_of_an_earlier_release_is_adopted(tmp_path, capsys):
     assert run(["certs", "extend", f"--dir={certs}", "--days=40"]) == 0
     assert shared != certificate(certs / "n3/operator/client.crt") == certificate(certs / "root/client.crt")
     assert run(["certs", "revoke", f"--dir={certs}", "n3"]) == 0
-    assert "n3 also has the operator's key of root" in capsys.readouterr().err
+    assert "n3 also has the operator key root" in capsys.readouterr().err
 
     assert setup(certs) == 0
     assert tomllib.loads((certs / "cluster.toml").read_text()) == {
@@ -384,7 +384,7 @@ def test_a_wrong_ssh_setting_changes_nothing(made, flag):
 def test_a_lifetime_holds_for_old_and_new_holders(made, capsys, days):
     """No certificate outlasts its authority."""
     assert run(["setup", f"--dir={made}", f"--lifetime={days}"]) == 0
-    assert "or the cluster stops" in capsys.readouterr().err
+    assert "or the cluster will stop" in capsys.readouterr().err
     assert run(["setup", f"--dir={made}", "--node=n4=10.0.0.14"]) == 0
     assert "extended" not in capsys.readouterr().err
     for path in ("n1/peer.crt", "n4/server.crt", "p1/operator/client.crt", "root/client.crt"):

@@ -117,7 +117,7 @@ async def test_a_key_that_may_not_be_read_is_logged_and_hides_no_other(autojump_
     holders.keys.clear()
     await trio.sleep(TTL_S)
     assert sorted(holders.lost_at) == [b"%d" % number for number in range(1, 9)]
-    assert caplog.messages == [f"a holder cannot read its key: {errors.PERMISSION_DENIED_ERROR.text}"]
+    assert caplog.messages == [f"a lock holder cannot read its key: {errors.PERMISSION_DENIED_ERROR.text}"]
 
 
 async def test_an_outage_loses_no_key_and_its_retries_end_with_the_last_holder(autojump_clock, holders):

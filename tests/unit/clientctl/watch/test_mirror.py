@@ -241,10 +241,10 @@ async def test_the_count_is_shown_every_half_minute(
     ("arguments", "complaint"),
     [
         (["nowhere"], "expected HOST:PORT"),
-        (["127.0.1.1:1", "--dest-prefix", "a", "--no-dest-prefix"], "exclude each other"),
+        (["127.0.1.1:1", "--dest-prefix", "a", "--no-dest-prefix"], "are mutually exclusive"),
         (
             ["http://127.0.1.1:1", "--dest-insecure-transport=false"],
-            "--dest-insecure-transport=false excludes",
+            "--dest-insecure-transport=false cannot be used with",
         ),
         (["127.0.1.1:1", "--dest-insecure-transport=x"], "neither true nor false"),
         (["https://127.0.1.1:1"], "give --dest-cacert, --dest-cert and --dest-key"),
@@ -321,6 +321,6 @@ def test_a_compacted_etcd_is_one_line_with_what_to_do(both: tuple[Etcd, Etcd]) -
     done = second("make-mirror", "--rev", "2", first.endpoint)
     assert (done.returncode, done.stdout) == (3, b"")
     assert done.stderr.startswith(
-        b"Error: the source has compacted revision 2, which comes next: start again"
+        b"Error: the source has compacted revision 2, which the mirror needs next: start again"
     )
     assert done.stderr.count(b"\n") == 1
