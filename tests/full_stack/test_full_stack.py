@@ -163,7 +163,12 @@ def test_a_continuous_backup_survives_a_failover():
 def test_a_continuous_backup_is_honest_about_its_accidents():
     replay = ("--replay", STORIES / "backup_accidents.txt")
     story = simulate(*replay)
-    signs = ("has vanished", "No space left", "following the clock", "of staging: backing up timeline 2")
+    signs = (
+        "has vanished",
+        "No space left",
+        "accepting the clock's jump",
+        "of staging: backing up timeline 2",
+    )
     assert [sign for sign in signs if sign not in story] == []
     story = simulate(*replay, "--bug", "uploader-trusts-its-storage", status=1)
     assert "FAILED: a reported revision cannot be restored" in story

@@ -123,8 +123,8 @@ class Timeline:
                 reached = segment.revision
         if reached < revision:
             raise BackupError(
-                f"the backup lacks revision {reached + 1}, so it cannot restore {revision}; "
-                f"--rev {reached} restores everything before that"
+                f"the backup is missing revision {reached + 1}, so it cannot restore {revision}; --rev "
+                f"{reached} restores everything before that"
             )
         return bases[-1], segments
 

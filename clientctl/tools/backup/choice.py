@@ -52,7 +52,9 @@ def _numbered(timelines: Sequence[Timeline], number: int) -> Timeline:
         raise BackupError(f"there is no timeline {number}; see backup list")
     if len(found) > 1:
         folders = " and ".join(timeline.id.folder for timeline in found)
-        raise BackupError(f"the folders {folders} have the same number: copy yours to a URL of its own")
+        raise BackupError(
+            f"the folders {folders} have the same number: copy the one that you want to a separate URL"
+        )
     return found[0]
 
 

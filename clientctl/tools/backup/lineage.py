@@ -34,7 +34,7 @@ async def read_cluster(client: Client) -> tuple[ResponseHeader, Lineage | None]:
     """Return `current_header`, and the lineage that it is of; None if the servers know no identity."""
     header, lineage = await current_header(client), await client.history()
     if lineage and lineage.id != header.cluster_id:
-        raise Diverged("the endpoints belong to different clusters: give those of one")
+        raise Diverged("the endpoints belong to different clusters: give the endpoints of only one cluster")
     return header, lineage
 
 
@@ -70,7 +70,7 @@ async def check_last_change(client: Client, revision: int, last_row: Row | None)
             before = await client.get(pair.key, revision=revision_of(last_row[0]) - 1, count_only=True)
             has_it = has_it and before.count == 1
     if not has_it:
-        raise Diverged(f"the cluster has another revision {revision} than the backup")
+        raise Diverged(f"the cluster's revision {revision} differs from the one in the backup")
 
 
 async def check_history(client: Client, repository: Repository, timeline: Timeline, revision: int) -> None:
@@ -80,7 +80,9 @@ async def check_history(client: Client, repository: Repository, timeline: Timeli
     try:
         await run_sync(compare, repository, timeline, revision, check)
     except Mismatch:
-        raise Diverged(f"the cluster has another history up to revision {revision} than the backup") from None
+        raise Diverged(
+            f"the cluster's history up to revision {revision} differs from the one in the backup"
+        ) from None
 
 
 def check_of(reply: HashKVResponse, base: Entry) -> Check:

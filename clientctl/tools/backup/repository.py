@@ -123,7 +123,7 @@ class Repository:
             self.check(entry)  # a wrong checksum says more
             raise Damaged(entry.name, f"is damaged: {error}") from None
         if not unpacking.eof:
-            raise Damaged(entry.name, "is damaged: it is cut off")
+            raise Damaged(entry.name, "is damaged: it is truncated")
 
     def check(self, entry: Entry, receive: Callable[[bytes], object] = len) -> None:
         """Pass an object's chunks to `receive`, and then compare its checksum with its name."""
@@ -143,7 +143,7 @@ class Repository:
         except Damaged as damaged:
             with suppress(StorageError):
                 self.storage.delete(entry.name)
-            raise StorageError(f"an upload has failed: {damaged}") from None
+            raise StorageError(f"an upload failed: {damaged}") from None
         return entry
 
 
@@ -172,7 +172,7 @@ def _decoded[Record: (Segment, Check)](
     try:
         return msgspec.msgpack.decode(gzip.decompress(packed), type=kind)
     except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.DecodeError) as error:
-        raise Damaged(entry.name, f"is not in a format that this release reads ({error})") from None
+        raise Damaged(entry.name, f"is not in a format that this release can read ({error})") from None
 
 
 def _digest(chunks: Iterable[bytes], receive: Callable[[bytes], object] = len) -> str:

@@ -28,7 +28,7 @@ class Scratch(TemporaryDirectory[str]):
             error.filename = os.path.dirname(os.path.abspath(self.name))
             error.strerror = (
                 f"temporary files need more than the {format_size(shutil.disk_usage(error.filename).free)} "
-                "that are free; free twice the size of the database there"
+                "that are free; make room there for twice the size of the database"
             )
 
 

@@ -17,7 +17,9 @@ from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
 def read_url(path: Path) -> str:
     """Return BACKUP_URL. Raises OSError, or BackupError if systemd would misread the file."""
     if (content := path.read_bytes()).startswith(codecs.BOM_UTF8):
-        raise BackupError(f"{path} begins with a byte-order mark, which systemd cannot read: save it without")
+        raise BackupError(
+            f"{path} begins with a byte-order mark, which systemd cannot read: save it without one"
+        )
     try:
         url = environment_of(decode_text(content)).get("BACKUP_URL", "")
     except UnicodeError:

@@ -50,7 +50,9 @@ def parse_time(text: str, present_ms: int) -> int:
     if time_ms < 0:
         raise ValueError(f"{text!r} is before 1970")
     if time_ms > present_ms:
-        raise ValueError(f"{text!r} is {format_time(time_ms)}, in the future: give a date and a zone")
+        raise ValueError(
+            f"{text!r} means {format_time(time_ms)}, which is in the future: give a date and a time zone"
+        )
     return time_ms
 
 
@@ -59,7 +61,9 @@ def _parse_moment(text: str, present_ms: int) -> datetime:
     if re.fullmatch(r"\d{4}-\d\d-\d\d", words):
         raise ValueError(f"{text!r} is a whole day: add a time, as in {text}T14:32")
     if re.match(r"\d\d?[/.]\d\d?[/.]", words):
-        raise ValueError(f"{text!r} may begin with the day or with the month: write YYYY-MM-DD")
+        raise ValueError(
+            f"{text!r} is ambiguous, because it could start with the day or the month: use YYYY-MM-DD"
+        )
     try:
         if not (found := _MOMENT.fullmatch(words)):
             raise ValueError
@@ -72,7 +76,7 @@ def _parse_moment(text: str, present_ms: int) -> datetime:
     except ValueError:
         raise ValueError(f"{text!r} is not a time such as {_EXAMPLES}") from None
     if found["weekday"] not in (None, _WEEKDAYS[moment.weekday()]):
-        raise ValueError(f"{text!r} has the wrong weekday for {moment.date()}: write YYYY-MM-DD")
+        raise ValueError(f"{text!r} has the wrong weekday for {moment.date()}: use YYYY-MM-DD")
     first, second = (moment.replace(fold=fold).timestamp() for fold in (0, 1))
     if name and not offset:
         # An abbreviation means different zones around the world, so only this machine's own is known.
@@ -80,10 +84,14 @@ def _parse_moment(text: str, present_ms: int) -> datetime:
             moment for moment in (first, second) if time.localtime(moment).tm_zone.upper() == name
         ]:
             return datetime.fromtimestamp(fitting[0], UTC)
-        raise ValueError(f"{name} is not this machine's zone at {text!r}: give an offset, such as +01:00")
+        raise ValueError(
+            f"{name} is not this machine's time zone at {text!r}: give an offset, such as +01:00"
+        )
     if first != second:
         what = "occurred twice" if first < second else "did not occur"
-        raise ValueError(f"{text!r} {what} here, because the clocks were changed: add a zone, such as +01:00")
+        raise ValueError(
+            f"{text!r} {what} here, because the clocks were changed: add an offset, such as +01:00"
+        )
     return moment
 
 

@@ -78,8 +78,10 @@ def choose_own(
         )
     ]:
         return begun
-    what = "this cluster" if revision is None and time_ms is None else "that moment of this cluster"
-    raise BackupError(f"no timeline is known to hold {what}: see backup list, and choose one with --timeline")
+    what = "this cluster" if revision is None and time_ms is None else "that point in this cluster's history"
+    raise BackupError(
+        f"no timeline is known to contain {what}: see backup list, and choose one with --timeline"
+    )
 
 
 def find_shared_moment(
@@ -91,8 +93,8 @@ def find_shared_moment(
     moment = find_moment(repository, timeline, revision, time_ms)
     if moment.revision > shared:
         raise BackupError(
-            f"this cluster left timeline {timeline.id.number} at revision {shared}: to take what it has "
-            f"dropped, give --timeline {timeline.id.number}"
+            f"this cluster diverged from timeline {timeline.id.number} at revision {shared}: to recover the "
+            f"changes that it dropped, give --timeline {timeline.id.number}"
         )
     return moment
 

@@ -61,7 +61,7 @@ def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timel
     try:
         check = repository.get_record(failed, Check)
     except Damaged as damaged:
-        raise Mismatch(f"revision {failed.revision} has failed its verification, and {damaged}") from None
+        raise Mismatch(f"revision {failed.revision} failed verification, and {damaged}") from None
     repeat = partial(failure_of, repository, timeline, failed.revision)
     if not isinstance(repeat(check), Mismatch):
         return timeline  # a restore notices by itself if it needs an object that is damaged or missing
@@ -69,10 +69,10 @@ def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timel
     if earlier and not repeat(replace(check, snapshot=earlier[-1])):
         return timeline.without({base.name})
     passed = [check.revision for check in timeline.of_kind(VERIFIED) if check.revision < failed.revision]
-    advice = f"--rev {passed[-1]} is the last that passed one" if passed else "no earlier one has passed"
-    raise Mismatch(
-        f"revision {failed.revision} has failed its verification: it differs from the cluster's; {advice}"
+    advice = (
+        f"--rev {passed[-1]} is the last revision that passed" if passed else "no earlier revision passed"
     )
+    raise Mismatch(f"revision {failed.revision} failed verification: it differs from the cluster's; {advice}")
 
 
 def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError | int]:

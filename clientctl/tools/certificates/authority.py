@@ -34,7 +34,9 @@ class Period:
     def from_now(cls, days: float) -> Period:
         """Return a period from now until `days` days from now. Raises CertificatesRefused."""
         if not 0 < days <= DAYS_MAX:
-            raise CertificatesRefused(f"a lifetime of {days:g} days is refused; give 0 to {DAYS_MAX} days")
+            raise CertificatesRefused(
+                f"a lifetime of {days:g} days is not allowed; give 0 to {DAYS_MAX} days"
+            )
         now = datetime.now(UTC).replace(microsecond=0)
         return cls(now - BACKDATED, now + timedelta(days=days))
 
@@ -95,7 +97,7 @@ class Authority:
         try:
             old.verify_directly_issued_by(self.certificate)
         except ValueError, TypeError, InvalidSignature:
-            raise CertificatesRefused("another authority issued it") from None
+            raise CertificatesRefused("it was issued by another CA") from None
         period = self._within_lifetime(period)
         builder = x509.CertificateBuilder(
             old.issuer, old.subject, old.public_key(), serial, period.start, period.end
@@ -111,7 +113,7 @@ class Authority:
         end = self.certificate.not_valid_after_utc
         if end <= max(period.start, datetime.now(UTC)):
             raise CertificatesRefused(
-                f"the authority expired at {end:%Y-%m-%dT%H:%M:%SZ}; create new ones with clientctl setup in "
+                f"the CA expired at {end:%Y-%m-%dT%H:%M:%SZ}; create new CAs with clientctl setup in "
                 "another directory"
             )
         return Period(period.start, min(period.end, end))

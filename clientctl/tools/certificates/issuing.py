@@ -141,7 +141,9 @@ class CertificateDirectory:
     ) -> None:
         """Create the authorities, and issue certificates to each holder."""
         if is_present(self._register):
-            raise CertificatesRefused(f"{self.directory} has authorities already; use certs issue, or renew")
+            raise CertificatesRefused(
+                f"{self.directory} already contains CAs; use certs issue or certs renew"
+            )
         check_holders(holders)
         if not cluster:
             raise CertificatesRefused("the cluster needs a name; give the nodes' --initial-cluster-token")
@@ -259,7 +261,7 @@ class CertificateDirectory:
         """
         paths = {kind: path for kind in AUTHORITIES if is_present(path := folder / f"{kind}.crt")}
         if not paths:
-            raise CertificatesRefused(f"{folder} has no certificates; name the folder of a holder")
+            raise CertificatesRefused(f"{folder} has no certificates; name a holder's folder")
         period, extended = Period.from_now(days or max(self.default_days, RENEWED_DAYS_MIN)), {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
@@ -424,12 +426,12 @@ class CertificateDirectory:
             certificate = x509.load_pem_x509_certificate(_read_pem(self._authority_path(name, "crt")))
         except FileNotFoundError:
             raise CertificatesRefused(
-                f"{key_path} is missing; run this on the machine that keeps the authorities' keys"
+                f"{key_path} is missing; run this on the machine that holds the CA keys"
             ) from None
         except ValueError, TypeError:
             raise CertificatesRefused(f"{key_path} or its certificate cannot be read") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise CertificatesRefused(f"{key_path} is not a key that this program made")
+            raise CertificatesRefused(f"{key_path} was not created by this program")
         return Authority(certificate, key)
 
     def authorities(self) -> list[tuple[str, datetime, str]]:
@@ -552,7 +554,7 @@ class CertificateDirectory:
             register = json.loads(self._register.read_text())
         except FileNotFoundError:
             raise CertificatesRefused(
-                f"{self.directory} has no authorities; give --dir, or create them with clientctl setup"
+                f"{self.directory} contains no CAs; give --dir, or create them with clientctl setup"
             ) from None
         except ValueError:
             register = None
@@ -573,14 +575,14 @@ def check_holders(holders: Sequence[Holder]) -> None:
     names = [holder.name for holder in holders]
     for holder in holders:
         if names.count(holder.name) > 1:
-            raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a name of its own")
+            raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a unique name")
         if (
             not holder.name.isprintable()
             or holder.name in ("", "authorities", REGISTER_FILE, DESCRIPTION_FILE, EDITION_FILE)
             or holder.name.startswith(".")
             or "/" in holder.name
         ):
-            raise CertificatesRefused(f"{holder.name!r} cannot be the name of a folder; choose another one")
+            raise CertificatesRefused(f"{holder.name!r} cannot be used as a folder name; choose another one")
         if holder.role in (Role.NODE, Role.PROXY) and not holder.hosts:
             raise CertificatesRefused(
                 f"{holder.role} {holder.name} needs its host names; give NAME=HOST[,HOST]"

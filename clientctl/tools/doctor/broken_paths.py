@@ -18,7 +18,7 @@ Finding = tuple[str, str, str]
 
 _REMEDIES: Final[Mapping[int, str]] = {
     table_pb2.NO_CONNECTION: "check the firewalls and routes between them, and the MTU if they use TLS",
-    table_pb2.LOSES_LARGE_MESSAGES: "lower the MTU of both machines, or let the network pass ICMP",
+    table_pb2.LOSES_LARGE_MESSAGES: "lower the MTU of both machines, or allow ICMP on the network",
 }
 
 

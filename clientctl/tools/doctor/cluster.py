@@ -40,21 +40,23 @@ class Diagnosis(NamedTuple):
 _STOP_STRANGER: Final = (
     'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
 )
-_CURE: Final = 'read its log, and see the guide "Slow and failing members"'
+_CURE: Final = 'check its log, and see the guide "Slow and failing members"'
 _READ_UPLOADERS_LOG: Final = "see `sudo journalctl -u raftd-backup` on the uploader's machine"
 _RENEW: Final = (
     "run ",
     SETUP,
     " and ",
     DELIVER,
-    "; if a timer has failed, `sudo journalctl -u raftd-renewal` on its machine says why",
+    "; if a timer has failed, `sudo journalctl -u raftd-renewal` on its machine shows why",
 )
 _CERTIFICATE_REMEDIES: Final = {
-    WarningKind.NOT_RELOADED.value: "correct the file before this server restarts; it is then reloaded",
+    WarningKind.NOT_RELOADED.value: (
+        "fix the file before this server restarts; it will be reloaded automatically"
+    ),
     WarningKind.AUTHORITY_EXPIRES.value: 'see "Replace the CAs" in the security reference',
 }
 _RENEW_EXPIRED: Final = 'renew the certificates; see "certificate has expired" in the runbook'
-_NO_NODE: Final = Problem("cluster", "no node serves, so all are down or waiting", START_ALL)
+_NO_NODE: Final = Problem("cluster", "no node is serving: all of them are down or waiting", START_ALL)
 
 
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
@@ -66,7 +68,7 @@ def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
     problems = [*survey.machine_problems, *_endpoints(survey)]
     problems += map(Problem._make, broken_paths(survey))
     if not survey.members and any(map(ailment_in, survey.failures.values())):
-        summary = "The other members serve in its place: give them as --endpoints to check the cluster."
+        summary = "The other members are serving in its place: give them as --endpoints to check the cluster."
         return Diagnosis(summary, -1, problems)
     if not survey.members:
         problems += [] if any(map(_is_expiry, survey.failures.values())) else [_NO_NODE]
@@ -88,8 +90,12 @@ def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
         if report.HasField("node"):
             problems += (*_timing(name, report), *_space(name, report.node))
         elif not report.table.member_id and quorum.has_leader and not report.table.leader:
-            remedy = ("run ", DELIVER, "; if this lasts, check its endpoints, and its way to the nodes")
-            problems.append(Problem(name, "knows no leader", remedy))
+            remedy = (
+                "run ",
+                DELIVER,
+                "; if this persists, check its endpoints and its network path to the nodes",
+            )
+            problems.append(Problem(name, "does not know of a leader", remedy))
         problems += _certificates(name, report)
         problems += _failing_tasks(name, report)
         problems += _event_loop(name, report)
@@ -124,12 +130,12 @@ def _reach(survey: Survey) -> str:
         return ""
     text, space = f" The backup reaches back to {format_time(report.backup_oldest_ms)}.", report.backup_space
     if space.limit_bytes:
-        subject = "Its current objects take" if space.keeps_deleted else "It takes"
+        subject = "Its current objects use" if space.keeps_deleted else "It takes"
         text += f" {subject} {format_size(space.size_bytes)} of its limit of {format_size(space.limit_bytes)}"
         text += f", which has shortened its retention to {_age_of(report)}." if space.is_shortened else "."
     if space.keeps_deleted:
         text += (
-            " The bucket is versioned, and also keeps the deleted ones until a lifecycle rule expires them."
+            " The bucket is versioned, and also keeps deleted objects until a lifecycle rule expires them."
         )
     return text
 
@@ -160,7 +166,7 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
         if parse_endpoint(endpoint) in covered:
             continue
         if ailment := ailment_in(failure):
-            yield Problem(endpoint, f"{ailment}, so it serves no clients", _CURE)
+            yield Problem(endpoint, f"{ailment}, so it is not serving clients", _CURE)
         else:
             problem = f"does not answer ({describe(failure)})"
             remedy = _RENEW_EXPIRED if _is_expiry(failure) else "start it, or correct the endpoints"
@@ -174,8 +180,8 @@ def _is_expiry(failure: KeyValueError) -> bool:
 def _silent_siblings(survey: Survey) -> Iterator[Problem]:
     for endpoint, report in sorted(survey.proxies.items()):
         for address in report.silent_siblings:
-            remedy = "if this lasts, restart that proxyd, and look at its log and at the machine's load"
-            yield Problem(f"proxy {endpoint} ({address})", "runs, but does not answer", remedy)
+            remedy = "if this persists, restart that proxyd, and check its log and the machine's load"
+            yield Problem(f"proxy {endpoint} ({address})", "is running, but does not answer", remedy)
 
 
 def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
@@ -197,7 +203,9 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
         )
         for cluster_id in names.keys() - of_nodes:
             for name in names[cluster_id]:
-                yield Problem(name, "still serves another cluster than that of the nodes", remedy)
+                yield Problem(
+                    name, "is still serving a different cluster from the one that the nodes belong to", remedy
+                )
     elif len(names) > 1:
         groups = "; ".join(f"{', '.join(servers)} to {cluster_id:x}" for cluster_id, servers in names.items())
         yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_STRANGER)
@@ -209,15 +217,19 @@ def _quorum(survey: Survey, quorum: Quorum) -> Iterator[Problem]:
         yield _NO_NODE
     elif not quorum.has_leader:
         remedy = how_to_get_a_leader(survey, quorum, survey.running)
-        yield Problem("cluster", "has no leader, so it takes no writes", remedy)
+        yield Problem("cluster", "has no leader, so it cannot accept writes", remedy)
     elif tolerated < (voters - 1) // 2:
-        problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"
+        problem = f"can tolerate {max(0, tolerated)} more failures instead of {(voters - 1) // 2}"
         yield Problem(
-            "cluster", problem, "wait for the other members, or repair them, before you restart any other"
+            "cluster",
+            problem,
+            "wait for the other members to recover, or repair them, before you restart another one",
         )
     elif voters == 2:
         yield Problem(
-            "cluster", "has two voters, and stops if either fails", ("list a third node, and run ", DELIVER)
+            "cluster",
+            "has two voters, and will stop if either fails",
+            ("add a third node, and run ", DELIVER),
         )
 
 
@@ -240,30 +252,30 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         )
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
-        yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
+        yield Problem(name, "is joining, and does not vote yet", "wait; if this persists, check its log")
     elif survey.stands_aside(member.id):
-        yield Problem(name, f"{survey.ailment_of(member.id)}, so it serves no clients", _CURE)
+        yield Problem(name, f"{survey.ailment_of(member.id)}, so it is not serving clients", _CURE)
     elif report is None and (foreign := survey.foreign_urls.intersection(member.client_urls)):
-        problem = f"advertises {min(foreign)}, which leads from this machine to another cluster"
+        problem = f"advertises {min(foreign)}, which reaches a different cluster from this machine"
         yield Problem(
             name, problem, "correct its --advertise-client-urls, or list all members in --endpoints"
         )
     elif report is None and survey.is_running(member.id):
         ports = ", ".join(map(parse_endpoint, member.client_urls))
-        remedy = f"check the path from this machine to its client port, {ports}, and its certificate"
-        yield Problem(name, "replicates, but does not answer clients", remedy)
+        remedy = f"check the network path from this machine to its client port, {ports}, and its certificate"
+        yield Problem(name, "is replicating, but does not answer clients", remedy)
     elif report is None:
         yield _silent(survey, name)
     elif survey.has_hung_disk(member.id):
-        problem = f"has a disk that hangs: a sync has been running for {report.node.syncing_ms // 1000} s"
-        yield Problem(name, problem, "check its disk; if that is dead, replace the machine")
+        problem = f"has a hung disk: a sync has been running for {report.node.syncing_ms // 1000} s"
+        yield Problem(name, problem, "check its disk; if it has failed, replace the machine")
     elif survey.ailment_of(member.id) and all(member.id != alarmed for alarmed, _ in survey.alarms()):
         yield Problem(name, survey.ailment_of(member.id), _CURE)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
     elif behind is not None and behind >= LAGGING_ENTRIES:
         yield Problem(
-            name, f"is {behind} entries behind", "wait; if this lasts, check its disk, CPU and network"
+            name, f"is {behind} entries behind", "wait; if this persists, check its disk, CPU and network"
         )
     elif cut := [
         survey.name_of(peer)
@@ -273,7 +285,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(name, f"cannot reach {', '.join(cut)}", "check the network between their peer ports")
     if report is not None and report.node.unlisted:
         problem = (
-            f"--initial-cluster lacks {', '.join(report.node.unlisted)}, so it could form a second cluster"
+            f"--initial-cluster does not list {', '.join(report.node.unlisted)}, so it could form a second "
+            "cluster"
         )
         yield Problem(name, problem, 'list all members, or set initial-cluster-state = "existing"')
 
@@ -281,12 +294,15 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
 def _silent(survey: Survey, name: str) -> Problem:
     """Return the problem of a member that neither replicates nor answers clients."""
     if any(map(_is_expiry, _failures_of(survey, name))):
-        return Problem(name, "runs, but a certificate has expired", _RENEW_EXPIRED)
+        return Problem(name, "is running, but a certificate has expired", _RENEW_EXPIRED)
     if not survey.nodes:
-        remedy = f"on {name}, run `systemctl status raftd@{name}`, which says what it waits for, if it runs"
-        return Problem(name, "does not answer, or waits for other nodes", remedy)
+        remedy = (
+            f"on {name}, run `systemctl status raftd@{name}`, which shows what it is waiting for, if it is "
+            "running"
+        )
+        return Problem(name, "does not answer, or is waiting for other nodes", remedy)
     if survey.absent().get(name) != 0 and name in survey.running:
-        return Problem(name, "runs, but does not answer", "check its ports, and read its log")
+        return Problem(name, "is running, but does not answer", "check its ports and its log")
     if survey.absent().get(name) != 0 and _is_dropped(survey, name):
         remedy = "start its machine, or allow its ports in the security group or firewall"
         return Problem(name, "does not answer, and does not refuse connections either", remedy)
@@ -296,9 +312,17 @@ def _silent(survey: Survey, name: str) -> Problem:
         )
         return Problem(name, "does not answer", remedy)
     if survey.leader is None:
-        return Problem(name, "waits without data", "it joins by itself once the cluster has a leader")
+        return Problem(
+            name,
+            "has no data and is waiting to join",
+            "it will join automatically once the cluster has a leader",
+        )
     replace = Command("member replace", name)
-    return Problem(name, "waits without data", ("wait until it has replaced its member, or run ", replace))
+    return Problem(
+        name,
+        "has no data and is waiting to join",
+        ("wait until it has replaced its member, or run ", replace),
+    )
 
 
 def _is_dropped(survey: Survey, name: str) -> bool:
@@ -321,11 +345,14 @@ def _outsiders(survey: Survey) -> Iterator[Problem]:
             yield Problem(name, f"belongs to another cluster, {cluster_id:x}", _STOP_STRANGER)
         elif name not in members and not cluster_id:
             remedy = ("run ", DELIVER, ", or ", Command("member add", name, "--peer-urls", "URL"))
-            yield Problem(name, "waits without data, and is not a member", remedy)
+            yield Problem(name, "has no data and is waiting to join, but is not a member", remedy)
 
 
 def _contradictions(survey: Survey) -> Iterator[Problem]:
-    remedy = 'stop the member that runs twice or from an older copy; see "served apart" in the runbook'
+    remedy = (
+        'stop the member that is running twice, or from an older copy of its data; see "served apart" in '
+        "the runbook"
+    )
     leaders = [report.table for member, report in survey.nodes.items() if report.table.leader == member]
     # A deposed leader that does not know it yet has an earlier term, and other voters.
     has_only_voter = any(
@@ -333,10 +360,14 @@ def _contradictions(survey: Survey) -> Iterator[Problem]:
     )
     if len(leaders) > 1 and (has_only_voter or len({table.term for table in leaders}) < len(leaders)):
         names = " and ".join(sorted(survey.name_of(table.member_id) for table in leaders))
-        yield Problem("cluster", f"is split: {names} each lead a part, so writes may be lost", remedy)
+        yield Problem("cluster", f"is split: {names} each lead part of it, so writes may be lost", remedy)
     for name, report in survey.servers():
         for evidence in report.node.contradictions:
-            yield Problem(name, f"has seen what Raft rules out ({evidence}), so writes may be lost", remedy)
+            yield Problem(
+                name,
+                f"has observed a state that Raft should make impossible ({evidence}), so writes may be lost",
+                remedy,
+            )
 
 
 def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
@@ -349,7 +380,7 @@ def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
     if view.declared and differences:
         problem = f"differs from its declaration: {', '.join(differences)}"
         remedy = (
-            "declare the members that you want, by ",
+            "declare the members that you want, using ",
             Command("member apply"),
             ", ",
             DELIVER,
@@ -368,15 +399,17 @@ def _alarms(survey: Survey) -> Iterator[Problem]:
     for member_id, alarm in survey.alarms():
         name = survey.name_of(member_id) if member_id else "cluster"
         if alarm == rpc_pb2.CORRUPT:
-            remedy: Remedy = 'wait for its repair; if this lasts, see "corrupt cluster" in the runbook'
-            yield Problem(name, "has the alarm CORRUPT", remedy)
+            remedy: Remedy = (
+                'wait for it to be repaired; if this persists, see "corrupt cluster" in the runbook'
+            )
+            yield Problem(name, "has a CORRUPT alarm", remedy)
         else:
             remedy = (
                 'delete keys and compact, or enlarge its disk; see "space exceeded" in the runbook'
                 if member_id
                 else ("run ", Command("alarm disarm"))
             )
-            yield Problem(name, "has the alarm NOSPACE, so puts are refused", remedy)
+            yield Problem(name, "has a NOSPACE alarm, so puts are rejected", remedy)
 
 
 def _timing(name: str, report: ServerReport) -> Iterator[Problem]:
@@ -386,7 +419,7 @@ def _timing(name: str, report: ServerReport) -> Iterator[Problem]:
         yield Problem(name, problem, "use a faster volume, or keep other programs off it")
     if node.short_memory_bytes:
         sizes = f"{node.used_bytes >> 20} MiB of data, {node.short_memory_bytes >> 20} MiB of memory"
-        problem = f"lacks memory, and keeps reading its database from the disk ({sizes})"
+        problem = f"is short of memory, and keeps reading its database from disk ({sizes})"
         yield Problem(name, problem, "add memory, or compact and defragment")
     if node.advised_election_timeout_ms:
         yield Problem(
@@ -406,11 +439,13 @@ def _space(name: str, node: NodeReport) -> Iterator[Problem]:
     if node.used_bytes > NEARLY_FULL_SHARE * (node.used_bytes + left):
         yield Problem(name, f"has only {left // MIB} MiB left for data", remedy)
     elif node.missing_for_copy_bytes:
-        lacking = f"lacks {node.missing_for_copy_bytes // MIB + 1} MiB of disk space"
+        lacking = f"needs {node.missing_for_copy_bytes // MIB + 1} MiB more disk space"
         yield Problem(name, f"{lacking} for a backup, or for a snapshot to a new member", remedy)
     elif left < FULL_WITHIN_DAYS * growth and not node.compacts_when_short:
         yield Problem(
-            name, f"grows by {growth // MIB} MiB a day, and is full in {left / growth:.1f} days", remedy
+            name,
+            f"is growing by {growth // MIB} MiB a day, and will be full in {left / growth:.1f} days",
+            remedy,
         )
 
 
@@ -422,8 +457,10 @@ def _failing_tasks(name: str, report: ServerReport) -> Iterator[Problem]:
 
 def _event_loop(name: str, report: ServerReport) -> Iterator[Problem]:
     if report.untested_trio:
-        problem = f"runs without the fast event loop, which was not tested with Trio {report.untested_trio}"
-        yield Problem(name, problem, "install the Trio that its log names at startup, and restart it")
+        problem = (
+            f"is running without the fast event loop, which was not tested with Trio {report.untested_trio}"
+        )
+        yield Problem(name, problem, "install the Trio version named in its startup log, and restart it")
 
 
 def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
@@ -458,7 +495,9 @@ def _releases(survey: Survey) -> Iterator[Problem]:
             "runs different releases" if len(names) > 1 else "runs a release that cannot be fully checked"
         )
         yield Problem(
-            "cluster", f"{problem} ({listed})", "install one release everywhere, and restart in turn"
+            "cluster",
+            f"{problem} ({listed})",
+            "install one release everywhere, and restart the servers one at a time",
         )
 
 
@@ -473,11 +512,11 @@ def _backup(survey: Survey) -> Iterator[Problem]:
         yield Problem(
             "backup",
             "none is set up, or its uploader has not reported",
-            "set one up by the backup guide, or give --no-backup; if it is installed as a service, run "
-            "`sudo systemctl start raftd-backup` on its machine",
+            "set one up as described in the backup guide, or give --no-backup; if it is installed as a "
+            "service, run `sudo systemctl start raftd-backup` on its machine",
         )
     elif min(ages_ms) > BACKUP_LOST_MS:
-        yield Problem("backup", "is lost or damaged, and not replaced yet", _READ_UPLOADERS_LOG)
+        yield Problem("backup", "is lost or damaged, and has not been replaced yet", _READ_UPLOADERS_LOG)
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem("backup", f"is {min(ages_ms) // 60_000} minutes old", _READ_UPLOADERS_LOG)
     yield from _backup_space(_latest_backup_report(survey))
@@ -486,18 +525,18 @@ def _backup(survey: Survey) -> Iterator[Problem]:
 def _backup_space(report: ServerReport) -> Iterator[Problem]:
     space = report.backup_space
     problems = ["has paused for lack of space"] if space.is_paused else []
-    remedy = f"free space or inodes where its log says; {_READ_UPLOADERS_LOG}"
+    remedy = f"free up space or inodes in the location that its log names; {_READ_UPLOADERS_LOG}"
     if missing_bytes := report.backup_missing_bytes:
-        problems.append(f"its volume lacks {missing_bytes // MIB + 1} MiB to leave room for a restore")
+        problems.append(f"its volume needs {missing_bytes // MIB + 1} MiB more to leave room for a restore")
         remedy = "enlarge the volume, or delete other files there"
     limit_bytes = space.fitting_limit_bytes
     size = f"{limit_bytes // MIB}MiB" if limit_bytes > 100 * MIB else f"{limit_bytes // 1024 + 1}KiB"
     if limit_bytes and not problems:
         yield Problem(
             "backup",
-            f"its volume cannot hold its size limit of {format_size(space.limit_bytes)}",
+            f"its volume is too small for its size limit of {format_size(space.limit_bytes)}",
             f"enlarge the volume, or set a lower limit, such as `--max-size {size}`; for a delivered "
-            f'cluster, that is backup-max-size = "{size}" in cluster.toml',
+            f'cluster, set backup-max-size = "{size}" in cluster.toml',
         )
     elif 0 < limit_bytes < space.size_bytes:
         # Appending to a short file needs no free block, unlike an editor or a delivery.

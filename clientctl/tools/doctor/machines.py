@@ -65,10 +65,10 @@ def examine(
     problems += _of_protection(folders.last_seen(claimed.values()), found)
     if unfinished := Observation(description, Edition(), volumes=volumes).unfinished_restore:
         command = Command("restore", *shlex.split(unfinished["command"]))
-        advice = ("unless it still runs, finish it with ", command, " before you act on any other line")
+        advice = ("unless it is still running, finish it with ", command, " before you fix anything else")
         problems.insert(0, Problem("cluster", "has an unfinished restore", advice))
     if conflict := explain_conflicts(claimed, folders.edition(), certificates.authorities_pem()):
-        remedy = "get the directory of the last delivery before you act on any other line"
+        remedy = "get the directory that was used for the last delivery before you fix anything else"
         problems.insert(0, Problem(THIS_COMPUTER, conflict, remedy))
     found.machine_problems = problems
     found.running = {
@@ -111,7 +111,7 @@ def is_set_up_without_backup(directory: Path | None) -> bool:
 
 def _of_protection(recorded: LastSeen, found: Survey) -> Iterator[Problem]:
     if recorded.requires_auth and is_open(found):
-        problem = "has lost its authentication, so every certificate may read and write all keys"
+        problem = "no longer has authentication enabled, so any certificate can read and write all keys"
         enable, accept = (Command("deliver", flag) for flag in ("--enable-auth", "--without-auth"))
         yield Problem("cluster", problem, ("run ", enable, ", or ", accept, " to accept that"))
 
@@ -134,18 +134,19 @@ def _of_unreachable(description: Description, found: Inspection, survey: Survey)
     }
     if servers and servers <= found.unreachable.keys():
         problem = (
-            "has no server that SSH reaches; if its ports are closed to this computer, it only seems down"
+            "has no server that is reachable over SSH; if its ports are closed to this computer, it may "
+            "only appear to be down"
         )
-        yield Problem("cluster", problem, "correct SSH before you act on any other line")
+        yield Problem("cluster", problem, "fix SSH access before you fix anything else")
     for name, reason in sorted(found.unreachable.items()):
         said, is_silent, remedy = reason.partition(f"; {SWITCH_ON}")
         if name in survey.switched_off:
             yield Problem(name, f"does not answer ({said})", SWITCH_ON + remedy)
         elif is_silent:
-            yield Problem(name, f"is running, but cannot be checked by SSH ({said})", remedy)
+            yield Problem(name, f"is running, but cannot be checked over SSH ({said})", remedy)
         else:
             yield Problem(
-                name, f"cannot be checked by SSH ({reason})", "correct that, or deliveries fail too"
+                name, f"cannot be checked over SSH ({reason})", "fix that, or deliveries will fail too"
             )
 
 
@@ -195,7 +196,9 @@ def _not_renewed(description: Description, found: Inspection) -> Iterator[Proble
                 name, f"its certificates will expire, because {chosen} does not renew them", _DELIVER
             )
         elif renewing["key"] not in own["accepted_keys"]:
-            yield Problem(name, f"its certificates will expire, because {chosen} may not log in", _DELIVER)
+            yield Problem(
+                name, f"its certificates will expire, because {chosen} is not allowed to log in", _DELIVER
+            )
 
 
 def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
@@ -203,29 +206,31 @@ def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
         if unit == "proxyd" and NGINX_UNIT in units:
             if found["state"] in ("active", "activating"):
                 doing = "runs" if found["state"] == "active" else "keeps restarting"
-                yield Problem(name, f"a lone proxyd {doing}, although NGINX is to have its port", _DELIVER)
+                yield Problem(
+                    name, f"a standalone proxyd {doing}, although NGINX should be using its port", _DELIVER
+                )
             continue
         if found["last_words"]:
-            yield Problem(name, f"{unit} has failed: {found['last_words']}", "correct that, and start it")
+            yield Problem(name, f"{unit} has failed: {found['last_words']}", "fix that, and start it")
         elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT, BACKUP_UNIT)):
             # NGINX hides a proxy from the survey, and a backup takes minutes to look old.
             yield Problem(name, f"{unit} is not running", _DELIVER)
         if found["state"] and not found["is_enabled"]:
-            yield Problem(name, f"{unit} is not enabled, so a reboot ends it", _DELIVER)
+            yield Problem(name, f"{unit} is not enabled, so it will not start after a reboot", _DELIVER)
 
 
 def _of_renewal(name: str, renewal: Renewal, unreachable: Collection[str] = ()) -> Iterator[Problem]:
     """A failure is not reported if it concerns only `unreachable` machines, which have their own lines."""
     failures = renewal["undelivered"] or {"": renewal["failure"]}
     if failure := next((text for machine, text in failures.items() if machine not in unreachable), ""):
-        remedy = f"correct that, and run `sudo systemctl start {RENEWAL_UNIT}` there"
-        yield Problem(name, f"its last renewal of the certificates has failed ({failure})", remedy)
+        remedy = f"fix that, and run `sudo systemctl start {RENEWAL_UNIT}` there"
+        yield Problem(name, f"its last certificate renewal failed ({failure})", remedy)
 
 
 def _of_lifetimes(description: Description, certificates: CertificateDirectory) -> Iterator[Problem]:
     delivered = {machine.name for machine in description.machines if machine.ssh}
     ends = [end for name, _, _, end, _ in certificates.show() if name in delivered]
     if ends and min(ends) < datetime.now(UTC) + MONTH:
-        problem = f"stops on {min(ends):%Y-%m-%d}, because nothing renews its certificates"
+        problem = f"will stop on {min(ends):%Y-%m-%d}, because nothing renews its certificates"
         remedy = ("run ", SETUP, " with --renew-on NAME or --lifetime 1825d, and then ", DELIVER)
         yield Problem("cluster", problem, remedy)

@@ -34,9 +34,7 @@ def problems_of_releases(
         yield Problem("cluster", f"has different releases ({_listed(installed)})", remedy)
     for client in description.of(Role.CLIENT):
         if client.name in facts and servers.was_missed_by(facts[client.name]):
-            problem = (
-                f"has missed an upgrade or rollback, and still has release {facts[client.name]['release']}"
-            )
+            problem = f"missed an upgrade or rollback, and still has release {facts[client.name]['release']}"
             yield Problem(client.name, problem, ("run ", DELIVER))
 
 

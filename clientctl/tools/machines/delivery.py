@@ -159,7 +159,7 @@ class Delivery:
             change.make()
         nodes = [machine.name for machine in self._description.of(Role.NODE) if machine.ssh]
         if unknown := [name for name in self._options.replaced if name not in nodes]:
-            raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
+            raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH access are {', '.join(nodes)}")
 
     def _remember(self) -> None:
         """Record in the directory what the machines have told, and whether to compile."""
@@ -204,7 +204,7 @@ class Delivery:
         for name, preview in self._seen.previews.items():
             if preview.lists:
                 self._folders.certificates.recover_revocations("".join(preview.lists))
-                self.outcomes.note(name, "recovered its revocations, which this directory lacked")
+                self.outcomes.note(name, "recovered its revocations, which were missing from this directory")
         for name in self._folders.revoked_elsewhere():
             self.outcomes.drop(name, revoked_elsewhere(name))
 
@@ -217,7 +217,7 @@ class Delivery:
         )
         servers = [machine for machine in machines if machine.role is not Role.CLIENT]
         if choice.replaces and self._remaining(servers) != servers:
-            raise Blocked("nothing was restarted; correct the problems, and run the same command again")
+            raise Blocked("nothing was restarted; fix the problems, and run the same command again")
 
     def _install_folders(self, machines: Sequence[Machine]) -> None:
         editions.save(self._directory, edition := self._folders.edition())
@@ -251,7 +251,7 @@ class Delivery:
                 if LEFT_ALONE not in self._send(Request.RETIRE, machine).changes:
                     renewal.withdraw(machine, self._logins, self.outcomes)
             except Refused as refused:
-                text = f"revoked, but not stopped, so switch it off yourself: {refused}"
+                text = f"revoked, but could not be stopped, so shut it down yourself: {refused}"
                 self.outcomes.by_name[machine.name].failures = [text]
 
         running = [machine for machine in machines if machine.ssh]
@@ -289,7 +289,7 @@ class Delivery:
         """Start each node without its data, once the cluster has agreed to do without its member."""
         for node in nodes:
             if node.name in self.outcomes.dropped:
-                raise Blocked(f"{node.name} is not replaced, because the delivery to it has failed")
+                raise Blocked(f"{node.name} was not replaced, because the delivery to it failed")
             self._progress(f"replacing {node.name}")
             trio.run(expel, self._client(without=self._returning()), node.name, self._wait_s)
             self._ask(Request.JOIN, [node])
@@ -340,13 +340,13 @@ class Delivery:
         known = {machine.name: machine for machine in (*self._seen.in_service, *self._seen.revoked)}
         planned = (*self.plan.names_in(Phase.CHANGE_MEMBERS), *self.plan.names_in(Phase.FOUND))
         if step.action in (*_DONE, Action.MOVE) and step.name in known and step.name not in planned:
-            raise Blocked(f"the plan did not foresee {step}; deliver again")
+            raise Blocked(f"the plan did not include {step}; deliver again")
         self._progress(f"{step}")
         if step.action in (Action.ADD, Action.MOVE):
             request = Request.JOIN if step.action is Action.ADD else Request.RESTART
             await trio.to_thread.run_sync(self._ask, request, [known[step.name]])
             if step.name in self.outcomes.dropped:
-                raise Blocked(f"the members stay as they are until {step.name} runs")
+                raise Blocked(f"the membership will not be changed until {step.name} is running")
 
     def _after_step(self, step: Step) -> None:
         if step.action in _DONE:
@@ -372,13 +372,15 @@ class Delivery:
             return
         if failed := self._failed_nodes():
             names = ", ".join(machine.name for machine in stale)
-            raise Blocked(f"{names} must restart, which waits until {', '.join(failed)} can be reached")
+            raise Blocked(
+                f"{names} must be restarted, which has to wait until {', '.join(failed)} can be reached"
+            )
         leader = trio.run(until_healthy, self._client(), self._wait_s).leader
         for node in sorted(stale, key=lambda machine: machine.name == leader):
             self._progress(f"restarting {node.name}")
             self._ask(Request.RESTART, [node])
             if node.name in self.outcomes.dropped:
-                raise Blocked(f"no other node restarts until {node.name} runs again")
+                raise Blocked(f"no other node will be restarted until {node.name} is running again")
             trio.run(until_healthy, self._client(), self._wait_s)
 
     def _check_servers(self) -> None:
@@ -389,10 +391,10 @@ class Delivery:
         for proxy in lost:
             self._ask(Request.RECONNECT, [proxy])
             if not proxy.ssh:
-                self.outcomes.fail(proxy.name, "it does not find the cluster; restart proxyd there")
+                self.outcomes.fail(proxy.name, "it cannot find the cluster; restart proxyd there")
         for proxy in trio.run(verification.lost_proxies, self._client(), self._remaining(lost), self._wait_s):
             self.outcomes.fail(
-                proxy.name, "it does not find the cluster; check its way to the nodes' port 2379"
+                proxy.name, "it cannot find the cluster; check that it can reach port 2379 on the nodes"
             )
 
     def _change_users(self) -> None:
@@ -459,7 +461,7 @@ class Delivery:
             if not machine.ssh:
                 self.outcomes.note(machine.name, _BY_HAND)
             elif stale := self._stale.get(machine.name):
-                text = f"{', '.join(stale)} must still restart"
+                text = f"{', '.join(stale)} must still be restarted"
                 if self.outcomes.dropped:
                     self.outcomes.note(machine.name, text)
                 else:

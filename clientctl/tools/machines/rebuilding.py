@@ -60,8 +60,8 @@ def rebuild(
                 _fetch_folder(machine, description.identity_of(machine), made, draft / machine.name)
             except Refused as refused:
                 say(
-                    f"Warning: {machine.name} gets new keys and default settings ({refused}). To keep its "
-                    f"own, correct that, delete {directory}, and run this again."
+                    f"Warning: {machine.name} will get new keys and default settings ({refused}). To keep "
+                    f"its current ones, fix that problem, delete {directory}, and run this again."
                 )
         draft.rename(directory.resolve())
 
@@ -80,8 +80,8 @@ def _fetch_authorities(
         raise InvalidSetup(f"{source.name}: {refused}") from None
     where = edition.settings.get("renew-on")
     if REGISTER_FILE not in files or not where:
-        remedy = f"they are on {where}" if where else "only the machine of --renew-on does"
-        raise InvalidSetup(f"{source.name} does not have the authorities' keys and the description; {remedy}")
+        remedy = f"they are on {where}" if where else "only the --renew-on machine does"
+        raise InvalidSetup(f"{source.name} does not have the CA keys and cluster.toml; {remedy}")
     try:
         register = json.loads(files[REGISTER_FILE])
     except ValueError:
@@ -98,8 +98,8 @@ def _fetch_authorities(
         holder.name for holder in file.description().holders if holder.name not in register["holders"]
     ]:
         say(
-            f"Warning: {source.name} has no record of the present certificates of {', '.join(unknown)}, "
-            "so only replacing the authorities revokes those."
+            f"Warning: {source.name} has no record of the current certificates of {', '.join(unknown)}, so "
+            "they can only be revoked by replacing the CAs."
         )
     return file
 
@@ -128,7 +128,7 @@ def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:
 def _fetch_folder(machine: Machine, identity: str, made: Logins, folder: Path) -> None:
     """Raises Refused."""
     if not machine.ssh:
-        raise Refused("it has no SSH")
+        raise Refused("it has no SSH address")
     if (found := made.to(machine).call(claim.read, name=machine.name)["identity"]) != identity:
         raise Refused(f"the machine at {machine.ssh} is {found or 'new'}")
     for name, text in (
@@ -139,6 +139,6 @@ def _fetch_folder(machine: Machine, identity: str, made: Logins, folder: Path) -
 
 def _write(directory: Path, name: str, text: str) -> None:
     if not (path := directory / name).resolve().is_relative_to(directory.resolve()):
-        raise InvalidSetup(f"a machine has sent the file {name!r}, which is outside its folder")
+        raise InvalidSetup(f"a machine sent the file {name!r}, which is outside its folder")
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_output(path, text.encode(), 0o644 if path.suffix in (".crt", ".crl", ".toml") else 0o600)

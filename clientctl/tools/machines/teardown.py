@@ -45,7 +45,8 @@ def plan_teardown(
     """`inventories` are those of the cluster's machines, and `failures` tell why others have none."""
     if conflict:
         remedy = (
-            "Use the directory of the last delivery; if it is lost, first run `clientctl deliver --take-over`"
+            "Use the directory that the last delivery was made from; if it is lost, first run `clientctl "
+            "deliver --take-over`"
         )
         return Plan(
             problems=list(failures.items()), refusal=f"nothing was changed, because {conflict}. {remedy}"
@@ -60,7 +61,7 @@ def plan_teardown(
 
 def _steps(found: Inventory, deletes: Deletions) -> Iterator[tuple[Phase, str]]:
     if found["has_renewal"]:
-        yield Phase.END_RENEWAL, "end the renewal, and delete its keys"
+        yield Phase.END_RENEWAL, "stop renewing certificates, and delete the keys used for that"
     if BACKUP_UNIT in found["services"]:
         yield Phase.STOP_BACKUP, f"stop {BACKUP_UNIT}"
     if servers := _servers(found):
@@ -144,14 +145,14 @@ class Teardown:
         }
         for url in sorted(urls - {"", *map(self._backup_on, self._machines)}):
             yield f"the backup in {url}"
-        yield f"this computer: {self._folders.certificates.directory}, with the authorities' keys"
+        yield f"this computer: {self._folders.certificates.directory}, which contains the CA keys"
 
     def _take_inventory(self, machine: Machine, claim: Claim | None) -> None:
         """Skip a machine that no cluster has claimed. Raises Refused."""
         if not machine.ssh:
             raise Refused(
-                "it has no SSH; remove the package there, or run `sudo deploy/install.sh --uninstall` "
-                "in a checkout"
+                "it has no SSH address; remove the package there, or run `sudo deploy/install.sh "
+                "--uninstall` in a checkout"
             )
         if claim is None or not (claim["authorities"] or claim["edition"]):
             return
@@ -169,7 +170,7 @@ class Teardown:
     def _run(self, phase: Phase, machine: Machine) -> None:
         found = self._inventories[machine.name]
         calls: dict[Phase, tuple[Callable[..., None], dict[str, Any], str]] = {
-            Phase.END_RENEWAL: (removal.end_renewal, {}, "ended the renewal"),
+            Phase.END_RENEWAL: (removal.end_renewal, {}, "stopped renewing certificates"),
             Phase.STOP_BACKUP: (removal.stop, {"services": [BACKUP_UNIT]}, f"stopped {BACKUP_UNIT}"),
             Phase.STOP: (
                 removal.stop,

@@ -46,8 +46,8 @@ class Superseded(Blocked):
 
     def __init__(self, declaration: rpc_pb2.MemberDeclaration) -> None:
         super().__init__(
-            f"a later command has declared the members {', '.join(sorted(declaration.members))}, so this one "
-            "has stopped; run it again only to overrule that"
+            f"a later command has declared the members {', '.join(sorted(declaration.members))}, so this "
+            "one has stopped; run it again only if you want to override that"
         )
 
 
@@ -58,7 +58,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     if found.foreign_urls or len({report.table.cluster_id for report in found.nodes.values()} - {0}) > 1:
         raise Blocked("the nodes belong to different clusters; run `clientctl doctor`")
     if (leader := found.leader) is None:
-        raise Blocked("no leader answers; run `clientctl doctor`")
+        raise Blocked("no leader is responding; run `clientctl doctor`")
     leader_id = leader.table.member_id
     endpoint = found.sources[leader_id]
     request = rpc_pb2.MemberListRequest(linearizable=True, with_declaration=True)

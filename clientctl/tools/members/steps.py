@@ -63,7 +63,7 @@ class Action(Enum):
     MOVE = "waiting for {} to start at its new address"
     """The node announces that address itself."""
     WAIT = "waiting for {} to catch up"
-    WAIT_FOR_ALARM = "waiting for the alarm of {} to end"
+    WAIT_FOR_ALARM = "waiting for the alarm on {} to clear"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ def next_step(
     With `retired`, raises Blocked rather than remove a member that is in neither.
     """
     if not 0 < len(declared) <= MEMBERS_MAX:
-        raise Blocked(f"a cluster needs at least one member, and has at most {MEMBERS_MAX}")
+        raise Blocked(f"a cluster needs at least one member, and can have at most {MEMBERS_MAX}")
     known = {**declared, **{name: url for name, url in (retired or {}).items() if name not in declared}}
     difference = _difference(state, declared, known)
     for name, member in difference.surplus.items():
@@ -123,8 +123,8 @@ def check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
         if member.name and member.name not in declared and member.is_in_contact:
             for name in (name for name, url in declared.items() if member.is_at(url)):
                 raise Blocked(
-                    f"member {member.name} runs at the URL of {name}; correct the name, or stop that node to "
-                    "have it replaced"
+                    f"member {member.name} is running at the URL of {name}; correct the name, or stop that "
+                    "node to have it replaced"
                 )
 
 

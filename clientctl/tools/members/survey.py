@@ -159,7 +159,7 @@ async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
         found.add(endpoint, reply.servers)
     except KeyValueError as error:
         if error.code == errors.UNIMPLEMENTED:
-            error = NotDone(errors.UNIMPLEMENTED, "it is not a raftd or a proxyd")
+            error = NotDone(errors.UNIMPLEMENTED, "it is not a raftd or proxyd server")
         found.failures[endpoint] = error
         if isinstance(error, ForeignServer):
             found.foreign_urls.add(endpoint)

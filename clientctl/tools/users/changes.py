@@ -112,11 +112,11 @@ def _change_for(user: User, found: Accounts) -> Change | None:
     name, intent = user.name, found.intent(user.name)
     if intent.action is Action.CREATE or not (name in found.users or name in found.records):
         is_shared = not user.is_admin and name in found.roles and intent.action is not Action.CREATE
-        details = f", with all that the existing role {name} permits" if is_shared else ""
+        details = f", with everything that the existing role {name} permits" if is_shared else ""
         return Change(Action.CREATE, user, _access(user) + details, widens=user.is_admin or is_shared)
     if name not in found.records:  # it was made by hand, or by a release before 0.3.0
         roles = ", ".join(found.roles_of.get(name, ())) or "none"
-        return Change(Action.ADOPT, user, f", which exists already, as it is (roles: {roles})")
+        return Change(Action.ADOPT, user, f", which already exists, leaving it unchanged (roles: {roles})")
     before = found.records[name]
     if user.record == before and name not in found.pending:
         return None
@@ -135,17 +135,17 @@ def deleted_by_hand(declared: Sequence[User], found: Accounts) -> Iterator[str]:
             and found.intent(name).action is not Action.CREATE
         ):
             yield (
-                f"the user {name} was deleted by hand, and stays so; to have it created again, first run "
-                f"`clientctl role delete {RECORD}{name}`"
+                f"the user {name} was deleted by hand, and will not be recreated; to have it created again, "
+                f"first run `clientctl role delete {RECORD}{name}`"
             )
 
 
 def _access(user: User) -> str:
     if user.is_admin:
-        return " with the role root"
+        return " with the root role"
     parts = [
         ("for" if access == "readwrite" else f"to {access}")
-        + (" all keys" if key == b"\0" else f" the keys below {key.decode(errors='replace')}")
+        + (" all keys" if key == b"\0" else f" the keys under {key.decode(errors='replace')}")
         for (key, _), access in user.permissions.items()
     ]
     return f" {' and '.join(parts) or 'without permissions'}"

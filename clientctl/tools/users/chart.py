@@ -59,8 +59,11 @@ async def _warn_of_differences(client: Administration, declared: Sequence[User],
 async def _surplus(client: Administration, user: User) -> list[str]:
     """Describe the permissions of the user's role that are not declared."""
     return [
-        f"the role {user.name} has a permission ({access}) that the values lack; add it to them, or run "
-        f"`{shlex.join(['clientctl', 'role', 'revoke-permission', user.name, *_arguments(*keys)])}`"
+        (
+            f"the role {user.name} has a permission ({access}) that is not in the chart's values; add it to "
+            "them, or run "
+            f"`{shlex.join(['clientctl', 'role', 'revoke-permission', user.name, *_arguments(*keys)])}`"
+        )
         for keys, access in (await permissions_of(client, user.name)).items()
         if keys not in user.permissions
     ]

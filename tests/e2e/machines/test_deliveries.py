@@ -58,7 +58,7 @@ def test_a_node_that_does_not_start_ends_the_delivery_with_its_last_words(admin,
     admin.shell("cd /root && clientctl setup --node n3=10.0.1.13 && echo 'colour = 1' >>certs/n3/n3.toml")
     status, said = deliver(admin)
     assert status == 3
-    assert re.search("FAILED: raftd@n3 does not start: .*colour", said["n3"])
+    assert re.search("FAILED: raftd@n3 failed to start: .*colour", said["n3"])
     assert said["(cluster)"] == "FAILED: it cannot serve without n3"
     assert fleet.machines["n3"].shown("raftd@n3", "UnitFileState") == "enabled"
 
@@ -76,11 +76,11 @@ def test_a_new_node_that_cannot_be_reached_changes_no_member(admin):
     before = members(admin)
     status, said = deliver(admin, "--node n4=10.0.1.99 --remove n3")
     assert status == 3
-    assert said["(cluster)"] == "FAILED: the members stay as they are until n4 runs"
+    assert said["(cluster)"] == "FAILED: the membership will not be changed until n4 is running"
     assert members(admin) == before
     status, said = deliver(admin, "--node n3=10.0.1.13 --remove n4")
     assert (status, members(admin)) == (3, before)
-    assert said["n4"].startswith("revoked; FAILED: revoked, but not stopped")
+    assert said["n4"].startswith("revoked; FAILED: revoked, but could not be stopped")
     assert deliver(admin) == (0, dict.fromkeys(before, "up to date"))
 
 
@@ -138,7 +138,7 @@ def test_a_package_is_delivered_to_machines_without_pypi(admin, fleet, images):
     assert new.shell("clientctl put app/key value") == "OK\n"
     admin.path("/root/next.tar.gz").write_bytes(images.next().archive.read_bytes())
     refused = admin.attempt("clientctl deliver --upgrade --software /root/next.tar.gz")
-    assert "it has the Debian package" in refused.stdout
+    assert "it was installed from the Debian package" in refused.stdout
 
 
 def test_a_package_is_copied_to_a_new_machine_and_rolled_back_by_dpkg(admin, fleet, images):

@@ -88,7 +88,7 @@ def test_the_problems_of_all_machines_come_at_once(site):
     site.laptop.shell("cp -a certs kept && clientctl setup --node n3=203.0.113.13")
     said = failures(site.laptop.attempt(DELIVER.command))
     assert re.match(r"port 2379 is in use by python3 \(process \d+\)", said["n1"])
-    assert said["n2"].startswith("sudo: a password is required; give the user sudo without a password")
+    assert said["n2"].startswith("sudo: a password is required; give the user passwordless sudo")
     assert said["n3"].startswith("no interface has the address 203.0.113.13 (it has 10.0.1.13)")
     assert said["p1"].startswith("it has 100 MiB free")
     assert re.match("System is booting up.*; try again when it has booted", said["app"])
@@ -203,7 +203,7 @@ def test_doctor_finds_what_a_reboot_or_a_month_would_show(site):
     site.reboot(["p1"])
     said = site.laptop.attempt("clientctl doctor").stdout
     assert "n2: raftd@n2 is not enabled" in said
-    assert re.search(r"p1: its last renewal .* has failed \(.*could not deliver .*/n3 .*timed out", said)
+    assert re.search(r"p1: its last certificate renewal failed \(.*could not deliver .*/n3 .*timed out", said)
     assert "n1 cannot reach n3 on port 2379 (connection refused)" in said
     assert "n2, p1 cannot reach n3 on port 2379 (no answer)" in said
     assert "this machine: raftd@n2 is not enabled" in site["n2"].attempt("clientctl doctor").stdout
@@ -216,9 +216,7 @@ def test_doctor_finds_what_a_reboot_or_a_month_would_show(site):
 
 
 def test_a_long_lifetime_takes_the_place_of_the_renewal(site):
-    assert "deleted the authorities' keys" in site.laptop.shell(
-        "clientctl setup --renew-on ''; clientctl deliver"
-    )
+    assert "deleted the CA keys" in site.laptop.shell("clientctl setup --renew-on ''; clientctl deliver")
     assert "raftd-renewal" not in site["n1"].shell(f"cat {HOME}/.ssh/authorized_keys")
     assert "because nothing renews its certificates" in site.laptop.attempt("clientctl doctor").stdout
     site.laptop.shell("clientctl setup --lifetime 365d && clientctl deliver")

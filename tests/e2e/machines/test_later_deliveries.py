@@ -98,14 +98,14 @@ def test_a_lower_limit_of_the_backup_is_asked_about(site):
 
 def test_a_second_setup_changes_nothing(site):
     said = refusal(site, f"mkdir -p ~/second && cd ~/second && {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
-    assert "has other authorities" in said
+    assert "has different CAs from" in said
     assert "the backup is /var/lib/raftd-backup on p1 there, and absent here" in said
-    assert "has other authorities" in refusal(site, "cd ~/second && clientctl teardown --yes")
+    assert "has different CAs from" in refusal(site, "cd ~/second && clientctl teardown --yes")
 
 
 def test_a_spare_copy_of_the_settings_is_not_a_node(site):
     done = site.laptop.attempt(f"cp certs/n1/n1{{,.old}}.toml && {DELIVER} && rm certs/n1/n1.old.toml")
-    assert (done.stdout, "n1.old.toml is not delivered" in done.stderr) == (UP_TO_DATE, True)
+    assert (done.stdout, "n1.old.toml will not be delivered" in done.stderr) == (UP_TO_DATE, True)
 
 
 def test_an_older_copy_changes_nothing_even_while_another_delivery_runs(site):
@@ -148,7 +148,7 @@ def test_a_client_that_is_cut_off_fails_the_delivery(site):
     site["app"].shell("sed -i s/server-ca.crt/client.crt/ /etc/raftd/clientctl.toml")
     done = site.laptop.attempt(f"{DELIVER} --wait 10s")
     site["app"].shell("sed -i /^cacert/s/client.crt/server-ca.crt/ /etc/raftd/clientctl.toml")
-    assert (done.returncode, "app: FAILED: it does not reach the cluster" in done.stdout) == (3, True), done
+    assert (done.returncode, "app: FAILED: it cannot reach the cluster" in done.stdout) == (3, True), done
 
 
 def test_nginx_is_installed_and_outlasts_a_proxyd(site):

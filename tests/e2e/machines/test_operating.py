@@ -63,7 +63,7 @@ def test_the_renewal_keeps_the_lifetime(site):
 def test_users_come_and_go_with_the_description(site):
     site["n1"].shell("clientctl user revoke-role app app")
     said = site.laptop.shell("clientctl setup --client batch && clientctl deliver 2>&1")
-    assert "create the user batch for the keys below batch/" in said
+    assert "create the user batch for the keys under batch/" in said
     for file in site.laptop.path("/checkout/certs/batch").iterdir():
         site["app"].write(f"/root/batch/{file.name}", file.read_text(), 0o600)
     site["app"].shell("clientctl --config-file /root/batch/clientctl.toml put batch/key value")

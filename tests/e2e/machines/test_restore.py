@@ -90,7 +90,7 @@ def test_a_node_with_credentials_restores_from_s3_after_the_loss_of_all_data(sit
 def test_doctor_reports_that_authentication_was_turned_off(site):
     site["n1"].shell("clientctl auth disable")
     for machine in (site.laptop, site["n1"]):
-        machine.wait_for("clientctl doctor", "has lost its authentication")
+        machine.wait_for("clientctl doctor", "no longer has authentication")
     site.laptop.shell("clientctl restore own.db --yes")
     check(site, "hello")
     site.laptop.shell("clientctl restore --undo --yes")

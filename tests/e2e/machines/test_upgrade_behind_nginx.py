@@ -67,7 +67,7 @@ def test_nor_does_another_number_of_proxyd_with_an_audit_log(site):
     log = "/var/log/raftd/proxyd/audit.jsonl"
     site.laptop.shell(f"echo 'audit-log = \"{log}\"' >>certs/p1/proxyd.toml")
     refused = site.laptop.attempt(f"clientctl setup --nginx 16 && {DELIVER} --dry-run")
-    assert "16 proxyd need 2048" in refused.stdout + refused.stderr
+    assert "16 proxyd processes need 2048" in refused.stdout + refused.stderr
     for count in (3, 2):
         site.laptop.shell(f"clientctl setup --nginx {count} && {DELIVER}")
         wait_until_spread(site, count)

@@ -99,7 +99,9 @@ def test_without_an_upgrade_there_is_nothing_to_roll_back(site):
 def test_an_interrupted_upgrade_is_a_problem_until_it_is_rolled_back(site):
     status, shown = site.in_terminal(UPGRADE, {"restarting n": "\x03"})
     assert status == 130, shown
-    problem = f"an upgrade or rollback is unfinished: it runs release {site.old}, but {site.new} is installed"
+    problem = (
+        f"an upgrade or rollback is unfinished: it is running release {site.old}, but {site.new} is installed"
+    )
     assert f"p1: {problem}" in site.laptop.attempt("clientctl doctor").stdout
     assert f"this machine: {problem}" in site["p1"].attempt("clientctl doctor").stdout
     assert f"p1: FAILED: {problem}" in site.laptop.attempt(f"{DELIVER} --dry-run").stdout
@@ -115,7 +117,7 @@ def test_a_client_machine_that_is_off_catches_up_later(site):
     *problems, _ = site.laptop.attempt("clientctl doctor").stdout.splitlines()
     assert [line.partition(" (")[0] for line in problems] == ["app2: does not answer"]
     site["app2"].boot()
-    assert "app2: has missed an upgrade" in site.laptop.attempt("clientctl doctor").stdout
+    assert "app2: missed an upgrade" in site.laptop.attempt("clientctl doctor").stdout
     assert f"app2: switched to release {site.new}" in site.laptop.shell(DELIVER)
     check_that_all_run(site, site.new)
 
@@ -123,7 +125,7 @@ def test_a_client_machine_that_is_off_catches_up_later(site):
 def test_an_outdated_checkout_needs_confirmation(site):
     done = site.laptop.attempt(f"unset {CONFIRMS}; {DELIVER} --upgrade --software {HOME}/{LAST}")
     assert (done.returncode, installed(site, "n1")) == (3, site.new), done
-    assert re.search(rf"(?m)^! n1: switch .*{site.old}, in place of {site.new} \(this ", done.stderr), done
+    assert re.search(rf"(?m)^! n1: switch .*{site.old}, replacing {site.new} \(this ", done.stderr), done
 
 
 def test_a_rebuilt_directory_replaces_a_machine(site):
@@ -144,7 +146,7 @@ def test_a_rollback_is_refused_if_the_data_is_too_new_for_it(site):
     done = site.laptop.attempt(f"{DELIVER} --rollback")
     site["n1"].shell(f"cp -p /root/module {module}")
     assert (done.returncode, installed(site, "n1")) == (3, site.new), done
-    assert f"has format level 10, and release {site.old} reads only up to 9" in done.stdout
+    assert f"has format level 10, and release {site.old} can only read up to 9" in done.stdout
 
 
 def test_a_rollback_sends_the_release_only_to_the_replaced_machine(site):
@@ -168,7 +170,7 @@ def test_a_release_that_does_not_start_is_rolled_back(site):
         SERVERS,
     )
     done = site.laptop.attempt(UPGRADE)
-    assert (done.returncode, "does not start" in done.stdout) == (3, True), done
+    assert (done.returncode, "failed to start" in done.stdout) == (3, True), done
     site.follow(ROLL_BACK)
     check_that_all_run(site, site.old)
 

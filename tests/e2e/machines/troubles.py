@@ -78,7 +78,12 @@ def lose_all_machines(site):
 def interrupt_restores(site):
     """Kill the command in each phase in turn, so that each run meets what the last has left."""
     go_back_to_the_backup(site)
-    for phase in ("filling a new", "stopping the nodes", "replacing the nodes", "waiting for the restored"):
+    for phase in (
+        "restoring it into a new",
+        "stopping the nodes",
+        "replacing the nodes",
+        "waiting for the restored",
+    ):
         interrupt_restore(site, phase)
 
 
@@ -175,7 +180,7 @@ def stop_the_backup(site):
     site["p1"].shell("systemctl stop raftd-backup")
 
 
-NO_NODE = ("no node serves", "on n1, run `systemctl status raftd@n1`")
+NO_NODE = ("no node is serving", "on n1, run `systemctl status raftd@n1`")
 DELETED = ("Keys were deleted by accident",)
 TROUBLES = {
     "none": Trouble(
@@ -189,7 +194,10 @@ TROUBLES = {
     "majority-lost": Trouble(
         lose_a_majority,
         ("`has the cluster's data, but no quorum`",),
-        ("n2: waits without data", 'see "no quorum" in the runbook, where the survivor is n1'),
+        (
+            "n2: has no data and is waiting to join",
+            'see "no quorum" in the runbook, where the survivor is n1',
+        ),
     ),
     "volumes-empty": Trouble(empty_all_volumes, (RESTORE,), NO_NODE),
     "machines-lost": Trouble(lose_all_machines, (RESTORE,), NO_NODE),
@@ -203,7 +211,7 @@ TROUBLES = {
     "quota": Trouble(
         exceed_the_quota,
         ("`mvcc: database space exceeded`",),
-        ("n3: has the alarm NOSPACE", '"space exceeded"'),
+        ("n3: has a NOSPACE alarm", '"space exceeded"'),
         tidy_up=lift_the_quota,
     ),
     "data-unusable": Trouble(

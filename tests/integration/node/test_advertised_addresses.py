@@ -143,7 +143,7 @@ async def test_commands_leave_another_cluster_alone(tmp_path, stranger, capsys):
             assert "from here it leads to cluster" in output
         assert (await clientctl(follower, "endpoint caught-up --cluster --timeout 0.2s"))[0] == 3
         status, output = await clientctl(follower, "doctor")
-        assert output.count("leads from this machine to another cluster") == 2
+        assert output.count("reaches a different cluster from this machine") == 2
         assert (await clientctl(follower, "del old/ --prefix"))[0] == 0
         assert (await clientctl(follower, "move-leader n1"))[0] == 3
         assert (await clientctl(f"{follower},{leader}", "move-leader n1"))[0] == 0

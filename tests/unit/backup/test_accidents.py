@@ -282,7 +282,7 @@ async def test_the_uploader_of_a_clone_is_refused(backup, clones, original):
     one, other = clones
     await write(one, int(original == "has gone on"))
     async with backup.running(one):
-        with pytest.raises(OtherCluster, match="one is a clone"):
+        with pytest.raises(OtherCluster, match="one of the two is a clone"):
             await Backup(backup.directory).uploader(other).run()
     assert len(backup.repository.timelines()) == 1
     await backup.assert_is_current(one)

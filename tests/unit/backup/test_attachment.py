@@ -152,7 +152,7 @@ async def test_a_clone_is_refused_while_the_original_is_backed_up(
         model.repository.put_mark(mark)
     run = await model.start(clone, for_s=SETTLED_S if original == "has stopped" else GONE_S)
     if original == "runs":
-        assert ("one is a clone" in str(run.error), list(model.shape())) == (True, [1])
+        assert ("one of the two is a clone" in str(run.error), list(model.shape())) == (True, [1])
     else:
         assert (run.status.revision, len(model.shape())) == (
             clone.revision,

@@ -143,12 +143,12 @@ def test_checksums_are_sent_if_the_variable_for_object_lock_asks_for_them(server
 
 
 def test_wrong_settings_are_named(server, monkeypatch):
-    with pytest.raises(BackupError, match="names no bucket"):
+    with pytest.raises(BackupError, match="does not name a bucket"):
         open_storage("s3:///ours", server.url)
     with pytest.raises(BackupError, match="give --s3-endpoint as"):
         open_storage("s3://bucket", server.url.removeprefix("http://"))
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
-    with pytest.raises(StorageError, match="there are no credentials"):
+    with pytest.raises(StorageError, match="no credentials were found"):
         list(open_storage("s3://bucket", server.url).list())
 
 

@@ -99,13 +99,13 @@ def test_a_state_that_failed_its_verification_must_be_asked_for(clientctl):
     (timeline,) = Repository(Directory(Path("b"))).timelines()
     fail_verification(timeline.snapshots[0], 6, HASH_KV + 1)
     status, said = clientctl("backup restore b out.db")
-    assert (status, "revision 6 has failed its verification" in said, "--rev 6 takes" in said) == (
+    assert (status, "revision 6 failed verification" in said, "--rev 6 takes" in said) == (
         3,
         True,
         True,
     )
     status, said = clientctl("backup restore b out.db --rev 6")
-    assert (status, "has failed its verification" in said) == (0, True)
+    assert (status, "failed verification" in said) == (0, True)
     assert "failed" not in clientctl("backup restore b earlier.db --rev 4")[1]
     next(Path("b").glob("*/*.failed")).write_bytes(b"damaged")
     assert [clientctl(f"backup restore b again.db {it}")[0] for it in ("", "--rev 6")] == [3, 0]

@@ -145,7 +145,7 @@ async def test_an_uploader_resumes_without_a_gap_unless_compaction_has_overtaken
     ]
     assert problems(backup) == []
     await backup.assert_restores(client)
-    with pytest.raises(BackupError, match=f"lacks revision {stored + 1}"):
+    with pytest.raises(BackupError, match=f"is missing revision {stored + 1}"):
         backup.restore(missed - 1)
 
 

@@ -128,7 +128,7 @@ async def test_a_limit_that_the_volume_cannot_hold_is_reported_once(backup, chos
     for _ in range(2):
         await limit_of(backup, Policy(max_size_bytes=chosen * BLOCK_BYTES or None), volume).apply(OWN)
     assert backup.status.space.fitting_limit_bytes == fitting * BLOCK_BYTES
-    assert sum("cannot hold" in line for line in backup.said) == bool(fitting)
+    assert sum("is too small for" in line for line in backup.said) == bool(fitting)
 
 
 @pytest.mark.parametrize("copies", range(4))

@@ -116,7 +116,7 @@ async def test_another_uploaders_failed_verification_causes_a_snapshot(autojump_
     (check,) = model.timeline().of_kind(VERIFIED)
     model.repository.put_record(replace(check, kind=FAILED), model.repository.get_record(check, Check))
     await trio.sleep(config.AUDIT_S_MAX)
-    assert (run.has_said("another uploader's verification"), model.snapshots()) == (1, [2, 2])
+    assert (run.has_said("another uploader"), model.snapshots()) == (1, [2, 2])
 
 
 @pytest.mark.parametrize("method", ["hash_kv", "save_snapshot"])
@@ -173,7 +173,7 @@ async def test_a_dead_endpoint_is_passed_over(autojump_clock, model, cluster):
 async def test_a_snapshot_that_never_arrives_is_given_up(autojump_clock, model, cluster, monkeypatch):
     monkeypatch.setattr(config, "SNAPSHOT_TIMEOUT_S", 1)
     cluster.faults["save_snapshot"] = 100
-    assert "has not arrived in time" in str((await model.start(cluster)).error)
+    assert "did not arrive in time" in str((await model.start(cluster)).error)
 
 
 async def test_a_snapshot_follows_one_of_its_revision_whatever_the_clock_says(autojump_clock, model, cluster):

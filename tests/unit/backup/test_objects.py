@@ -74,7 +74,7 @@ def test_an_upload_is_read_back(tmp_path):
     storage = Memory()
     storage.write = lambda name, content: Memory.write(storage, name, io.BytesIO(content.read(10)))
     (tmp_path / "file").write_bytes(b"content")
-    with pytest.raises(StorageError, match="an upload has failed"):
+    with pytest.raises(StorageError, match="an upload failed"):
         Repository(storage).put_file(ENTRY, tmp_path / "file")
     assert storage.objects == {}
 

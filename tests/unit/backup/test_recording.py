@@ -83,7 +83,7 @@ async def test_a_failing_storage_is_retried_and_nothing_is_claimed(autojump_cloc
     model.storage.faults.clear()
     await trio.sleep(30)
     assert (status.revision, status.space.is_paused, model.pairs()) == (revision, False, cluster.pairs())
-    for activity in ("storing changes", "renewing the mark"):
+    for activity in ("storing changes", "renewing the uploader's mark"):
         assert [run.has_said(f"{activity} {it}") for it in ("fails", "works again")] == [1, 1]
 
 
@@ -317,7 +317,7 @@ async def test_objects_of_a_clone_in_the_timeline_are_noticed(
     planted = [it.name for it in theirs.timeline().of_kind(*kinds) if it.revision > 2]
     model.storage.objects |= {name: theirs.storage.objects[name] for name in planted}
     await trio.sleep(AUDITED_S)
-    assert (run.has_said("the changes of a clone"), model.pairs()) == (1, cluster.pairs())
+    assert (run.has_said("contains changes from a clone"), model.pairs()) == (1, cluster.pairs())
 
 
 async def test_a_lease_is_recorded_and_its_ttl_asked_for_once(autojump_clock, model, cluster):

@@ -96,7 +96,7 @@ HARMS = {
     "events cannot be read": lambda model, entry: rewrite(
         model, entry, batches=[msgspec.structs.replace(events_of(model, 4)[0], response=b"\xff")]
     ),
-    "not in a format that this release reads": lambda model, entry: rewrite(model, entry, format=2),
+    "not in a format that this release can read": lambda model, entry: rewrite(model, entry, format=2),
 }
 
 

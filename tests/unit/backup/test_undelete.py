@@ -55,12 +55,12 @@ async def test_the_ancestors_count_up_to_their_forks(autojump_clock, model, clus
         (found, None, 1, "that"),
         ([], None, None, "this"),
     ]:
-        with pytest.raises(BackupError, match=f"known to hold {what}"):
+        with pytest.raises(BackupError, match=f"known to contain {what}"):
             choose_own(given, revision, time_ms)
     parent = model.repository, *found[1]
     assert [find_shared_moment(*parent, revision, None) for revision in (None, 2)] == [Moment(3), Moment(2)]
     for moment in ((4, None), (None, began_ms)):
-        with pytest.raises(BackupError, match="left timeline 1 at revision 3"):
+        with pytest.raises(BackupError, match="diverged from timeline 1 at revision 3"):
             find_shared_moment(*parent, *moment)
 
 

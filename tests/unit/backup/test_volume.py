@@ -118,7 +118,7 @@ async def test_a_lack_of_room_is_reported_with_its_place_and_amount(client, back
     async with backup.running(client):
         await pass_snapshots(backup, client, 1)
         volume.leave("blocks", 40)
-        await diagnosis_with(client, "its volume lacks 2 MiB")
+        await diagnosis_with(client, "its volume needs 2 MiB")
     with pytest.raises(OSError, match=r"need more than the \d+ kB that are free") as raised:
         backup.restore()
     assert Path(raised.value.filename) == volume.path
@@ -200,12 +200,12 @@ async def test_a_chosen_limit_shortens_the_retention_and_doctor_says_so(client, 
 async def test_doctor_says_what_the_size_of_a_versioned_bucket_omits(client, roomy):
     roomy.storage = Mock(wraps=roomy.storage, parallel_reads=1, keeps_deleted=True)
     async with roomy.running(client, max_size_bytes=MIB):
-        assert "Its current objects take" in str(await diagnosis_with(client, "The bucket is versioned"))
+        assert "Its current objects use" in str(await diagnosis_with(client, "The bucket is versioned"))
 
 
 async def test_doctor_names_a_limit_that_the_volume_can_hold(client, roomy):
     async with roomy.running(client, max_size_bytes=10**18):
-        found = await diagnosis_with(client, "its volume cannot hold its size limit of 1.0 EB")
+        found = await diagnosis_with(client, "its volume is too small for its size limit of 1.0 EB")
     size = re.search(r"--max-size (\w+)", str(found))[1]
     async with roomy.running(client, max_size_bytes=config.parse_max_size(size)) as status:
         await until_reported(status, lambda: status.space.limit_bytes)

@@ -160,14 +160,14 @@ def test_show(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "status", "line"),
     [
-        (("init", "--client", "bob"), 3, "has authorities already"),
+        (("init", "--client", "bob"), 3, "already contains CAs"),
         (("issue",), 2, "give --node, --proxy, --client or --admin"),
         (("issue", "--node", "n2"), 2, "--node n2: give NAME=HOST[,HOST]"),
         (("issue", "--client", "a=b"), 2, "--client a=b: give only a name"),
         (("issue", "--node", "n2=http://h"), 3, "neither an IP address nor a host name"),
         (("issue", "--node", "n2="), 3, "node n2 needs its host names"),
         (("issue", "--client", "n1"), 3, "n1 is a node; choose another name"),
-        (("issue", "--client", "../x"), 3, "cannot be the name of a folder"),
+        (("issue", "--client", "../x"), 3, "cannot be used as a folder"),
         (("renew", "nobody"), 3, "there is no holder nobody"),
         (("revoke", "nobody"), 3, "there is no holder nobody"),
     ],

@@ -87,8 +87,8 @@ async def by_hand(client, name, role, prefix):
 
 async def test_each_gets_its_user_once(root):
     assert await declare(root, APP, ALICE) == [
-        "created the user app for the keys below app/",
-        "created the user alice with the role root",
+        "created the user app for the keys under app/",
+        "created the user alice with the root role",
         "enabled authentication",
     ]
     assert await access(root) == {"app": {"readwrite app/"}, "alice": {"root"}}
@@ -165,8 +165,9 @@ async def test_a_deleted_user_returns_only_by_the_advice(root):
 
 async def test_a_namesake_is_named_and_gains_nothing(root):
     await by_hand(root, "alice", "payroll", "payroll/")
-    assert "adopted the user alice, which exists already, as it is (roles: payroll)" in await declare(
-        root, ALICE
+    assert (
+        "adopted the user alice, which already exists, leaving it unchanged (roles: payroll)"
+        in await declare(root, ALICE)
     )
     assert await access(root) == {"alice": {"read payroll/"}}
     assert await declare(root) == ["deleted the user alice"]
@@ -296,7 +297,7 @@ async def test_the_users_that_0_3_0_has_declared_stay_as_they_are(tmp_path):
     unpack(TESTS / "releases/3ceb9a83-users.tar.xz", tmp_path)
     with Cluster(directory=tmp_path / "cluster") as cluster:
         async with Client(cluster.endpoint, timeout=BOUND_S, user="root", password="secret") as client:
-            assert await declare(client, *declared) == ["created the user half to read the keys below half/"]
+            assert await declare(client, *declared) == ["created the user half to read the keys under half/"]
             assert await access(client) == {
                 "app": {"readwrite app/", "read shared/"},
                 "alice": {"root"},
@@ -371,7 +372,10 @@ async def test_the_chart_leaves_an_undeclared_permission_of_an_earlier_chart_to_
     await by_hand(root, "app", "app", "own/")
     assert await job() == 0
     assert await access(root) == {"app": {"read own/"}}
-    assert "Warning: the role app has a permission (read) that the values lack" in capfd.readouterr().err
+    assert (
+        "Warning: the role app has a permission (read) that is not in the chart's values"
+        in capfd.readouterr().err
+    )
 
 
 async def test_the_chart_applies_a_new_secret_once(root, job):

@@ -53,7 +53,7 @@ def at(name, host, **fields):
         ([member("c")], "c", "removing b"),
         ([member("c", peer_urls=("https://old:2380",))], "abc", "waiting for c to start at its new address"),
         ([member("c", peer_urls=("https://d:2380",))], "abd", "removing c"),
-        ([member("c", has_alarm=True)], "ac", "waiting for the alarm of c to end"),
+        ([member("c", has_alarm=True)], "ac", "waiting for the alarm on c to clear"),
         ([member("c"), member("d", has_alarm=True)], "ab", "removing d"),
         ([member("c", has_alarm=True)], "abcd", "adding d"),
         ([at("c", "old"), at("d", "c")], "abcd", "waiting for d to start at its new address"),
@@ -173,7 +173,7 @@ async def test_a_misspelled_name_removes_no_running_member(tmp_path, monkeypatch
         declared = dict(members.all[0].configuration.members)
         declared["N3"] = declared.pop("n3")
         members.all[2].may_be_refused = True
-        with pytest.raises(Blocked, match="member n3 runs at the URL of N3"):
+        with pytest.raises(Blocked, match="member n3 is running at the URL of N3"):
             await reconcile(client, declared, timeout_s=1, only_remove=only_remove)
         assert sorted(it.name for it in (await client.member_list()).members) == ["n1", "n2", "n3"]
 

@@ -49,11 +49,11 @@ def open_storage(url: str, s3_endpoint: str | None = None, *, retry_s: float = 0
         return Bucket(url, s3_endpoint, retry_s)
     if _REMOTE.match(url):
         raise BackupError(
-            f"{url!r} is not a place for a backup: give a directory or s3://BUCKET/PREFIX "
-            "(mount a remote directory first; begin a local one with / or ./)"
+            f"{url!r} is not a valid backup location: give a directory or s3://BUCKET/PREFIX (mount a "
+            "remote directory first; begin a local one with / or ./)"
         )
     if url.startswith("~"):
-        raise BackupError(f"no shell has expanded the ~ in {url!r}: give the directory's full path")
+        raise BackupError(f"the ~ in {url!r} was not expanded by a shell: give the directory's full path")
     if s3_endpoint:
-        raise BackupError(f"--s3-endpoint is given, but {url} is a directory: write s3://BUCKET/PREFIX")
+        raise BackupError(f"--s3-endpoint is given, but {url} is a directory: use s3://BUCKET/PREFIX")
     return Directory(Path(url))

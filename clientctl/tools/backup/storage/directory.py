@@ -90,7 +90,7 @@ class Directory:
         missing_bytes = size_bytes + floor_bytes(disk.total) - disk.free
         if size_bytes and disk.total and missing_bytes > 0:  # some network file systems report no size
             raise VolumeFull(
-                f"{self.path} needs {format_size(missing_bytes)} more of free space: enlarge its volume, or "
+                f"{self.path} needs {format_size(missing_bytes)} more free space: enlarge its volume, or "
                 "delete other files there"
             )
 

@@ -48,7 +48,7 @@ class Bucket:
         self._bucket, _, prefix = url.removeprefix("s3://").partition("/")
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
         if not self._bucket:
-            raise BackupError(f"{url} names no bucket: write s3://BUCKET/PREFIX")
+            raise BackupError(f"{url} does not name a bucket: use s3://BUCKET/PREFIX")
         try:
             with self._translated_errors():
                 session = _open_session(endpoint)
@@ -149,7 +149,7 @@ class Bucket:
             yield
         except NoCredentialsError:
             hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
-            raise StorageError(f"{self._url}: there are no credentials: {hint}") from None
+            raise StorageError(f"{self._url}: no credentials were found: {hint}") from None
         # botocore raises a plain RuntimeError if credentials are still expired after a refresh.
         except (Boto3Error, BotoCoreError, ClientError, HTTPError, RuntimeError) as error:
             raise StorageError(f"{self._url}: {' '.join(str(error).split())}") from None

@@ -122,9 +122,9 @@ class Uploader:
             has_written, complete_ms = status.complete_ms not in (0, complete_ms), status.complete_ms
             try:
                 await in_thread(self._context.presence.renew, has_written, trio.current_time())
-                status.succeeded("renewing the mark")
+                status.succeeded("renewing the uploader's mark")
             except StorageError as error:
-                status.failed("renewing the mark", error)
+                status.failed("renewing the uploader's mark", error)
 
     async def _expire(self) -> None:
         """Apply the retention after each verification, and while the storage fails: it may be full."""

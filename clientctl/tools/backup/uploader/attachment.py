@@ -142,7 +142,8 @@ class Attachment:
             case Refuse(clone):
                 raise OtherCluster(
                     f"timeline {clone.id.number} at this URL is being written for another cluster with the "
-                    f"id {source.cluster_id:x}, so one is a clone: give another URL, or stop that uploader"
+                    f"id {source.cluster_id:x}, so one of the two is a clone: give another URL, or stop "
+                    "that uploader"
                 )
         self.timeline, self._source, self._accepts_stranger = own.id, source, False
         await in_thread(context.presence.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
@@ -199,7 +200,9 @@ class Attachment:
             if is_certain:
                 self._context.status.say(f"{error}: taking a new snapshot")
                 return Evidence(timeline)
-            self._context.status.say(f"{error}, so timeline {timeline.id.number} may be another cluster's")
+            self._context.status.say(
+                f"{error}, so timeline {timeline.id.number} may belong to another cluster"
+            )
             return Evidence(is_in_doubt=True)
 
     async def _prove(self, source: Source, timeline: Timeline, is_certain: bool) -> Tip:
@@ -210,7 +213,7 @@ class Attachment:
         revision = tip.entry.revision
         await check_last_change(source.client, revision, tip.last_row)
         if failed := timeline.failure(timeline.chain(revision)[0]):
-            raise BackupError(f"revision {failed.revision} has failed its verification")
+            raise BackupError(f"revision {failed.revision} failed verification")
         await check_history(source.client, repository, timeline, revision)
         if revision < timeline.reached and not is_certain:
             raise BackupError(f"the backup has lost the changes after revision {revision}")
@@ -229,7 +232,7 @@ class Attachment:
         restorable = [timeline for timeline in reversed(timelines) if timeline.snapshots]
         if needs_kin and restorable and not await run_sync(any, map(is_kin, restorable)):
             raise OtherCluster(
-                f"this URL has the backup of another cluster ({restorable[0].id.cluster_id:x}): give "
+                f"this URL contains the backup of another cluster ({restorable[0].id.cluster_id:x}): give "
                 f"another URL, or --new-timeline if cluster {source.cluster_id:x} is its successor"
             )
         # The mark of a timeline whose folder was removed must not come to describe a new one.

@@ -53,7 +53,7 @@ class Chain:
                 fate = "vanished from" if size_bytes is None else "changed in"
                 raise Lost(f"{entry.name} has {fate} the storage")
         if not self.has_failed and (failed := timeline.failure(self.base)):
-            raise Lost(f"revision {failed.revision} has failed another uploader's verification")
+            raise Lost(f"revision {failed.revision} failed verification by another uploader")
         return timeline
 
     def foreign_objects(self, timeline: Timeline) -> list[Entry]:

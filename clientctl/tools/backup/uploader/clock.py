@@ -27,10 +27,10 @@ class SteadyClock:
             self._offset_s, self._step = offset_s, None
         elif self._step is None or abs(offset_s - self._step[0]) > config.CLOCK_STEP_S:
             self._step = offset_s, monotonic_s
-            self._say(f"the clock has jumped to {format_time(wall_ms)}; that is ignored unless it lasts")
+            self._say(f"the clock has jumped to {format_time(wall_ms)}; ignoring the jump unless it persists")
         elif monotonic_s - self._step[1] >= config.CLOCK_SETTLE_S:
             self._offset_s, self._step, self._last_ms = offset_s, None, 0
-            self._say(f"following the clock to {format_time(wall_ms)}")
+            self._say(f"accepting the clock's jump to {format_time(wall_ms)}")
         self._last_ms = max(self._last_ms, round((monotonic_s + self._offset_s) * 1000))
         return self._last_ms
 

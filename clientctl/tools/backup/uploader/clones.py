@@ -21,7 +21,7 @@ async def is_of_clone(context: Context, timeline: TimelineId, is_ours: Callable[
     renewals, deadline = 0, trio.current_time() + config.LIVE_S
     while (marks := await in_thread(context.presence.others_on, timeline)) and not any(map(is_ours, marks)):
         if not seen:
-            context.status.say(f"timeline {timeline.number} may be of a clone: waiting for its uploader")
+            context.status.say(f"timeline {timeline.number} may belong to a clone: waiting for its uploader")
         elif marks - seen:
             renewals += 1
         if renewals == RENEWALS:

@@ -126,7 +126,7 @@ class SizeLimit:
         if plan.deletions:
             status.say(f"to stay within {limit}, the backup now begins at {format_time(status.oldest_ms)}")
         elif plan.limit_bytes and not status.space.limit_bytes:
-            status.say(f"the backup takes {format_size(plan.size_bytes)} of {limit}")
+            status.say(f"the backup uses {format_size(plan.size_bytes)} of {limit}")
         if context.repository.storage.keeps_deleted and not status.space.keeps_deleted:
             status.say(
                 "the bucket is versioned: deleting frees space only if a lifecycle rule expires old versions"
@@ -147,7 +147,7 @@ class SizeLimit:
         missing_bytes = reserve_bytes + work_bytes - usage.free_bytes if is_short else 0
         if missing_bytes and not status.missing_bytes:
             status.say(
-                f"{volume.path} needs {format_size(missing_bytes)} more of free space to leave room for a "
+                f"{volume.path} needs {format_size(missing_bytes)} more free space to leave room for a "
                 "restore: enlarge its volume, or delete other files there"
             )
         limit_bytes = plan.limit_that_frees(missing_bytes)
@@ -161,7 +161,7 @@ class SizeLimit:
             limit_bytes = plan.size_bytes + (usage.free_bytes - reserve_bytes) // 2
             if not status.space.fitting_limit_bytes:
                 status.say(
-                    f"{volume.path} cannot hold the backup's size limit: enlarge its volume, or set a lower "
-                    f"limit, such as {format_size(limit_bytes)}"
+                    f"{volume.path} is too small for the backup's size limit: enlarge its volume, or set a "
+                    f"lower limit, such as {format_size(limit_bytes)}"
                 )
         status.estimated(missing_bytes, limit_bytes or 0)

@@ -100,7 +100,7 @@ class Maintenance:
         await recorder.check_cluster()
         revision = reply.hash_revision or reply.header.revision
         if revision < base.revision or reply.header.cluster_id != self._source.cluster_id:
-            raise NotDone(errors.UNAVAILABLE, "the member that gave its HashKV is behind the backup")
+            raise NotDone(errors.UNAVAILABLE, "the member that provided the HashKV is behind the backup")
         failures = status.storage_failures
         while recorder.tip.revision < revision:
             if status.storage_failures > failures and self._would_snapshot_free_space(base.size_bytes):

@@ -108,7 +108,7 @@ class Recorder:
                         self._has_room = trio.Event()
                         await self._has_room.wait()
         except HistoryForked:
-            self._stop(Diverged("the cluster has begun another history"))
+            self._stop(Diverged("the cluster has started a new history"))
         except Compacted:
             self._stop(Overtaken(f"the cluster has compacted the changes after revision {self._received}"))
         except (KeyValueError, Diverged, Overtaken) as error:
@@ -158,7 +158,9 @@ class Recorder:
                 marks = await in_thread(self._context.repository.marks)
                 self._status.succeeded(activity)
                 if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
-                    return self._stop(Diverged(f"timeline {max(twins).number} may be of this cluster too"))
+                    return self._stop(
+                        Diverged(f"timeline {max(twins).number} may also belong to this cluster")
+                    )
                 compared = [entry for entry in compared if entry in theirs]
                 for entry in theirs:
                     if entry not in (*compared, self.own_check):
@@ -171,7 +173,7 @@ class Recorder:
                 return self._lose(error)
             except Diverged:
                 number = self.tip.timeline.number
-                return self._stop(Spliced(f"timeline {number} has the changes of a clone of the cluster"))
+                return self._stop(Spliced(f"timeline {number} contains changes from a clone of the cluster"))
 
     async def _audit_chain(self) -> list[Entry]:
         """Check that the chain is whole, and return its `foreign_objects`."""
@@ -199,7 +201,7 @@ class Recorder:
         await check_last_change(self._client, entry.revision, None)
         reply = await read_hash(self._client, entry.revision)
         if reply.compact_revision == check.compacted_revision and reply.hash != check.hash:
-            raise Diverged(f"the cluster has another HashKV than {entry.name}")
+            raise Diverged(f"the cluster's HashKV does not match {entry.name}")
 
     def _lose(self, error: Lost) -> None:
         self._status.lost()

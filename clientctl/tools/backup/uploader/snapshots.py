@@ -45,7 +45,7 @@ async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snap
         with trio.move_on_after(config.SNAPSHOT_TIMEOUT_S) as waiting:
             await source.client.save_snapshot(path)
         if waiting.cancelled_caught:
-            raise NotDone(errors.DEADLINE_EXCEEDED, "the snapshot has not arrived in time")
+            raise NotDone(errors.DEADLINE_EXCEEDED, "the snapshot did not arrive in time")
         time_ms = context.clock.now_ms()
         auth = auth if auth == await read_auth(source.client) else 0
         await source.revision()
@@ -64,7 +64,7 @@ async def store_snapshot(
     time_ms, revision = snapshot.time_ms, snapshot.revision
     for predecessor in predecessors:
         if predecessor.revision > revision:
-            raise NotDone(errors.UNAVAILABLE, "the member that gave its snapshot is behind the backup")
+            raise NotDone(errors.UNAVAILABLE, "the member that provided the snapshot is behind the backup")
         if predecessor.revision == revision:  # only their times order the objects of one revision
             time_ms = max(time_ms, predecessor.end_ms + 1)
     entry = Entry(timeline, SNAPSHOT, time_ms, time_ms, revision, revision, snapshot.auth)
@@ -82,5 +82,7 @@ def describe(path: Path, cluster_id: int) -> tuple[int, Row | None, dict[int, in
         last_row = file.last_row()
         revision = file.revision(last_row)
         if (lineage := file.lineage(revision)) and lineage.id != cluster_id:
-            raise Diverged("the endpoints belong to different clusters: give those of one")
+            raise Diverged(
+                "the endpoints belong to different clusters: give the endpoints of only one cluster"
+            )
         return revision, last_row, file.leases()

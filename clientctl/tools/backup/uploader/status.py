@@ -92,10 +92,10 @@ class Status:
         self.storage_failures += isinstance(error, StorageError) or is_lack_of_space(error)
         if blocks_backup:
             if is_lack_of_space(error) and not self.space.is_paused:
-                self.say("the backup has paused for lack of space; `clientctl doctor` names the remedies")
+                self.say("the backup has paused for lack of space; `clientctl doctor` suggests remedies")
             self.space.is_paused = is_lack_of_space(error)
         if activity not in self._pauses_s:
-            self.say(f"{activity} fails, trying again: {error}")
+            self.say(f"{activity} failed; retrying: {error}")
         self._pauses_s[activity] = min(2 * self._pauses_s.get(activity, PAUSE_MIN_S / 2), pause_max_s)
         self._notify()
         return self._pauses_s[activity]
@@ -109,16 +109,16 @@ class Status:
     def metrics(self) -> Iterator[Metric]:
         about = "Every write before this time is in the backup, in seconds since 1970."
         yield gauge("raftd_backup_complete_timestamp_seconds", about, self.complete_ms / 1000)
-        about = "When a replay of the backup last had the cluster's HashKV, in seconds since 1970."
+        about = "When a replay of the backup last matched the cluster's HashKV, in seconds since 1970."
         yield gauge("raftd_backup_verified_timestamp_seconds", about, self.verified_ms / 1000)
         about = "The time of the oldest restore point, in seconds since 1970."
         yield gauge("raftd_backup_oldest_timestamp_seconds", about, self.oldest_ms / 1000)
-        about = "The free space that the backup's volume lacks to leave room for a restore."
+        about = "The additional free space that the backup's volume needs to leave room for a restore."
         yield gauge("raftd_backup_missing_bytes", about, self.missing_bytes)
         about = "The backup's size, as it counts towards the limit; 0 for a bucket without a limit."
         yield gauge("raftd_backup_size_bytes", about, self.space.size_bytes)
         about = "The size above which the oldest restore points are deleted; 0 if there is none."
         yield gauge("raftd_backup_size_limit_bytes", about, self.space.limit_bytes)
         yield gauge("raftd_backup_revision", "The newest revision in the backup.", self.revision)
-        about = "Failed attempts to reach the cluster, to store or to verify."
+        about = "Failed attempts to reach the cluster, store an object or verify the backup."
         yield counter("raftd_backup_failures_total", about, self.failures)

@@ -27,7 +27,7 @@ def remove_remains(machines: Sequence[Machine], logins: Logins, outcomes: Outcom
     def remove(machine: Machine) -> None:
         with outcomes.catching(machine.name):
             if logins.to(machine).call(installer.remove_remains):
-                outcomes.note(machine.name, "deleted the files of an interrupted installation")
+                outcomes.note(machine.name, "deleted the files left by an interrupted installation")
 
     logins.each(remove, machines)
 
@@ -117,7 +117,7 @@ class Installation:
         while part := self._call(server, read, name=self._release, offset=len(content)):
             content += part
             if len(content) > BYTES_MAX:
-                raise Refused(f"it has more than {BYTES_MAX >> 20} MiB")
+                raise Refused(f"it is larger than {BYTES_MAX >> 20} MiB")
             if not len(content) % (PARTS_PER_REPORT * transfer.PART_BYTES):
                 self._progress(f"{server.name}: fetched {len(content) >> 20} MiB")
         return bytes(content)

@@ -40,7 +40,7 @@ def arrange(
             call = logins.to(chosen).call
             undelivered = call(renewer.take_over, timeout_s=FIRST_RENEWAL_TIMEOUT_S, files=files)
             if undelivered is not None:
-                outcomes.note(chosen.name, "renews the certificates daily, with the authorities' keys")
+                outcomes.note(chosen.name, "renews the certificates daily, using the CA keys")
                 _report(undelivered, chosen, outcomes)
 
 
@@ -58,4 +58,4 @@ def withdraw(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
 
 def _resign(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
     if logins.to(machine).call(renewer.resign):
-        outcomes.note(machine.name, "stopped renewing, and deleted the authorities' keys")
+        outcomes.note(machine.name, "stopped renewing, and deleted the CA keys")

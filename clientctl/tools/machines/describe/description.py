@@ -194,7 +194,7 @@ class DescriptionFile:
         for key, value in document.items():
             if key not in (*_SETTINGS, *tables):
                 known = ", ".join((*_SETTINGS, *(f"[{table}]" for table in tables)))
-                raise InvalidSetup(f"{self.path}: {key!r} is unknown; there are {known}")
+                raise InvalidSetup(f"{self.path}: unknown key {key!r}; the valid keys are {known}")
             entries = value if key in tables and isinstance(value, dict) else ()
             if misplaced := [setting for setting in _SETTINGS if "-" in setting and setting in entries]:
                 raise InvalidSetup(
@@ -248,7 +248,9 @@ def _days(value: object) -> float:
     except ValueError:
         days = 0
     if not 0 < days <= DAYS_MAX:
-        raise InvalidSetup(f'lifetime: {value!r} is not up to {DAYS_MAX} days, such as "365d"')
+        raise InvalidSetup(
+            f'lifetime: {value!r} is not a duration of at most {DAYS_MAX} days, such as "365d"'
+        )
     return days
 
 
@@ -265,7 +267,8 @@ def _proxyd_count(value: object) -> int:
     text = str(min(COUNTS) if value is True else value or 0)
     if text not in map(str, (0, *COUNTS)):
         raise InvalidSetup(
-            f"nginx: {value!r} is no number of proxyd; give {min(COUNTS)} to {max(COUNTS)}, or 0 for no NGINX"
+            f"nginx: {value!r} is not a valid number of proxyd processes; give {min(COUNTS)} to "
+            f"{max(COUNTS)}, or 0 for no NGINX"
         )
     return int(text)
 
@@ -286,11 +289,11 @@ def _parsed(document: Mapping[str, Any]) -> Description:
     ]
     backup_on = document.get("backup-on", servers[0] if servers else "")
     if servers and backup_on not in servers:
-        raise InvalidSetup(f"backup-on: {backup_on!r} is no node or proxy; name one of them")
+        raise InvalidSetup(f"backup-on: {backup_on!r} is not a node or proxy; name one of them")
     cluster = document.get("cluster", DEFAULT_CLUSTER)
     renew_on = document.get("renew-on", "")
     if renew_on and renew_on not in [machine.name for machine in machines if machine.ssh]:
-        raise InvalidSetup(f"renew-on: {renew_on!r} is no machine with SSH; name one of them")
+        raise InvalidSetup(f"renew-on: {renew_on!r} is not a machine with SSH access; name one of them")
     return Description(
         cluster,
         machines,
@@ -330,14 +333,14 @@ def _checked(description: Description) -> Description:
     seen: dict[str, str] = {}
     for machine in description.machines:
         if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):
-            raise InvalidSetup(f"{machine.name!r} cannot name a machine; choose another, such as n1")
+            raise InvalidSetup(f"{machine.name!r} is not a valid machine name; choose another, such as n1")
         if not machine.hosts:
-            raise InvalidSetup(f"{machine.name} needs its address; give {machine.name}=HOST")
+            raise InvalidSetup(f"{machine.name} needs an address; give {machine.name}=HOST")
         host = machine.hosts[0]
         if not is_address(host) and not _HOST_NAME.fullmatch(host):
             raise InvalidSetup(f"{host!r} is neither an IP address nor a host name (without port)")
         if not re.fullmatch(r"[!-~]*", machine.ssh):
-            raise InvalidSetup(f"{machine.ssh!r} is no SSH destination; write USER@HOST")
+            raise InvalidSetup(f"{machine.ssh!r} is not an SSH destination; use USER@HOST")
         if _WITH_PORT.fullmatch(machine.ssh.removeprefix("ssh://")):
             port = machine.ssh.rpartition(":")[2]
             if not 0 < int(port) <= _PORT_MAX:

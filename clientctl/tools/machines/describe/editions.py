@@ -97,9 +97,9 @@ class Edition:
 
 
 class Conflict(Enum):
-    FOREIGN = "this directory has other authorities than"
-    OLDER = "this directory is older than what runs on"
-    DIVERGED = "this directory has diverged from what runs on"
+    FOREIGN = "this directory has different CAs from"
+    OLDER = "this directory is older than what is running on"
+    DIVERGED = "this directory has diverged from what is running on"
 
 
 def _keys_label(holder: str) -> str:

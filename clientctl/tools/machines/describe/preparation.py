@@ -147,8 +147,8 @@ class MachineFolders:
         cluster = self.certificates.cluster
         if self.description.cluster != cluster:
             raise InvalidSetup(
-                f"the certificates in {self._directory} are those of the cluster {cluster!r}, which cannot "
-                "be renamed; use another --dir for another cluster"
+                f"the certificates in {self._directory} belong to the cluster {cluster!r}, which cannot be "
+                "renamed; use a different --dir for a new cluster"
             )
         return [*self._revocations(), *self._certificates(), *self._files()]
 
@@ -199,7 +199,7 @@ class MachineFolders:
 
     def _revocations(self) -> Iterator[Change]:
         if self.certificates.premature_authorities():
-            text = "corrected their start, which was in the future"
+            text = "corrected their start date, which was in the future"
             yield Change("authorities", text, self.certificates.backdate_authorities)
         if self.certificates.has_incomplete_lists():
             yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
@@ -238,7 +238,7 @@ class MachineFolders:
             has_moved = is_server and name in valid and valid[name].hosts != holder.hosts
             if has_moved and holder.role is Role.PROXY and set(valid[name].hosts).isdisjoint(holder.hosts):
                 # The former machine may still run, and it gets no more revocation lists.
-                yield Change(name, "revoked its former certificates", partial(certificates.revoke, name))
+                yield Change(name, "revoked its previous certificates", partial(certificates.revoke, name))
             if name not in valid or has_moved or not _has_keys(folder, *HOLDINGS[holder.role]):
                 yield Change(name, "issued certificates", partial(certificates.issue, holder, self._days))
             elif certificates.is_due(name, holder.role) or self._is_too_short(holder):
@@ -246,7 +246,7 @@ class MachineFolders:
             operator = folder / OPERATOR_FOLDER
             if is_server and (operator in shared or not _has_keys(operator, "client")):
                 issue = partial(certificates.issue_operator, name, self._days)
-                yield Change(name, "issued an operator's key", issue)
+                yield Change(name, "issued an operator key", issue)
 
     def _is_too_short(self, holder: Holder) -> bool:
         """True if the description has come to ask for a longer lifetime."""

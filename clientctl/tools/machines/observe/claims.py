@@ -53,8 +53,8 @@ def lock(
             continue
         if other:
             raise InvalidSetup(
-                f"nothing was changed, because {machine.name} is locked by {other}; try again when that has "
-                "ended; if its computer has been gone for minutes, end that process"
+                f"nothing was changed, because {machine.name} is locked by {other}; try again when it has "
+                "finished; if its computer has been offline for several minutes, kill that process"
             )
 
 

@@ -117,8 +117,8 @@ def unfinished_upgrade(machine: str, installed: str, units: Mapping[str, Unit]) 
     if not (installed and running):
         return None
     problem = (
-        f"an upgrade or rollback is unfinished: it runs release {', '.join(running)}, but {installed} is "
-        "installed, and the next restart switches to that"
+        f"an upgrade or rollback is unfinished: it is running release {', '.join(running)}, but {installed} "
+        "is installed, and the next restart will switch to it"
     )
     upgrade, rollback = (Command("deliver", flag) for flag in ("--upgrade", "--rollback"))
     return Problem(machine, problem, ("repeat the interrupted ", upgrade, ", or run ", rollback))

@@ -64,7 +64,7 @@ class Inspection:
             self.misaddressed.add(name)
             self.problems.append(Problem(name, attempt["text"], _GIVE_PRIVATE_ADDRESS))
         else:
-            self.problems.append(Problem(name, attempt["text"], "stop that, and disable it"))
+            self.problems.append(Problem(name, attempt["text"], "stop and disable that service"))
 
 
 def server_unit(machine: Machine) -> str:
@@ -121,7 +121,11 @@ def unfitness(machine: Machine, facts: Facts) -> Iterator[Problem]:
     if facts["processor"] not in PROCESSORS:
         yield Problem(name, f"its processor is {facts['processor']}", "use x86-64 or ARM64")
     if facts["systemd"] < SYSTEMD_MIN:
-        has = f"has systemd {facts['systemd']}, not {SYSTEMD_MIN}" if facts["systemd"] else "runs no systemd"
+        has = (
+            f"has systemd {facts['systemd']}, not {SYSTEMD_MIN}"
+            if facts["systemd"]
+            else "does not run systemd"
+        )
         yield Problem(name, f"{system} {has}", _SUPPORTED)
     if facts["memory_mib"] < MEMORY_MIN_MIB:
         yield Problem(
@@ -145,7 +149,9 @@ def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
         if others := [other.name for other in machines if other.ssh == machine.ssh and other != machine]:
             problem = f"it shares the SSH address {machine.ssh} with {', '.join(others)}"
             yield Problem(
-                machine.name, problem, ("give each its own with ", Command("setup", "--ssh", "NAME=HOST"))
+                machine.name,
+                problem,
+                ("give each machine its own address with ", Command("setup", "--ssh", "NAME=HOST")),
             )
 
 

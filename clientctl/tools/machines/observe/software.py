@@ -79,7 +79,9 @@ def own_checkout() -> Path | None:
 
 def _read_checkout(path: Path, *, is_pure: bool) -> Software:
     if sum(file.stat().st_size for file in source.files_of(path)) > BYTES_MAX:
-        raise InvalidSetup(f"{path} has more than {BYTES_MAX >> 20} MiB of source; clean it")
+        raise InvalidSetup(
+            f"{path} has more than {BYTES_MAX >> 20} MiB of source; remove unneeded files from it"
+        )
     packed = source.pack(path)
     name = source.release_name(packed, source.optimization_level(is_pure=is_pure))
     pins, module = source.texts_in(packed.archive, ["deploy/release/python-x86_64.txt", LOG_ENTRY_MODULE])

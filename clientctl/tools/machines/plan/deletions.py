@@ -109,6 +109,9 @@ _BOUNDS: Final[dict[str, dict[str, Callable[[Settings], _Bound]]]] = {
         "the backup's --keep-daily": partial(_count, "keep-daily", Policy().keep_daily),
         "the backup's --keep-weekly": partial(_count, "keep-weekly", Policy().keep_weekly),
     },
-    HISTORY: {"the retention of history": _history, "the quota at which history is compacted": _quota},
+    HISTORY: {"the history retention": _history, "the quota at which history is compacted": _quota},
 }
-_LOSSES: Final = {BACKUP: "the restore points beyond that", HISTORY: "the old versions of keys beyond that"}
+_LOSSES: Final = {
+    BACKUP: "the restore points beyond the new limit",
+    HISTORY: "the old versions of keys beyond the new limit",
+}

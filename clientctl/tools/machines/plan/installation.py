@@ -93,9 +93,9 @@ class Rollout:
             )
         if (self.targets or self._choice.replaces) and 0 < release["format_level"] < level:
             return (
-                f"the cluster's data has format level {level}, and release {self.name} reads only up to "
-                f"{release['format_level']}; stay on a newer release, or install that one on empty nodes and "
-                "restore a snapshot from before the upgrade"
+                f"the cluster's data has format level {level}, and release {self.name} can only read up to "
+                f"{release['format_level']}; stay on a newer release, or install that one on empty nodes "
+                "and restore a snapshot from before the upgrade"
             )
         return ""
 
@@ -122,9 +122,11 @@ class Rollout:
         supply, processor = self.supply_for(name), facts["processor"]
         if facts["is_packaged"] and (supply is None or supply.kind is not Kind.PACKAGE):
             remedy = f"run `clientctl deliver --upgrade --software FILE.deb` with the package of {self.name}"
-            yield Problem(name, "it has the Debian package", remedy)
+            yield Problem(name, "it was installed from the Debian package", remedy)
         elif supply is None:
-            problem = f"its processor is {processor}, and no server has release {self.name} for that"
+            problem = (
+                f"its processor is {processor}, and no server has release {self.name} for that processor"
+            )
             yield Problem(name, problem, "give --software a checkout, or the file for that processor")
         elif software is not None and software.processor not in ("", processor):
             problem = f"its processor is {processor}, and {software.path} is for {software.processor}"
@@ -152,7 +154,7 @@ class Rollout:
         if old in ("", self.name):
             return Change(text)
         back = self._going_back(name, old, self.name)
-        return Change(f"{text}, in place of {old}{back}", bool(back))
+        return Change(f"{text}, replacing {old}{back}", bool(back))
 
     def outdated(self, name: str) -> list[str]:
         """Return the services of a machine that run another release than it will have."""
@@ -169,7 +171,7 @@ class Rollout:
         if not (old := next((release for release in running if release not in ("", new)), "")):
             return Change()
         back = self._going_back(name, old, new)
-        return Change(f" with release {new}, in place of {old}{back}", bool(back))
+        return Change(f" with release {new}, replacing {old}{back}", bool(back))
 
     def mismatch(self) -> str:
         """Say which machines will have another release than a new one gets."""

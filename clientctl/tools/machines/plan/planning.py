@@ -88,8 +88,8 @@ class Options(NamedTuple):
     """Where the commands that messages suggest will be typed."""
 
 
-UNSEEN_USERS: Final = "turn authentication on, with users for"
-ENABLE_AUTH: Final = Step(Phase.CHANGE_USERS, CLUSTER, "create the missing users, and turn authentication on")
+UNSEEN_USERS: Final = "enable authentication, with users for"
+ENABLE_AUTH: Final = Step(Phase.CHANGE_USERS, CLUSTER, "create the missing users, and enable authentication")
 
 
 def plan_delivery(seen: Observation, options: Options) -> Plan:
@@ -210,14 +210,15 @@ class _Planner:
     def _refusal(self, conflict: str) -> str:
         if conflict and not self._options.takes_over:
             return (
-                f"nothing was changed, because {conflict}. Use the directory of the last delivery, or a "
-                "fresh copy of it, and repeat your changes there; if it is lost, give --take-over"
+                f"nothing was changed, because {conflict}. Use the directory that the last delivery was "
+                "made from, or a fresh copy of it, and repeat your changes there; if it is lost, give "
+                "--take-over"
             )
         if self._options.founds_again and self._cluster_exists():
             return (
-                "nothing was changed, because --new-cluster needs empty nodes, and these have a cluster's "
-                "data; leave the flag out to keep that data, or first delete it with "
-                "`clientctl teardown --delete-data`"
+                "nothing was changed, because --new-cluster needs empty nodes, and these already contain a "
+                "cluster's data; omit the flag to keep that data, or first delete it with `clientctl "
+                "teardown --delete-data`"
             )
         if refusal := self._rollout.refusal():
             return f"nothing was changed, because {refusal}"
@@ -232,7 +233,7 @@ class _Planner:
         has_old_server = bool(self._rollout.unsupported.keys() - clients)
         needs_all = self._options.software.replaces or has_old_server or not is_in_use
         if needs_all and any(name not in dispensable for name, _ in self._problems):
-            return "nothing was changed; correct the problems, and deliver again"
+            return "nothing was changed; fix the problems, and deliver again"
         return ""
 
     def _cluster_exists(self) -> bool:
@@ -245,18 +246,19 @@ class _Planner:
         seen = self._seen
         if running := self._running_at():
             return (
-                f"not started, because the cluster runs at {running[0]}, and no listed node has its data; "
-                "keep its nodes in the description, and add the new machines under other names"
+                f"not started, because the cluster is running at {running[0]}, and no listed node has its "
+                "data; keep its nodes in cluster.toml, and add the new machines under other names"
             )
         if (seen.is_founded or seen.cluster.members) and not self._options.founds_again:
             return (
-                "not started, because no listed node that answers has the cluster's data; correct the "
-                f"addresses, run {seen.mention('restore')}, or give --new-cluster to begin without data"
+                "not started, because none of the listed nodes that answered has the cluster's data; "
+                f"correct the addresses, run {seen.mention('restore')}, or give --new-cluster to start with "
+                "no data"
             )
         if waiting := [node.name for node in self._description.of(Role.NODE) if self._state(node) == JOINING]:
             return (
-                f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
-                "data directory"
+                f"not started, because {waiting[0]} is waiting to join an earlier cluster; stop it, and "
+                "empty its data directory"
             )
         return missing_founders(seen, self._excluded)
 
@@ -273,7 +275,7 @@ class _Planner:
             command = self._seen.mention("deliver", "--replace", "NAME")
             return (
                 f"left alone, because {' and '.join(sorted(names))} lead different clusters; stop raftd on "
-                f"each node whose data is to be moved aside, and run {command}"
+                f"each node whose data should be moved aside, and run {command}"
             )
         (serving,) = largest
         foreign = sorted(
@@ -300,23 +302,23 @@ class _Planner:
                     "authentication has been turned off; give --enable-auth, or --without-auth to accept that"
                 )
             elif not (found or changes_users):
-                yield "the users are not checked, because the cluster does not list them; deliver again"
+                yield "the users were not checked, because the cluster did not list them; deliver again"
         for path in self._seen.stray_files:
-            yield f"{path} is not delivered, because no service reads a file of that name"
+            yield f"{path} will not be delivered, because no service reads a file of that name"
         upgraded = {machine.name for machine in self._gets_software}
         for name, facts in self._with_nginx().items():
             if facts["enforces_selinux"] and (NGINX_UNIT not in facts["running"] or name in upgraded):
                 yield (
-                    f"{name} enforces SELinux, which may deny NGINX its ports; if so, run these there: "
-                    f"`semanage port --add --type http_port_t --proto tcp {PROXY_PORT}`, "
-                    f"`semanage port --add --type http_port_t --proto tcp {PROBE_PORT}`, "
+                    f"{name} enforces SELinux, which may prevent NGINX from using its ports; if so, run "
+                    "these commands there: `semanage port --add --type http_port_t --proto tcp "
+                    f"{PROXY_PORT}`, `semanage port --add --type http_port_t --proto tcp {PROBE_PORT}`, "
                     "`setsebool -P httpd_can_network_connect on`"
                 )
         servers = (machine.name for machine in self._gets_software if machine.role is not Role.CLIENT)
         if small := [name for name in servers if lacks_memory_for_updates(self._facts[name])]:
             yield (
-                f"on {', '.join(small)}, an update of the system may run out of memory, and kill raftd's "
-                "services; give each 1 GiB of memory, or add 512 MiB of swap"
+                f"on {', '.join(small)}, a system update may run out of memory and kill raftd's services; "
+                "give each machine 1 GiB of memory, or add 512 MiB of swap"
             )
         if mismatch := self._rollout.mismatch():
             yield mismatch
@@ -336,11 +338,17 @@ class _Planner:
             yield Step(Phase.TAKE_OVER, CLUSTER, f"take over, although {conflict}", is_final=True)
         if self._recovers:
             yield Step(
-                Phase.RECOVER_REVOCATIONS, CLUSTER, "recover the revocations that this directory lacks"
+                Phase.RECOVER_REVOCATIONS,
+                CLUSTER,
+                "recover the revocations that are missing from this directory",
             )
         nodes = ", ".join(node.name for node in self._description.of(Role.NODE))
         yield Step(Phase.CHANGE_MEMBERS, CLUSTER, f"declare the members {nodes}")
-        yield Step(Phase.CHECK_SERVERS, CLUSTER, "check the nodes, and restart any proxy that has lost them")
+        yield Step(
+            Phase.CHECK_SERVERS,
+            CLUSTER,
+            "check the nodes, and restart any proxy that has lost contact with them",
+        )
         yield from self._users(is_new=is_new)
 
     def _users(self, *, is_new: bool) -> Iterator[Step]:
@@ -367,9 +375,7 @@ class _Planner:
             if not found.is_enabled:
                 is_final = found.has_namesake_of_root
                 namesake = f", and give the existing user {ROOT} the role {ROOT}" if is_final else ""
-                yield Step(
-                    Phase.CHANGE_USERS, CLUSTER, f"turn authentication on{namesake}", is_final=is_final
-                )
+                yield Step(Phase.CHANGE_USERS, CLUSTER, f"enable authentication{namesake}", is_final=is_final)
 
     def _retirements(self) -> Iterator[Step]:
         in_use, members = {machine.hosts[0] for machine in self._description.machines}, self._members()
@@ -410,7 +416,7 @@ class _Planner:
             if name in self._options.replaced or is_empty:
                 yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster")
             elif members is None:
-                text = "if it proves to be no member, move its data aside, and join the cluster"
+                text = "if it turns out not to be a member, move its data aside, and join the cluster"
                 yield Step(Phase.CHANGE_MEMBERS, name, text)
             elif name not in members:
                 text = f"{'move its data aside, and ' if has_data else ''}join the cluster"
@@ -455,7 +461,7 @@ class _Planner:
             yield Step(Phase.INSTALL_NGINX, name, "install the distribution's NGINX")
         if facts and machine.role is Role.PROXY and facts["update_starts_nginx"]:
             yield Step(
-                Phase.MASK_WEB_SERVER, name, "mask the unused service nginx, which an update would start"
+                Phase.MASK_WEB_SERVER, name, "mask the unused nginx service, which an update would start"
             )
         if starting := [unit for unit in units if unit in stopped]:
             is_stopped = self._options.restores and machine.role is Role.NODE
@@ -470,7 +476,7 @@ class _Planner:
         elif NGINX_UNIT in running and machine in self._gets_software:
             yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}, if that release needs it")
         if surplus := [unit for unit in preview.surplus if unit != BACKUP_UNIT]:
-            yield Step(Phase.START, name, f"stop {', '.join(surplus)}, whose clients then reconnect")
+            yield Step(Phase.START, name, f"stop {', '.join(surplus)}, whose clients will reconnect")
         if restarting := [unit for unit in units if unit in stale - {NGINX_UNIT}]:
             is_of_node = machine.role is Role.NODE and restarting != [BACKUP_UNIT]
             phase = Phase.RESTART_NODES if is_of_node else Phase.RESTART_OTHERS
@@ -480,7 +486,7 @@ class _Planner:
         if facts and machine.role is Role.CLIENT:
             if not facts["may_read_keys"]:
                 yield Step(Phase.ADMIT_USERS, name, f"add {facts['user']} to the group raftd")
-            yield Step(Phase.CHECK_CLIENTS, name, "check that it reaches the cluster")
+            yield Step(Phase.CHECK_CLIENTS, name, "check that it can reach the cluster")
         if facts and BACKUP_UNIT in units:
             yield Step(Phase.CHECK_BACKUP, name, "check that the backup works")
 
@@ -490,9 +496,9 @@ class _Planner:
             return
         phase = Phase.ARRANGE_RENEWAL
         if name != chosen and own["has_authorities"]:
-            yield Step(phase, name, "stop renewing, and delete the authorities' keys", is_final=not chosen)
+            yield Step(phase, name, "stop renewing, and delete the CA keys", is_final=not chosen)
         if not chosen and own["accepted_keys"]:
-            yield Step(phase, name, "remove the renewal's SSH key")
+            yield Step(phase, name, "remove the SSH key used for renewals")
         if chosen not in parts:  # while it cannot be asked, its key stays authorized
             return
         will_change = self._seen.retiring or self._recovers
@@ -503,7 +509,7 @@ class _Planner:
         if own["login_keys"] != [parts[chosen]["key"]]:
             yield Step(phase, name, f"accept renewals from {chosen}")
         if name == chosen and is_outdated:
-            yield Step(phase, name, "renew all certificates now and daily, with the authorities' keys")
+            yield Step(phase, name, "renew all certificates now and daily, using the CA keys")
 
     # What was seen
 

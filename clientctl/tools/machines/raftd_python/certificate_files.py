@@ -100,8 +100,8 @@ class CertificateFiles:
         if self.foreign and not takes_over:
             paths = " ".join(str(self.path(name)) for name in self.foreign)
             raise Refused(
-                "these certificates are of other authorities than this machine's; use the cluster's own "
-                f"directory, or to replace them on purpose, first delete {paths}"
+                "these certificates were issued by different CAs than the ones on this machine; use the "
+                f"cluster's own directory or, if you mean to replace the CAs, first delete {paths}"
             )
         for name in self.changed:
             is_key = name in _PAIRS
@@ -112,7 +112,7 @@ class CertificateFiles:
     def mismatches(self) -> list[str]:
         """Name the files that are left out because a service could not start with them."""
         return [
-            *(f"{_PAIRS[key]} is not for the key {key}" for key in self._names(_Verdict.KEY_MISMATCH)),
+            *(f"{_PAIRS[key]} does not match the key {key}" for key in self._names(_Verdict.KEY_MISMATCH)),
             *(
                 f"{name} is damaged, or not signed by {_LISTS[name]}"
                 for name in self._names(_Verdict.DAMAGED)
@@ -152,7 +152,10 @@ def _unpacked(stream: IO[bytes]) -> dict[str, str]:
         tarfile.TarInfo.frombuf(header := stream.read(tarfile.BLOCKSIZE), "utf-8", "replace")
         content = header + stream.read(ARCHIVE_BYTES_MAX)
         if len(content) > ARCHIVE_BYTES_MAX:
-            raise Refused(f"the archive has more than {ARCHIVE_BYTES_MAX >> 20} MiB; clean its folder")
+            raise Refused(
+                f"the archive is larger than {ARCHIVE_BYTES_MAX >> 20} MiB; remove unneeded files from its "
+                "folder"
+            )
         with tarfile.open(fileobj=io.BytesIO(content), mode="r:") as archive:
             members = {
                 member.name.removeprefix("./"): member for member in archive if member.type == tarfile.REGTYPE
@@ -188,7 +191,9 @@ def main(tls: str, operator: str) -> int:
     except (Refused, OSError) as error:
         print(error, file=sys.stderr)
         return 1
-    refusals = [f"{files.path(name)} has revocations that the new list lacks" for name in files.shrinking]
+    refusals = [
+        f"{files.path(name)} has revocations that are missing from the new list" for name in files.shrinking
+    ]
     refusals += files.mismatches()
     for refusal in refusals:
         print(f"{refusal}; run clientctl deliver", file=sys.stderr)

@@ -155,8 +155,9 @@ def lack_of_memory(count: int, memory_mib: int) -> str:
     if (fitting := memory_mib // MEMORY_PER_PROXYD_MIB) >= count:
         return ""
     return (
-        f"it has {memory_mib} MiB of memory, and {count} proxyd need {count * MEMORY_PER_PROXYD_MIB}; "
-        f"use a larger machine, or run `clientctl setup --nginx {fitting if fitting in COUNTS else 0}`"
+        f"it has {memory_mib} MiB of memory, and {count} proxyd processes need "
+        f"{count * MEMORY_PER_PROXYD_MIB}; use a larger machine, or run `clientctl setup --nginx "
+        f"{fitting if fitting in COUNTS else 0}`"
     )
 
 

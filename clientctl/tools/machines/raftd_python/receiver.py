@@ -242,7 +242,9 @@ class Receiver:
         """Let the node found a cluster at its next start. The caller knows that there is none."""
         self._systemd.control("stop", self._node)
         if self._node_state() != EMPTY:
-            raise Refused(f"{self._data} has data, so it cannot bootstrap a cluster; move it aside")
+            raise Refused(
+                f"{self._data} already contains data, so it cannot bootstrap a cluster; move it aside"
+            )
         self._data.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_text(self._data / NEW_CLUSTER, "")
 
@@ -306,8 +308,8 @@ class Receiver:
         files = self._certificates
         if files.shrinking and (updates or not all(map(files.is_old_copy, files.shrinking))):
             raise Refused(
-                f"{files.path(files.shrinking[0])} has revocations that the folder lacks; append it to the "
-                "folder's list in the authorities' directory, and run `clientctl deliver`"
+                f"{files.path(files.shrinking[0])} has revocations that are missing from the folder; append "
+                "it to the folder's list in the `authorities` directory, and run `clientctl deliver`"
             )
         files.install("" if self._root else "raftd", takes_over=takes_over)
         kinds = ("revocation lists" if name.endswith(".crl") else "certificates" for name in files.changed)
@@ -339,13 +341,13 @@ class Receiver:
         if installed is not None and not updates:
             text = installed
             if installed != wanted:
-                self.changes.append(f"kept {target}, which differs; delete it to take the folder's")
+                self.changes.append(f"kept {target}, which differs; delete it to use the folder's version")
         else:
             text = wanted if installed is None else merged(name, installed, delivered or wanted, wanted)
             yield self._edit(name, text)
             # Before the first delivery, an edit of the folder cannot be told from one on this machine.
             kept = ", ".join(differences(name, text, wanted)) if delivered is None else ""
-            report = kept and f"kept its own {kept}; to take the folder's, edit {target} there"
+            report = kept and f"kept its own {kept}; to use the folder's value, edit {target} there"
             yield _Edit(self._delivered / name, wanted, 0o600, report)
         if name == PROXY_FILE and self._instances:
             yield from self._edits_for_nginx(text)
@@ -517,7 +519,7 @@ class Receiver:
         except Refused as refused:
             unit = min(units, key=self._systemd.is_running)
             said = self._systemd.last_words(unit)
-            raise Refused(f"{unit} does not start: {said or refused}") from None
+            raise Refused(f"{unit} failed to start: {said or refused}") from None
         if self._systemd.is_present:
             self.changes += [f"{verb}ed {unit}" for unit in units]
 
@@ -530,7 +532,7 @@ def _hand_over(directory: Path) -> None:
     try:
         run("runuser", "-u", "raftd", "--", "test", "-w", str(directory))
     except Refused:
-        raise Refused(f"the user raftd cannot write to {directory}; allow that") from None
+        raise Refused(f"the user raftd cannot write to {directory}; give it write access") from None
 
 
 def serve(action: str, identity: str, files: Mapping[str, str], root: str = "") -> None:

@@ -110,14 +110,14 @@ def of_data(
     has_auth = had_auth or _must_protect(seen, options)
     if has_auth and not (had_auth or is_in_use):
         raise InvalidSetup(
-            "the cluster would be open, because that data is not known to have authentication; give "
+            "the cluster would be unprotected, because authentication may not be enabled in that data; give "
             f"--without-auth to accept that, and then run {seen.mention('deliver', '--enable-auth')}"
         )
     notes = [_auth_note(seen, had_auth=had_auth, has_auth=has_auth)]
     if newest and not is_in_use:
         if newest["cluster_id"]:
             notes.insert(
-                0, f"Data: that of cluster {newest['cluster_id']:x}, as of {_moment(newest['written_ms'])}"
+                0, f"Data: from cluster {newest['cluster_id']:x}, as of {_moment(newest['written_ms'])}"
             )
         missing = [it.name for it in _delivered_users(seen) if has_auth and it.name not in newest["users"]]
         notes.append(_users_note(seen, [*newest["users"], *missing], missing))
@@ -132,8 +132,8 @@ def _refuse_if_undecided(seen: Observation, options: Options) -> None:
     is_unknown = seen.is_founded and seen.last_seen.requires_auth is None
     if is_unknown and not (options.enables_auth or options.accepts_open):
         raise InvalidSetup(
-            "the snapshot has no authentication, and nothing tells whether this cluster had it; give "
-            "--enable-auth or --without-auth"
+            "authentication is disabled in the snapshot, and there is no record of whether this cluster had "
+            "it enabled; give --enable-auth or --without-auth"
         )
 
 
@@ -178,14 +178,14 @@ def _data_note(snapshot: Snapshot, ids: Sequence[int], lineage: Sequence[int]) -
 
 def _owner(ids: Sequence[int], lineage: Sequence[int]) -> str:
     if not ids:
-        return "that of an etcd, or of ANOTHER cluster that the snapshot does not name"
+        return "from etcd, or from ANOTHER cluster that the snapshot does not identify"
     if not lineage:
-        return f"that of cluster {ids[0]:x}"
+        return f"from cluster {ids[0]:x}"
     if ids[0] == lineage[0]:
         return f"this cluster's ({ids[0]:x})"
     if set(lineage).isdisjoint(ids):
-        return f"that of ANOTHER cluster ({ids[0]:x}; this one is {lineage[0]:x})"
-    return f"that of another lineage of this cluster ({ids[0]:x}; the present one is {lineage[0]:x})"
+        return f"from ANOTHER cluster ({ids[0]:x}; this one is {lineage[0]:x})"
+    return f"from another lineage of this cluster ({ids[0]:x}; the current one is {lineage[0]:x})"
 
 
 def _moment(time_ms: int) -> str:
@@ -198,7 +198,7 @@ def _auth_note(seen: Observation, *, had_auth: bool, has_auth: bool) -> str:
     was_on = seen.last_seen.requires_auth and not is_open(seen.cluster)
     if not has_auth:
         change = "GOES OFF" if was_on else "will be off"
-        return f"Authentication: {change}, so every certificate may read and write all keys"
+        return f"Authentication: {change}, so any certificate can read and write all keys"
     change = "stays on" if was_on else "will be on"
     return f"Authentication: {change}{'' if had_auth else ', although it was off in that data'}"
 
@@ -208,7 +208,7 @@ def _users_note(seen: Observation, users: Collection[str], granted: Collection[s
     if restored := set(users) - set(granted):
         parts.append(f"{_listed(restored)} with the passwords and roles in that data")
     if granted:
-        parts.append(f"{_listed(granted)} with the rights that `deliver` gives")
+        parts.append(f"{_listed(granted)} with the permissions that `deliver` grants")
     if lost := set(seen.accounts.users if seen.accounts else ()) - set(users):
         parts.append(f"{_listed(lost)} will no longer exist")
     return f"Users: {'; '.join(parts) or 'none'}"
@@ -216,7 +216,7 @@ def _users_note(seen: Observation, users: Collection[str], granted: Collection[s
 
 def _backup_notes(seen: Observation, change: str) -> Iterator[str]:
     if url := seen.description.backup:
-        yield f"Backup: {change}, beside the earlier restore points in {url}"
+        yield f"Backup: {change}, alongside the earlier restore points in {url}"
 
 
 def _listed(names: Collection[str]) -> str:

@@ -80,16 +80,19 @@ class Restore(Delivery):
         """Say where an interrupted `apply` has left the cluster."""
         if self._is_finishing:
             return (
-                f"the data is in place; run {self._seen.mention('deliver')}, which says if more is left to do"
+                f"the data is in place; run {self._seen.mention('deliver')}, which shows whether anything "
+                "is left to do"
             )
         if self._has_stopped_nodes or self._seen.unfinished_restore:
             return self._unfinished
-        return "no node was stopped, and the cluster has its data; run the same command again to restore"
+        return (
+            "no node was stopped, and the cluster still has its data; run the same command again to restore"
+        )
 
     @property
     def _unfinished(self) -> str:
         if self._source.command == planning.UNDO:
-            return "the undoing is unfinished; run the same command again"
+            return "the undo is unfinished; run the same command again"
         undo = self._seen.mention("restore", planning.UNDO)
         return f"the restore is unfinished; run the same command again, or {undo}"
 
@@ -176,7 +179,8 @@ class Restore(Delivery):
         self._seen, warnings = replace(seen, volumes=volumes), sorted(failures)
         if len(found) <= len(seen.description.of(Role.NODE)) // 2:
             warnings.append(
-                f"the earlier data is only on {', '.join(sorted(found))}, and may lack the last writes"
+                f"the earlier data is only on {', '.join(sorted(found))}, and may be missing the most "
+                "recent writes"
             )
         written_ms = max(
             (seen.data[path]["written_ms"] for path in copies[newest] if path in seen.data), default=0
@@ -303,7 +307,7 @@ class Restore(Delivery):
         self,
         function: Callable[[Machine], object],
         nodes: Sequence[Machine],
-        remedy: str = "correct that, and run this again",
+        remedy: str = "fix that, and run this again",
     ) -> None:
         """Call a function for these nodes, unless one has failed. Raises Blocked if one has, or does."""
         if self.outcomes.dropped.isdisjoint(node.name for node in nodes):

@@ -52,7 +52,7 @@ def of_file(path: Path) -> Snapshot:
         digest = contents.checked_digest(path)
     except NotBolt:
         raise InvalidSetup(
-            f"{path} is not a complete snapshot; give an uncompressed file of `snapshot save`"
+            f"{path} is not a complete snapshot; give an uncompressed file written by `snapshot save`"
         ) from None
     try:
         found = contents.of_snapshot(str(path))
@@ -89,9 +89,9 @@ def readers_of_backup(seen: Observation) -> list[Machine]:
     others = [machine for machine in reached if machine.role is not Role.CLIENT and url.startswith("s3://")]
     if readers := [machine for machine in reached if machine.name == owner] or others:
         return readers
-    reason = seen.inspection.unreachable.get(owner, "it has no SSH")
+    reason = seen.inspection.unreachable.get(owner, "it has no SSH address")
     raise InvalidSetup(
-        f"{owner} has the backup, but is not reached ({reason}); correct that, or name a snapshot file"
+        f"{owner} has the backup, but cannot be reached ({reason}); fix that, or name a snapshot file"
     )
 
 
@@ -114,7 +114,7 @@ def of_backup(
     )
     check_exit(ended, f"reading the backup in {url}")
     if not (found := re.search(r" has (revision \d+ .* (\S+Z))", ended["output"])):
-        raise Refused("its `backup restore` names no revision; run `clientctl deliver --upgrade`")
+        raise Refused("its `backup restore` did not report a revision; run `clientctl deliver --upgrade`")
     return _extracted(reader, restorer.EXTRACTED, found[1])._replace(
         warnings=ended["errors"].splitlines(),
         time_ms=int(datetime.fromisoformat(found[2]).timestamp() * 1000),

@@ -68,20 +68,22 @@ def choose_nodes(seen: Observation, delivery: Plan) -> list[str]:
     """Return the nodes that take part. Raises InvalidSetup if the old cluster could outlive the restore."""
     listed = seen.description.of(Role.NODE)
     if by_hand := [node.name for node in listed if not node.ssh]:
-        raise InvalidSetup(f'{by_hand[0]} has no SSH; follow "Restore by hand" in the restore guide')
+        raise InvalidSetup(f'{by_hand[0]} has no SSH address; follow "Restore by hand" in the restore guide')
     reached = [node for node in seen.in_service if node.name in seen.volumes.keys() - delivery.excluded]
     urls = {peer_url(node).lower() for node in reached}
     for member in seen.cluster.members:
         if seen.cluster.is_running(member.id) and urls.isdisjoint(map(str.lower, member.peer_urls)):
-            raise InvalidSetup(f"{member.name} still runs, and cannot be stopped from here; switch it off")
+            raise InvalidSetup(
+                f"{member.name} is still running, and cannot be stopped from here; shut it down"
+            )
     nodes = [node.name for node in listed if node in reached]
     if len(nodes) <= len(listed) // 2:
         missing = ", ".join(node.name for node in listed if node not in reached)
         raise InvalidSetup(
-            f"{missing} cannot be stopped, and may still serve; correct that, or replace those machines"
+            f"{missing} cannot be stopped, and may still be serving; fix that, or replace those machines"
         )
     if cut_off := sorted(seen.inspection.cut_off.intersection(nodes)):
-        raise InvalidSetup(f"{', '.join(cut_off)} cannot reach the other nodes; correct that")
+        raise InvalidSetup(f"{', '.join(cut_off)} cannot reach the other nodes; fix that")
     return nodes
 
 
@@ -109,8 +111,9 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
             return unfinished
         if missing := _runs_without(seen, unfinished, nodes):
             raise InvalidSetup(
-                f"the restored cluster runs already, but without {', '.join(missing)}; bring that back, or "
-                f"else run {seen.mention('snapshot save', 'FILE')} and {seen.mention('restore', 'FILE')}"
+                f"the restored cluster is already running, but without {', '.join(missing)}; bring those "
+                f"nodes back, or run {seen.mention('snapshot save', 'FILE')} and "
+                f"{seen.mention('restore', 'FILE')}"
             )
     returns_to, title = unfinished["returns_to"] if unfinished else number, ""
     if unfinished and is_half_undone:
@@ -118,7 +121,7 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
     elif command == UNDO:
         if last is None or last["command"] == UNDO:
             raise InvalidSetup(
-                "the last restore is undone already" if last else "there is no restore to undo"
+                "the last restore has already been undone" if last else "there is no restore to undo"
             )
         returns_to, title = _undoing_of(seen, last)
         if not unfinished or _may_have_served(seen, last["id"], last["nodes"]):
@@ -276,7 +279,7 @@ def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Sn
     steps += _steps(seen, delivery, record, snapshot)
     if left_out:
         steps = [step for step in steps if step.phase is not Phase.CHANGE_MEMBERS]
-    remedy = "left out; when it is back or replaced, stop any node there, and run "
+    remedy = "skipped; once it is back or has been replaced, stop any node there, and run "
     problems = [
         *delivery.problems,
         *((name, remedy + seen.mention("deliver", "--replace", name)) for name in left_out),
@@ -284,7 +287,7 @@ def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Sn
     warnings = [*delivery.warnings, *(snapshot.warnings if snapshot else ())]
     unfinished = seen.unfinished_restore
     if unfinished and needs_snapshot(record) and (record["command"] != UNDO or unfinished["command"] == UNDO):
-        warnings.append(f"this starts over, in place of the unfinished restore of {unfinished['title']}")
+        warnings.append(f"this starts over, replacing the unfinished restore of {unfinished['title']}")
     if puts_back(record):
         by_cluster, unknown = _by_earlier_cluster(seen, record)
         having = sorted([*unknown, *max(by_cluster.values(), key=len, default=[])])
@@ -337,29 +340,33 @@ def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot
             continue
         if needs_snapshot(record):
             size = f" ({format_size(snapshot.size_bytes)})" if snapshot else ""
-            yield Step(Phase.STAGE_DATA, name, f"receive the snapshot{size}, and fill a new data directory")
-        text = f"replace its data, and keep the present data in {earlier_data(name, record['id'])}"
+            yield Step(
+                Phase.STAGE_DATA,
+                name,
+                f"receive the snapshot{size}, and restore it into a new data directory",
+            )
+        text = f"replace its data, and keep the current data in {earlier_data(name, record['id'])}"
         is_kept = isinstance(_change_of(seen, record, name), Keep)
         yield Step(Phase.SWITCH_DATA, name, "keep its data" if is_kept else text)
     if puts_back(record):
         for name in record["nodes"]:
-            yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster, if it was no member then")
+            yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster, if it was not a member at that time")
     else:
-        yield Step(Phase.AWAIT_CLUSTER, CLUSTER, "check that the restored nodes serve")
+        yield Step(Phase.AWAIT_CLUSTER, CLUSTER, "check that the restored nodes are serving")
 
 
 def _loss(seen: Observation, record: Record, snapshot: Snapshot | None) -> str:
     if record["command"] == UNDO and is_in_place(seen, record):
-        return f"finish the return to {record['title']}"
+        return f"finish returning to {record['title']}"
     if record["command"] == UNDO:
-        return f"return to {record['title']}; every write since that restore is lost"
+        return f"return to {record['title']}; every write since that restore will be lost"
     if not needs_snapshot(record):
-        loss = "" if is_in_place(seen, record) else "; every later write is lost"
+        loss = "" if is_in_place(seen, record) else "; every later write will be lost"
         return f"finish the restore of {record['title']}{loss}"
     title = snapshot.title if snapshot else "that restore point, which can be read once raftd is installed"
     present = max((report.table.revision for _, report in seen.cluster.servers()), default=0)
     extent = f" (the cluster has reached revision {present})" if present else ""
-    return f"go back to {title}; every later write is lost, also to users and roles{extent}"
+    return f"go back to {title}; every later write will be lost, including changes to users and roles{extent}"
 
 
 def _record_on(seen: Observation, name: str, number: int) -> Record | None:

@@ -44,11 +44,11 @@ _REMEDIES: Final = (
     ("System is booting up", "try again when it has booted"),
     (
         "^tar: |is no archive of certificates",
-        "it accepts only renewals with this SSH key; use one that is not restricted",
+        "this SSH key is only accepted for renewals; use one that is not restricted",
     ),
     ("must have a tty", "remove `Defaults requiretty` there with visudo, or log in as root"),
     ("python3'?: .*not found", "install python3 there"),
-    ("sudo: .*not found|^sudo(-rs)?: ", "give the user sudo without a password, or log in as root"),
+    ("sudo: .*not found|^sudo(-rs)?: ", "give the user passwordless sudo, or log in as root"),
     (
         "closed by UNKNOWN port",
         f"{SWITCH_ON}check the jump host, and if your key has a passphrase, first run "
@@ -60,7 +60,10 @@ _REMEDIES: Final = (
         f"{SWITCH_ON}allow SSH in the security group or firewall, or give its new address with "
         "`clientctl setup --ssh NAME=ADDRESS`",
     ),
-    ("Connection refused", f"{SWITCH_ON}check that sshd runs, and that no firewall rejects connections"),
+    (
+        "Connection refused",
+        f"{SWITCH_ON}check that sshd is running, and that no firewall rejects connections",
+    ),
 )
 """Patterns in what ssh, sudo or the login have printed. The first that matches gives the remedy."""
 _SILENT_LOGIN: Final = (

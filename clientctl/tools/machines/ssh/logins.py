@@ -150,7 +150,7 @@ class Logins:
                 self._connect(destination, may_prompt=_needs_prompt(told) and _has_terminal())
             except Refused as refused:
                 if (failure := str(refused)) != told and not self._is_closed:
-                    self._progress(f"Warning: logging in to {destination} again has failed: {failure}")
+                    self._progress(f"Warning: logging in to {destination} again failed: {failure}")
             self._renewals[destination] = time.monotonic(), failure
 
     def _gateways(self) -> list[Machine]:

@@ -80,4 +80,4 @@ def call_installed(machine: Connection, function: Callable[..., object], *argume
         return json.loads(done["output"])
     except ValueError:
         said = ["it was killed", *done["errors"].strip().splitlines()][-1]
-        raise Refused(f"working on {arguments[0]} has failed: {said}") from None
+        raise Refused(f"processing {arguments[0]} failed: {said}") from None

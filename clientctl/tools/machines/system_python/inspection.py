@@ -191,7 +191,7 @@ def call_cluster(key: str, wait_s: int) -> str:
     # The cluster itself says this, to a machine whose user may read other keys only, or does not exist yet.
     if '"header"' in done.stdout or "etcdserver: permission denied" in done.stderr:
         return ""
-    return " ".join(done.stderr.split()) or f"clientctl ended with status {done.returncode}"
+    return " ".join(done.stderr.split()) or f"clientctl exited with status {done.returncode}"
 
 
 def now() -> float:

@@ -175,7 +175,9 @@ def _install_packages(*names: str) -> None:
     elif shutil.which("dnf"):
         _when_free("dnf", "install", "--assumeyes", "--setopt=exit_on_lock=True", *names)
     else:
-        raise Refused(f"it has neither apt-get nor dnf; install the likes of {', '.join(names)} yourself")
+        raise Refused(
+            f"it has neither apt-get nor dnf; install the equivalents of {', '.join(names)} yourself"
+        )
 
 
 def _apt_install(*arguments: str) -> None:
@@ -246,7 +248,7 @@ def _run(*argv: str) -> None:
         raise Refused(f"{argv[0]} was killed, probably for lack of memory; add swap, or use a larger machine")
     if process.returncode:
         errors = [line for line in lines if _ERROR.match(line) or _BUSY.search(line)] or list(lines)
-        shown = errors[-REASON_LINES:] or [f"{argv[0]} ended with status {process.returncode}"]
+        shown = errors[-REASON_LINES:] or [f"{argv[0]} exited with status {process.returncode}"]
         reason = "; ".join(shown)
         is_busy = (argv[0], process.returncode) == ("dnf", _DNF_LOCKED) or _BUSY.search(reason)
         raise _Busy(reason, shown[0]) if is_busy else Refused(reason)

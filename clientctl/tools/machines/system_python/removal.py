@@ -125,6 +125,6 @@ def leftovers(backup: str) -> list[str]:
     with suppress(KeyError):
         left.append(f"the user {pwd.getpwnam('raftd').pw_name}")
     if Systemd("").show("nginx", "UnitFileState") == "masked":
-        left.append("the mask on the service nginx (to use it, run `sudo systemctl unmask nginx`)")
+        left.append("the mask on the nginx service (to use it, run `sudo systemctl unmask nginx`)")
     packages = [os.path.basename(program) for program in ("python3", "gcc", NGINX) if shutil.which(program)]
     return [*left, f"the distribution's {' and '.join(packages)}"]

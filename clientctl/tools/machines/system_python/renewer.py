@@ -168,7 +168,7 @@ def take_over(files: dict[str, str]) -> dict[str, str] | None:
     except Refused:
         if undelivered := renewal()["undelivered"]:
             return undelivered
-        raise Refused(f"its first renewal has failed: {systemd.last_words(RENEWAL_UNIT)}") from None
+        raise Refused(f"its first renewal failed: {systemd.last_words(RENEWAL_UNIT)}") from None
     write_text(_TRIED, digest)
     return {}
 

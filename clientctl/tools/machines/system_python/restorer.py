@@ -130,9 +130,9 @@ def extract(argv: list[str], variables: dict[str, str], path: str = EXTRACTED) -
     def check_space() -> None:  # a backup is compressed, so the need is not known in advance
         if shutil.disk_usage(scratch).free < spare_bytes:
             raise Refused(
-                f"making the snapshot needs more than the {(free_bytes - spare_bytes) >> 20} MiB that "
-                f"{Path(path).parents[1]} can spare; free twice the size of the database there, or name a "
-                "snapshot file"
+                f"creating the snapshot needs more than the {(free_bytes - spare_bytes) >> 20} MiB that "
+                f"{Path(path).parents[1]} can spare; make room there for twice the size of the database, or "
+                "name a snapshot file"
             )
 
     progress("reading the backup" if path == EXTRACTED else "reading its earlier data")
@@ -189,7 +189,7 @@ def receive(name: str, number: int, chunk: str) -> None:
 def stage(name: str, record: Record, argv: list[str]) -> Exit:
     """Fill a new data directory beside the node's own. `argv` is given the snapshot and that directory."""
     snapshot, staged = _workspace(name, record["id"]) / _SNAPSHOT, root() + record["incoming"]
-    progress("checking the snapshot, and filling a new data directory")
+    progress("checking the snapshot, and restoring it into a new data directory")
     ended = _run([*argv, str(snapshot), staged], {})
     snapshot.unlink()
     if not ended["status"]:

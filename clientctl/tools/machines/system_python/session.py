@@ -135,7 +135,10 @@ class _Input(io.RawIOBase):
         while not select.select([sys.stdin], [], [], POLL_S)[0]:
             if _silence_limits_s and time.monotonic() - heard_at > min(_silence_limits_s):
                 with suppress(OSError):
-                    print("the lock expired while this computer was silent; run this again", file=sys.stderr)
+                    print(
+                        "the lock expired while this computer was not responding; run this again",
+                        file=sys.stderr,
+                    )
                 return 0
         return os.readv(sys.stdin.fileno(), [buffer])
 

@@ -65,8 +65,8 @@ def check_client(name: str, connection: Connection, wait_s: float, progress: Cal
     while reason := connection.call(inspection.call_cluster, key=f"{name}/", wait_s=timeout_s):
         if (elapsed_s := time.monotonic() - began_at) >= wait_s:
             raise Refused(
-                f"it does not reach the cluster with its /etc/raftd/clientctl.toml ({reason}); run "
-                "`clientctl doctor`"
+                f"it cannot reach the cluster with its /etc/raftd/clientctl.toml ({reason}); run `clientctl "
+                "doctor`"
             )
         if not is_told:
             progress(f"waiting for {name} to reach the cluster ({reason})")
@@ -96,11 +96,11 @@ def check_backup(
     said = connection.call(uploader.last_words)
     if "--new-timeline" in said:
         raise Refused(
-            "the backup does not work, because its URL has the backup of another cluster; choose another "
-            "with `clientctl setup --backup URL`, or add the line BACKUP_FLAGS=--new-timeline to "
+            "the backup does not work, because its URL contains the backup of another cluster; choose "
+            "another with `clientctl setup --backup URL`, or add the line BACKUP_FLAGS=--new-timeline to "
             f"{folder}/backup.env to keep both there; then run `clientctl deliver`"
         )
-    problem = "does not work" if is_failing else f"is not current after {wait_s:g} s"
+    problem = "does not work" if is_failing else f"is not up to date after {wait_s:g} s"
     patience = "" if is_failing else "a large database may need a longer --wait; otherwise "
     raise Refused(f"the backup {problem} ({said}); {patience}see `sudo journalctl -u raftd-backup` there")
 
@@ -128,6 +128,9 @@ def list_problems(server: Machine, found: Survey, versions: Sequence[ListVersion
         if (current := own.get(listed.issuer)) is None:
             continue
         if listed.entries > current.entries:
-            yield "it has more revocations; append its .crl files to its folder's, and deliver again"
+            yield (
+                "it has revocations that this directory does not; append its .crl files to those in its "
+                "folder, and deliver again"
+            )
         elif (listed.issued_s, listed.entries) < (current.issued_s, current.entries):
             yield "its revocation list is out of date, so it may accept revoked certificates"

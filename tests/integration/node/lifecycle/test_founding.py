@@ -171,14 +171,14 @@ async def test_a_request_forces_a_cluster_once(tmp_path):
         await start(members, survivor)
         assert (len(survivor.server.membership.members), request.exists()) == (3, False)
         await until_diagnosed(
-            survivor, "cluster: has no leader, so it takes no writes. put back the old disks"
+            survivor, "cluster: has no leader, so it cannot accept writes. put back the old disks"
         )
         await crash(survivor)
         request.touch()
         await start(members, survivor)
         assert (await survivor.get(b"key"), request.exists()) == (b"value", False)
         assert survivor.node.revision > revision + 10**9
-        await until_diagnosed(survivor, "n2: waits without data, and is not a member")
+        await until_diagnosed(survivor, "n2: has no data and is waiting to join, but is not a member")
         await crash(*members.all)
 
 

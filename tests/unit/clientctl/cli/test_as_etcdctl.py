@@ -246,7 +246,7 @@ def test_move_leader(clientctl: CommandLine, monkeypatch: pytest.MonkeyPatch) ->
     assert clientctl("move-leader", "ff") == (3, b"")
     assert clientctl.stderr == "Error: etcdserver: bad leader transferee\n"
     assert clientctl("move-leader", "n2") == (2, b"")
-    assert "there is no member n2; there are n1" in clientctl.stderr
+    assert "there is no member n2; the members are n1" in clientctl.stderr
     assert targets == [1, 255]
 
 

@@ -56,7 +56,7 @@ def test_each_servers_version_is_shown_in_a_mixed_cluster():
 @pytest.mark.parametrize(
     ("kind", "remedy"),
     [
-        ("not-reloaded", "correct the file"),
+        ("not-reloaded", "fix the file"),
         ("authority-expires", "Replace the CAs"),
         ("later", "clientctl setup"),
     ],
@@ -79,7 +79,7 @@ def test_a_failing_task_and_refused_certificates_are_problems():
     problems = {problem.problem: problem for problem in diagnose(found).problems}
     assert problems.pop("its background task Leases.run keeps failing with KeyError").subject == "n2"
     ((_, refusal),) = problems.items()
-    assert ("ca.crt" in refusal.problem, refusal.remedy.startswith("correct the file")) == (True, True)
+    assert ("ca.crt" in refusal.problem, refusal.remedy.startswith("fix the file")) == (True, True)
 
 
 def test_a_member_that_is_out_of_space_votes_but_is_not_healthy():
@@ -190,28 +190,34 @@ def test_the_callers_revocation_list_shows_that_all_servers_are_behind():
 CASES = {
     "n2: its revocation list is out of date": (lambda it: revocation_lists(it, 6, 5, 6), 1),
     "n2: does not answer": (down, 0),
-    "n2: waits without data": (lambda it: (down(it), it.nodes[1].node.absent.update(n2=0)), 0),
+    "n2: has no data and is waiting to join": (
+        lambda it: (down(it), it.nodes[1].node.absent.update(n2=0)),
+        0,
+    ),
     "n2: belongs to another cluster": (lambda it: (down(it), it.nodes[1].node.absent.update(n2=8)), 0),
     "n4: belongs to another cluster": (report(absent={"n4": 8}), 1),
-    "n4: waits without data, and is not a member": (report(absent={"n4": 0}), 1),
+    "n4: has no data and is waiting to join, but is not a member": (report(absent={"n4": 0}), 1),
     "n2: is cut off": (cut_off, 0),
     "n2: is 5000 entries behind": (lambda it: it.nodes[1].node.entries_behind.update({2: 5000}), 0),
-    "n2: has the alarm CORRUPT": (lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=2), 0),
-    "n2: has the alarm NOSPACE": (
+    "n2: has a CORRUPT alarm": (lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=2), 0),
+    "n2: has a NOSPACE alarm": (
         lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=rpc_pb2.NOSPACE),
         1,
     ),
-    "n2: has a disk that hangs: a sync has been running for 15 s": (report(syncing_ms=15_000), 0),
-    "n2: has seen what Raft rules out (a second leader)": (report(contradictions=["a second leader"]), 1),
-    "n2: replicates, but": (lambda it: it.nodes.pop(2), 1),
+    "n2: has a hung disk: a sync has been running for 15 s": (report(syncing_ms=15_000), 0),
+    "n2: has observed a state that Raft should make impossible (a second leader)": (
+        report(contradictions=["a second leader"]),
+        1,
+    ),
+    "n2: is replicating, but": (lambda it: it.nodes.pop(2), 1),
     "n2: cannot reach n3": (report(disconnected=[3]), 1),
     "n2: has a slow disk": (report(sync_us=256_000), 1),
-    "n2: lacks memory": (report(short_memory_bytes=1024 * MIB), 1),
+    "n2: is short of memory": (report(short_memory_bytes=1024 * MIB), 1),
     "n2: its election timeout": (report(advised_election_timeout_ms=900), 1),
     "n2: has only 5 MiB": (report(headroom_bytes=5 * MIB), 1),
     "n2: lacks 4 MiB": (report(missing_for_copy_bytes=3 * MIB + 1), 1),
-    "n2: grows by 500 MiB a day, and is full in 2.0 days": (report(growth_bytes_per_day=500 * MIB), 1),
-    "n2: --initial-cluster lacks n4": (report(unlisted=["n4"]), 1),
+    "n2: grows by 500 MiB a day, and will be full in 2.0 days": (report(growth_bytes_per_day=500 * MIB), 1),
+    "n2: --initial-cluster does not list n4": (report(unlisted=["n4"]), 1),
     "n2: authority x expires": (
         lambda it: it.nodes[2].MergeFrom(
             ServerReport(warnings=["authority x expires"], warning_kinds=["authority-expires"])
@@ -220,7 +226,7 @@ CASES = {
     ),
     "this client: certificate": (lambda it: setattr(it, "own_warning", "certificate y expires"), 1),
     "cluster: runs different releases": (lambda it: setattr(it.nodes[2], "release", ""), 1),
-    "proxy p:1: knows no leader": (lambda it: setattr(it.proxies["p:1"].table, "leader", 0), 1),
+    "proxy p:1: does not know of a leader": (lambda it: setattr(it.proxies["p:1"].table, "leader", 0), 1),
     "p:2: does not answer": (lambda it: it.failures.update({"p:2": NotDone(UNAVAILABLE, "refused")}), 1),
     "backup: is lost or damaged": (partial(old_backup, age_ms=1_800_000_000_000), 1),
     "backup: is 60 minutes old": (old_backup, 1),
@@ -234,7 +240,7 @@ def test_a_problem_has_one_line(line: str) -> None:
     diagnosis = diagnose(found)
     lines = [f"{it.subject}: {it.problem}" for it in diagnosis.problems]
     assert diagnosis.tolerated_failures == tolerated
-    assert lines[:-1] == ["cluster: can tolerate 0 more failures, not 1"] * (1 - tolerated)
+    assert lines[:-1] == ["cluster: can tolerate 0 more failures instead of 1"] * (1 - tolerated)
     assert lines[-1].startswith(line)
 
 

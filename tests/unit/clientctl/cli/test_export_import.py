@@ -319,7 +319,7 @@ def test_memory_does_not_grow_with_a_bad_file(clientctl, monkeypatch, format, st
     content = start + filler * (4 << 20)
     tracemalloc.start()
     try:
-        with pytest.raises(key_files.BadFile, match=r"more than|empty"):
+        with pytest.raises(key_files.BadFile, match=r"(larger|longer) than|empty"):
             read(content, format)
         assert tracemalloc.get_traced_memory()[1] < 1 << 20
     finally:
@@ -332,7 +332,7 @@ def test_a_value_past_the_limit_is_refused_before_it_is_decoded(clientctl, monke
     content = f'{{"a": {value % ("x" * (1 << 20))}}}'.encode()
     tracemalloc.start()
     try:
-        with pytest.raises(key_files.BadFile, match="has more than"):
+        with pytest.raises(key_files.BadFile, match="is (larger|longer) than"):
             read(content, "object")
         assert tracemalloc.get_traced_memory()[1] < 4 * len(content)
     finally:

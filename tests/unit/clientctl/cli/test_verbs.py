@@ -158,7 +158,7 @@ def test_a_member_that_has_not_started_yet_is_known_by_its_id() -> None:
     """`member replace n4` may be given twice."""
     listed = MemberListResponse(members=[Member(ID=1, name="n1"), Member(ID=0xAB)])
     assert find_member(listed, "AB").ID == 0xAB
-    with pytest.raises(UsageError, match=r"no member n4; there are n1, ab \(not started yet\)"):
+    with pytest.raises(UsageError, match=r"no member n4; the members are n1, ab \(not started yet\)"):
         find_member(listed, "n4")
 
 

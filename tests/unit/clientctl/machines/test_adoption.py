@@ -99,9 +99,9 @@ def test_only_the_operator_opens_a_cluster(file):
     assert adopt(file, protected(), OPEN, OURS).has_auth
     assert "GOES OFF" in str(adopt(file, protected(), accepts_open=True).notes)
     assert not adopt(file, observed(last_seen=LastSeen(False))).has_auth
-    with pytest.raises(InvalidSetup, match="nothing tells whether"):
+    with pytest.raises(InvalidSetup, match="record of whether"):
         adopt(file, observed(EMPTY))
-    with pytest.raises(InvalidSetup, match="would be open"):
+    with pytest.raises(InvalidSetup, match="would be unprotected"):
         adoption.of_data(protected(), Options(), [], is_in_use=False)
     assert not adoption.of_data(protected(), Options(accepts_open=True), [], is_in_use=False).has_auth
     assert plan(observed(EMPTY, last_seen=LastSeen(True)), founds_again=True).names_in(Phase.CHANGE_USERS)
@@ -172,8 +172,10 @@ def test_the_newest_copy_tells_whether_data_has_authentication():
     for seen in (protected(), observed()):
         adopted = adoption.of_data(seen, Options(), [copy(1, False), copy(2, True)], is_in_use=False)
         assert adopted.has_auth
-        assert "root with the passwords and roles in that data; app with the rights" in str(adopted.notes)
-    with pytest.raises(InvalidSetup, match="would be open"):
+        assert "root with the passwords and roles in that data; app with the permissions" in str(
+            adopted.notes
+        )
+    with pytest.raises(InvalidSetup, match="would be unprotected"):
         adoption.of_data(protected(), Options(), [copy(1, True), copy(2, False)], is_in_use=False)
     for requires_auth in (False, True):
         running = observed(last_seen=LastSeen(requires_auth))

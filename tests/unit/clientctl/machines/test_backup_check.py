@@ -31,7 +31,7 @@ def test_an_uploader_may_fail_once_but_not_again_and_again(monkeypatch):
 def test_the_backup_must_be_current_and_newer_than_the_cluster():
     check({"age_s": 3000, "has_own_interval": True})
     for age_s, cluster_age_s in ((3000, 10**6), (299, 0)):
-        with pytest.raises(Refused, match=r"is not current.*disk full"):
+        with pytest.raises(Refused, match=r"is not up to date.*disk full"):
             check({"age_s": age_s}, said="disk full", wait_s=0, cluster_age_s=cluster_age_s)
 
 

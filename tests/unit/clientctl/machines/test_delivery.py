@@ -138,7 +138,7 @@ def test_a_server_without_ssh_fails_while_it_has_another_list(made, deliver, mon
     before = version()
     revoke_newcomer(made, "carol")
     assert "FAILED: its revocation list is out of date" in line_with(before)
-    assert "FAILED: it has more revocations" in line_with(version()._replace(entries=2))
+    assert "FAILED: it has revocations" in line_with(version()._replace(entries=2))
     assert "FAILED" not in line_with(version())
 
 

@@ -27,8 +27,8 @@ def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
 
     monkeypatch.setenv("RAFTD_SSH", "false")
     first, *others = examine(made, survey, print).machine_problems
-    assert "only seems down" in str(first)
-    assert "cannot be checked by SSH" in str(others[0])
+    assert "only appear to be down" in str(first)
+    assert "cannot be checked over SSH" in str(others[0])
 
 
 @pytest.mark.parametrize("is_replicating", [False, True])
@@ -98,7 +98,7 @@ def test_a_lone_proxyd_beside_nginx_is_noticed(monkeypatch, state, doing):
 
     monkeypatch.setattr(inspection, "state_of", state_of)
     problems = _of_units("p1", inspection.states_of(["raftd-nginx", "proxyd@5401"]))
-    assert [str(it).partition("a lone proxyd ")[2].partition(",")[0] for it in problems] == doing
+    assert [str(it).partition("a standalone proxyd ")[2].partition(",")[0] for it in problems] == doing
 
 
 def test_the_only_remedy_for_expired_certificates_is_their_renewal():

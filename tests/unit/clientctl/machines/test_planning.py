@@ -197,7 +197,7 @@ def test_servers_whose_updates_may_exhaust_the_memory_get_one_warning_and_raftd(
     for facts in seen.inspection.facts.values():
         facts.update(changes)
     made = plan(seen, software=Choice(upgrades=True))
-    assert [it.partition(", an update")[0] for it in made.warnings] == ["on n1, n2, n3, p1"] * warns
+    assert [it.partition(", a system update")[0] for it in made.warnings] == ["on n1, n2, n3, p1"] * warns
     assert made.names_in(Phase.INSTALL_SOFTWARE) == list(MACHINES)
 
 
@@ -221,7 +221,7 @@ def of_users(seen, **options):
     return [f"{'! ' * it.is_final}{it.text}" for it in steps if it.phase is Phase.CHANGE_USERS]
 
 
-FIRST_USERS = ["create the user app for the keys below app/", "turn authentication on"]
+FIRST_USERS = ["create the user app for the keys under app/", "enable authentication"]
 
 
 def test_only_a_new_cluster_gets_authentication_unasked():
@@ -242,9 +242,9 @@ def test_the_plan_names_each_user_and_marks_a_withdrawal():
     people = [Holder("alice", Role.ADMIN), Holder("bob", Role.CLIENT)]
     found = Accounts(True, {"root", "app", "old", "ann"}, records={"old": {}}, roles_of={"app": ["app"]})
     assert of_users(observed(description=replace(DESCRIPTION, people=people), accounts=found)) == [
-        "adopt the user app, which exists already, as it is (roles: app)",
-        "! create the user alice with the role root",
-        "create the user bob for the keys below bob/",
+        "adopt the user app, which already exists, leaving it unchanged (roles: app)",
+        "! create the user alice with the root role",
+        "create the user bob for the keys under bob/",
         "! delete the user old",
     ]
 
@@ -253,8 +253,8 @@ def test_only_an_existing_cluster_is_asked_before_it_gets_wide_access():
     with_admin = replace(DESCRIPTION, people=[Holder("alice", Role.ADMIN)])
     assert "!" not in "".join(of_users(observed(EMPTY, is_founded=False, description=with_admin)))
     (unseen,) = of_users(observed(description=with_admin, accounts=None), enables_auth=True)
-    assert unseen == "! turn authentication on, with users for root, app, alice (as root)"
+    assert unseen == "! enable authentication, with users for root, app, alice (as root)"
     (shared,) = of_users(observed(accounts=Accounts(True, {"root"}, {"app"})))
     assert shared.startswith("! create the user app")
     namesake = Accounts(users={"root"}, roles_of={"root": []})
-    assert of_users(observed(accounts=namesake), enables_auth=True)[-1].startswith("! turn authentication on")
+    assert of_users(observed(accounts=namesake), enables_auth=True)[-1].startswith("! enable authentication")

@@ -146,7 +146,9 @@ def test_a_first_delivery_names_the_settings_that_it_does_not_apply(ask, made, e
     ask("p1")
     shutil.rmtree(etc / "delivered")  # earlier releases wrote none
     edit(made / "p1" / file, old, new)
-    assert ask("p1").changes == [f"kept its own {setting}; to take the folder's, edit {etc / file} there"]
+    assert ask("p1").changes == [
+        f"kept its own {setting}; to use the folder's value, edit {etc / file} there"
+    ]
     assert ask("p1").changes == []
 
 
@@ -173,7 +175,7 @@ def test_a_node_may_found_a_cluster_only_when_it_is_told_to(ask, etc, tmp_path):
     assert ask("n1", "found").node == receiver.EMPTY
     (data / "NEW-CLUSTER").unlink()
     (data / "log.mdb").touch()
-    assert "has data" in ask("n1", "found").error
+    assert "already contains data" in ask("n1", "found").error
     (data / "NO-DATA").touch()
     assert not ask("n1", "found").error
     assert (data / "NEW-CLUSTER").exists()
@@ -270,7 +272,7 @@ def test_all_that_served_returns_if_turning_nginx_on_or_off_fails(
     monkeypatch.setattr(receiver.Systemd, "last_words", lambda _self, _unit: "")
     deliver(before)
     serving = set(running)
-    with pytest.raises(receiver.Refused, match=f"{failing} does not start"):
+    with pytest.raises(receiver.Refused, match=f"{failing} failed to start"):
         deliver(after)
     assert serving <= running & enabled
     assert failing not in enabled

@@ -70,7 +70,7 @@ def diagnosis(seen):
 def test_an_upgrade_names_both_releases(deliver):
     assert (
         lines(deliver(observed(), UPGRADE))["n1"]
-        == "install release 1.2.0-new from checkout, in place of 1.1.0-old"
+        == "install release 1.2.0-new from checkout, replacing 1.1.0-old"
     )
 
 
@@ -119,7 +119,7 @@ def test_an_archive_for_another_processor_is_refused():
 def test_a_rollback_switches_each_machine_and_restarts_what_ran_the_new_release(deliver, restarted, record):
     """Without a fitting record, the upgrade was made by other means."""
     made = deliver(switch(observed(), NEW, restarts=restarted, record=record), ROLLBACK)
-    text = "! switch to its copy of release 1.1.0-old, in place of 1.2.0-new"
+    text = "! switch to its copy of release 1.1.0-old, replacing 1.2.0-new"
     text += " (this downgrades raftd from 1.2.0 to 1.1.0)"
     assert lines(made) == dict.fromkeys(MACHINES, text)
     assert sorted(step.name for step in made.steps if step.units) == restarted
@@ -161,7 +161,7 @@ def test_a_rollback_needs_a_previous_release_that_reads_the_data(deliver):
     assert "no server has a previous release" in deliver(observed(), ROLLBACK).refusal
     seen = switch(observed(format_level=11), NEW | {"format_level": 11})
     for made in (deliver(seen, ROLLBACK), deliver(seen, UPGRADE, OLD)):
-        assert "has format level 11, and release 1.1.0-old reads only up to 10" in made.refusal
+        assert "has format level 11, and release 1.1.0-old can only read up to 10" in made.refusal
     assert not deliver(replace(seen, format_level=10), ROLLBACK).refusal
 
 
@@ -203,7 +203,7 @@ def test_of_two_builds_with_equal_versions_the_previous_one_is_marked(deliver):
 
 def test_an_unfinished_upgrade_fails_doctor_and_a_plain_delivery(deliver):
     seen = switch(observed(), NEW, ["n2"], restarts=[])
-    assert "it runs release 1.1.0-old, but 1.2.0-new is installed" in dict(deliver(seen).problems)["n2"]
+    assert "it is running release 1.1.0-old, but 1.2.0-new is installed" in dict(deliver(seen).problems)["n2"]
     assert list(diagnosis(seen)) == ["n2"]
     assert summary_of_releases(seen.inspection.facts) == (
         " Installed: 1.1.0-old on app, n1, n3, p1; 1.2.0-new on n2. Running: 1.1.0-old on n1, n2, n3, p1."
@@ -219,7 +219,7 @@ def test_a_start_that_changes_the_release_says_so(deliver, state, phase):
     if state == "stopped":
         seen.inspection.facts["n2"] |= {"running": [], "units": {"raftd@n2": {"release": ""}}}
     line = lines(deliver(seen), phase)["n2"]
-    assert (line[0], "raftd@n2 with release 1.0.0-older, in place of 1.1.0-old" in line) == ("!", True)
+    assert (line[0], "raftd@n2 with release 1.0.0-older, replacing 1.1.0-old" in line) == ("!", True)
 
 
 @pytest.mark.parametrize("choice", [UPGRADE, ROLLBACK])
@@ -233,8 +233,8 @@ def test_a_client_machine_that_is_off_is_only_reported(deliver, choice):
 
 def test_only_a_client_machine_that_has_missed_an_upgrade_catches_up(deliver):
     seen = switch(observed(), NEW, SERVERS)
-    assert lines(deliver(seen)) == {"app": "copy release 1.2.0-new from n1, in place of 1.1.0-old"}
-    assert "has missed an upgrade" in diagnosis(seen)["app"]
+    assert lines(deliver(seen)) == {"app": "copy release 1.2.0-new from n1, replacing 1.1.0-old"}
+    assert "missed an upgrade" in diagnosis(seen)["app"]
     seen.inspection.facts["app"]["last_upgrade"] = RECORD
     assert (lines(deliver(seen)), diagnosis(seen)) == ({}, {})
 

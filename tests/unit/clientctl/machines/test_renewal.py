@@ -121,7 +121,7 @@ def test_delivery_reaches_every_machine_that_it_can(made: Path, tmp_path: Path) 
     assert (done.returncode, done.stderr.count("could not deliver")) == (1, 4)
     assert certificate(n1 / "tls/peer.crt") == certificate(made / "n1/peer.crt")
     assert certificate(n1 / "operator/client.crt") == certificate(made / "n1/operator/client.crt")
-    assert "server.crt is not for" in done.stderr
+    assert "server.crt does not match" in done.stderr
     assert (p1 / "tls/server.crt").read_bytes() == before
 
 
@@ -132,7 +132,7 @@ def test_a_renewal_from_an_older_directory_drops_no_revocation(made: Path, tmp_p
     shutil.copytree(made / "n1", n1 / "tls")
     shutil.copytree(made / "n1/operator", n1 / "operator")
     errors = send(copy).stderr
-    assert "client.crl has revocations that the new list lacks; run clientctl deliver" in errors
+    assert "client.crl has revocations that are missing from the new list; run clientctl deliver" in errors
     assert f"could not deliver {copy}/n1" in errors
     assert (n1 / "tls/client.crl").read_bytes() == (made / "n1/client.crl").read_bytes()
     assert certificate(n1 / "tls/peer.crt") == certificate(copy / "n1/peer.crt")

@@ -57,7 +57,7 @@ def test_an_interrupted_undoing_is_finished_and_not_repeated(nodes):
             nodes.restore("")
         nodes.restore("--undo")
         assert (nodes.data(), nodes.data("n1.before-2")) == ({"old"}, {"restored"})
-        with pytest.raises(InvalidSetup, match="undone already"):
+        with pytest.raises(InvalidSetup, match="already been undone"):
             nodes.restore("--undo")
 
 
@@ -93,7 +93,7 @@ def test_a_restore_starts_over_without_a_node_unless_its_cluster_may_serve(nodes
     for _ in nodes.each_interruption(""):
         seen = nodes.seen(dead=["n3"])
         may_serve = have_switched(seen, ["n1", "n2"])
-        with pytest.raises(InvalidSetup, match="runs already") if may_serve else nullcontext():
+        with pytest.raises(InvalidSetup, match="already running") if may_serve else nullcontext():
             nodes.plan(seen, "")
         assert nodes.plan(replace(seen, cluster=Survey()), "")[0]["nodes"] == ["n1", "n2"]
 
@@ -117,7 +117,7 @@ def test_a_command_that_starts_over_says_so(nodes, command):
 
 def test_resuming_without_a_node_does_not_start_over_once_the_cluster_runs(nodes):
     nodes.restore("", "first", finishes=False)
-    with pytest.raises(InvalidSetup, match="runs already, but without n3"):
+    with pytest.raises(InvalidSetup, match="is already running, but without n3"):
         nodes.restore("", "second", dead=["n3"])
 
 
@@ -147,7 +147,7 @@ def test_data_on_a_volume_of_its_own_is_copied(nodes, monkeypatch):
 
 
 def test_only_a_dead_minority_is_left_out(nodes):
-    with pytest.raises(InvalidSetup, match="n1 still runs"):
+    with pytest.raises(InvalidSetup, match="n1 is still running"):
         nodes.restore("", dead=["n1"])
     with pytest.raises(InvalidSetup, match="n2, n3 cannot be stopped"):
         nodes.restore("", dead=["n2", "n3"])
@@ -206,7 +206,7 @@ def test_an_undoing_needs_earlier_data(nodes):
 
 def test_the_plan_names_the_loss_and_needs_space(nodes):
     (loss,) = (step.text for step in nodes.restore("").steps if step.is_final)
-    assert "revision 7; every later write is lost" in loss
+    assert "revision 7; every later write will be lost" in loss
     volumes = nodes.seen().volumes
     volumes["n2"]["free_bytes"], volumes["n3"]["capacity_bytes"] = 2999 + volumes["n2"]["spare_bytes"], 1999
     with pytest.raises(InvalidSetup, match=r"^n2 needs .* n3 needs .* in /var/lib/raftd/n3"):
@@ -337,7 +337,7 @@ def test_an_undo_warns_if_only_a_minority_has_its_earlier_data(nodes):
         shutil.rmtree(nodes.root / f"var/lib/raftd/{name}.before-1")
         _, made = nodes.plan(nodes.seen(), "--undo")
         assert ("only on n3, so there will be no quorum" in str(made.warnings)) == warns
-        assert "every write since that restore is lost" in str(made.steps)
+        assert "every write since that restore will be lost" in str(made.steps)
 
 
 def test_an_undo_goes_back_over_no_restore_that_was_finished_or_that_one_node_has_served(nodes):

@@ -215,4 +215,4 @@ def test_an_undoing_restores_the_earlier_data_with_the_newest_log(nodes, monkeyp
     result = apply(nodes, monkeypatch, command="--undo")
     assert (result.is_done, nodes.data()) == (True, {["n2", "n3", "n1"][len(unreadable)]})
     assert (nodes.data("n1.before-1"), nodes.data("n1.before-2")) == ({"old"}, {"written"})
-    assert ("may lack the last writes" in str(result.plan.warnings)) == (len(unreadable) == 2)
+    assert ("may be missing the most recent writes" in str(result.plan.warnings)) == (len(unreadable) == 2)

@@ -177,7 +177,7 @@ class Cluster(Nodes):
         if command != "--undo" and not self.lineages[named].is_founded:
             self.before[named] = self.last_served
         expected = self.before[named] if "from before" in promise else named
-        assert self.serves(expected) or served not in self.written or "is lost" in promise
+        assert self.serves(expected) or served not in self.written or "will be lost" in promise
         copies = earlier_copies(seen, record) if command == "--undo" and needs_snapshot(record) else NODES
         if 2 * len(copies) < len(NODES):  # the command then warns that the copy may be outdated
             chosen = Nodes.snapshot_of(self, copies, record)

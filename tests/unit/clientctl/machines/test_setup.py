@@ -165,13 +165,13 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
-        ("[nodes]", "[node]", "'node' is unknown"),
+        ("[nodes]", "[node]", "unknown key 'node'"),
         pytest.param("[nodes]", f"x = {'[' * 5000}\n[nodes]", "is not valid TOML", id="nested"),
         ("[nodes]", "[nodes", "is not valid TOML"),
         ("[nodes]", "[nodes]\u00a0", ", column 8)"),
         ('n1 = "10.0.0.1"', "n1 = 1", 'write "n1" = "HOST"'),
         ('n1 = "10.0.0.1"', 'n1.a = "10.0.0.1"', 'write "n1.a" ='),
-        ('n1 = "10.0.0.1"', 'n1 = { hosts = "10.0.0.1", ssh = "a b" }', "is no SSH destination"),
+        ('n1 = "10.0.0.1"', 'n1 = { hosts = "10.0.0.1", ssh = "a b" }', "is not an SSH destination"),
         ('n1 = "10.0.0.1"', 'n9 = "10.0.0.1"', "n1 may still be a member at 10.0.0.1"),
         ('n3 = "fd00::3"', 'n9 = "fd00:0::3"', "n3 may still be a member at fd00::3"),
         ("[proxies]", '[proxies]\np2 = "FD00:0::3"', "n3 and p2 are both at"),
@@ -180,7 +180,7 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
         ("[people]", '[people]\nn1 = "admin"', "n1 is named twice"),
         ('app = "10.0.0.5"\n', "", None),
         ('"raftd-cluster"', '"other"', "cannot be renamed"),
-        ('backup-on = "p1"', 'backup-on = "app"', "is no node or proxy"),
+        ('backup-on = "p1"', 'backup-on = "app"', "is not a node or proxy"),
     ],
 )
 def test_a_bad_edit_gets_one_line_and_changes_nothing(made, capsys, old, new, words):

@@ -24,13 +24,13 @@ from tests.support.waiting import BOUND_S
 @pytest.mark.parametrize(
     ("script", "words"),
     [
-        ("echo Connection refused >&2; exit 255", "^Connection refused; switch it on;.*sshd runs"),
+        ("echo Connection refused >&2; exit 255", "^Connection refused; switch it on;.*sshd is running"),
         ("echo cause >&2; echo Disconnected >&2; exit 255", "^cause; Disconnected$"),
         ("echo sudo: unable to resolve host a >&2; echo cause; exit 1", "^cause$"),
         ("echo sh: exec: python3: not found >&2; exit 127", "install python3 there"),
         ("echo sudo: sorry, you must have a tty to run sudo >&2; exit 1", "Defaults requiretty"),
         ("echo Connection timed out >&2; exit 255", "setup --ssh NAME=ADDRESS"),
-        ("exec tar --list", "accepts only renewals"),
+        ("exec tar --list", "only accepted for renewals"),
         ("exit 0", "there did not answer; ssh exited with status 0"),
     ],
 )

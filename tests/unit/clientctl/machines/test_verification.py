@@ -35,6 +35,6 @@ def test_a_client_machine_on_a_slow_path_passes(monkeypatch, call_s):
 
 def test_a_client_machine_that_is_cut_off_fails_in_time(monkeypatch):
     monkeypatch.setattr(verification, "time", machine := SlowMachine(math.inf))
-    with pytest.raises(Refused, match="does not reach the cluster"):
+    with pytest.raises(Refused, match="cannot reach the cluster"):
         verification.check_client("app", machine, WAIT_S, print)
     assert WAIT_S <= machine.now <= WAIT_S + 2 * verification.CALL_TIMEOUT_MIN_S
