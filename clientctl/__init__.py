@@ -4,11 +4,11 @@
 programs.
 
     client, sync, aio, etcd3     the clients; the other modules at this level are their handles and values
-    recipes, handles, threads    their parts: locks and queues, their lifetimes, the client's thread
-    connection                   calls, retries and watches over a failover
+    recipes, handles, threads    their internals: locks and queues, handle lifetimes, the client's thread
+    connection                   calls, retries, and watches that survive a failover
     arguments, files             durations, endpoints and settings; output files and standard streams
-    tools                        the operator's work: machines, certificates, members, users, backup, doctor
-    cli, main                    the commands, in a folder for each subject of the help
+    tools                        operator tools: machines, certificates, members, users, backup, doctor
+    cli, main                    the commands, with one folder for each section of --help
 
 The library imports neither `tools` nor `cli`.
 """

@@ -350,8 +350,8 @@ class Client(AsyncOnly):
         With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
         user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
         the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
-        Windows). The other arguments override all of these. Raises ValueError, which names the file or the
-        variable.
+        Windows). The other arguments override all of these. An invalid setting raises a ValueError that names
+        the file or variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -393,8 +393,8 @@ class Client(AsyncOnly):
     async def close(self) -> None:
         """Close the client, failing any operations that other tasks are waiting for. Idempotent.
 
-        A lock that is still held is not released, because its holder may be working: it is `lost` at once,
-        and expires after its `ttl`.
+        A lock that is still held is not released, because its holder may still be working: it becomes `lost`
+        immediately, and expires after its `ttl`.
         """
         await _until_closed(self._begin_closing())
 
@@ -560,7 +560,7 @@ Client.__doc__ = with_arguments(Client.__doc__)
 
 class Mutex(MutexHandle, AsyncGuard):
     """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
-    times. Tasks that share it exclude each other. It is not reentrant."""
+    times. Only one of the tasks that share it can hold it at a time. It is not reentrant."""
 
     _body: _Body
 
@@ -584,8 +584,9 @@ class Mutex(MutexHandle, AsyncGuard):
     # coroutine in another task.
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> Coroutine[Any, Any, bool]:
-        """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
-        to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
+        """Wait for the lock and return True, or return False if it is still held by someone else after
+        `timeout`, which defaults to the one passed to `Client.lock`. With `blocking=False`, do not wait.
+        Losing the lock does not cancel your task, so check `lost`."""
 
         async def acquire(caller: Caller | None) -> bool:
             context = self._new_context(self._wait_s(blocking, timeout))
@@ -597,7 +598,7 @@ class Mutex(MutexHandle, AsyncGuard):
         return acquire(self._caller(_current_task()))
 
     def release(self) -> Coroutine[Any, Any, None]:
-        """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
+        """Release the lock. Raises `LeaseLost` if it was lost while held, and RuntimeError if it has not been
         acquired."""
 
         async def release(caller: Caller | None) -> None:
@@ -609,7 +610,8 @@ class Mutex(MutexHandle, AsyncGuard):
 
 class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
     """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks that
-    share it should each call `new_permit`; otherwise it infers from the call stack whose permit is meant."""
+    share it should each call `new_permit`; otherwise it infers from the call stack which permit a call refers
+    to."""
 
     async def __aenter__(self) -> Lock:
         with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
@@ -623,7 +625,7 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
         )
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> Coroutine[Any, Any, bool]:
-        """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
+        """Wait for a permit. The arguments and the result are the same as for `Mutex.acquire`."""
 
         async def acquire(caller: Caller) -> bool:
             with self._taking(caller, has_block=False) as permit:
@@ -632,8 +634,8 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
         return acquire(Caller.of_method(self._runner()))
 
     def release(self) -> Coroutine[Any, Any, None]:
-        """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
-        has taken none."""
+        """Release a permit. Raises `LeaseLost` if it was lost while held, and RuntimeError if none was taken
+        with `acquire`."""
 
         async def release(caller: Caller) -> None:
             await self._to_release(caller, has_block=False).release()
@@ -745,8 +747,9 @@ class Registration(RegistrationHandle):
     """The value of a `client.register(…)` block. `key` is the registered key."""
 
     async def set_value(self, value: Data) -> None:
-        """Change the key's value. If that is not possible now, as during an outage, the value is stored as
-        soon as it is. Raises `InvalidRequest` if the server rejects the value, and then keeps the old one."""
+        """Change the key's value. If the value cannot be stored right now, for example during an outage, it
+        is stored as soon as possible. If the server rejects the value, this raises `InvalidRequest` and the
+        old value is kept."""
         await _wait(self._thread, partial(self._registration.set_value, value))
 
 
@@ -797,5 +800,5 @@ class Leadership(LeadershipHandle):
         return await _wait(self._thread, partial(self._leadership.proclaim, value))
 
     async def resign(self) -> None:
-        """Let the next candidate lead."""
+        """Give up leadership, so that the next candidate can lead."""
         await _wait(self._thread, self._leadership.resign)

@@ -126,11 +126,11 @@ class CacheView(_ByKey):
         return len(self.snapshot())
 
     def items(self) -> ItemsView[bytes, bytes]:
-        """Return the keys and values, all of one revision."""
+        """Return the keys and values, all from the same revision."""
         return self.snapshot().items()
 
     def values(self) -> ValuesView[bytes]:
-        """Return the values, all of one revision."""
+        """Return the values, all from the same revision."""
         return self.snapshot().values()
 
 
@@ -202,9 +202,10 @@ class Cache(CacheView):
         return await self._follower.wait(revision, timeout)
 
     def changes(self) -> Reader[Snapshot]:
-        """Iterate over snapshots: the current one, and then one after each change. A reader that is slower
-        than the changes gets only the latest. The loop waits through outages, and ends with the cache. After
-        a compaction or a restore has made the cache reload, a snapshot may equal the previous one."""
+        """Iterate over snapshots: the current one, and then one after each change. A reader that cannot keep
+        up skips to the latest snapshot. The loop continues through outages, and ends when the cache is
+        closed. If a compaction or a restore forces the cache to reload, a snapshot may be identical to the
+        previous one."""
         return _Changes(self)
 
 

@@ -110,24 +110,27 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     """A Trio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number of
     tasks.
 
-    `endpoints` are "host:port", "http://host:port" or "https://host:port", in a list or in one string with
-    commas. The client uses the first one that works and has a leader, and fails over to the next. Among raftd
-    nodes it follows the leader automatically.
-    `tls` is required except for loopback addresses. Its files are read here, and reloaded when they change.
-    `plaintext_networks` also allows plaintext on these networks, such as "172.18.0.0/16" or "private".
-    `user` and `password` are used to sign in if authentication is enabled; tokens are renewed as needed.
-    `timeout` is the default timeout of each operation. Like every duration, it is seconds or a `timedelta`.
+    `endpoints` are "host:port", "http://host:port" or "https://host:port", as a list or as one
+    comma-separated string. The client uses the first one that works and has a leader, and fails over to the
+    next. Among raftd nodes it follows the leader automatically.
+
+    `tls` is required except for loopback addresses. Its files are read when the client is created, and
+    reloaded when they change. `plaintext_networks` also allows plaintext on these networks, such as
+    "172.18.0.0/16" or "private". `user` and `password` are used to log in if authentication is enabled;
+    tokens are renewed as needed.
+
+    `timeout` is the default for each operation. Like every duration, it is a number of seconds or a `timedelta`.
     `dial_timeout` fails pending operations after that many seconds without any connection. By default they
     wait for their own timeouts.
 
-    Whatever waits without a timeout, such as a lock or a watch, keeps waiting through an outage or a
+    Anything that waits without a timeout, such as a lock or a watch, keeps waiting through an outage or a
     lack of space. It raises `NotDone` only after `dial_timeout`, or if the client has never reached any
-    server; `lead` does not even then.
+    server; `lead` keeps waiting even then.
 
     Invalid arguments, here and in every operation, raise ValueError or TypeError.
 
-    While the client lives, a write is executed exactly once, across reconnects and leader changes. etcd has
-    no sessions, so writes to etcd are sent once and not retried.
+    As long as the client is running, a write is executed exactly once, across reconnects and leader changes.
+    etcd has no sessions, so writes to etcd are sent once and not retried.
 
     Any operation may raise `clientctl.errors.NotDone`, which guarantees that nothing changed. Its subclass
     `InvalidRequest` means that a retry would be rejected too. A write may also raise `OutcomeUnknown`, and
@@ -212,8 +215,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
         user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
         the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
-        Windows). The other arguments override all of these. Raises ValueError, which names the file or the
-        variable.
+        Windows). The other arguments override all of these. An invalid setting raises a ValueError that names
+        the file or variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -299,7 +302,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         `ignore_lease` keeps the current lease.
 
         A key never expires before its `ttl`. A change of leader, or a restart of all members, delays the
-        expiry by at most about a minute, plus the time without a leader. A restore starts the `ttl` over.
+        expiry by at most about a minute, plus the time without a leader. A restore resets the `ttl`.
         """
         request = put_request(
             key, value, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease, lease=lease
@@ -332,7 +335,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         timeout: Duration | None = None,
     ) -> RangeResponse:
         """Read one key or a range: from `key` up to but excluding `range_end`, all keys that start with `key`
-        (`prefix`), or all keys from `key` onwards (`from_key`). The reply is false if there is no such key.
+        (`prefix`), or all keys from `key` onwards (`from_key`). The reply is falsy if there is no such key.
 
         A `limit` of 0 or less means no limit, as in etcd. `revision` reads at a past revision; 0 is the
         latest.
@@ -385,8 +388,9 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     async def get_dict(
         self, prefix: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
     ) -> KeyDict:
-        """Return all keys that start with `prefix`, whole and in order, with their values at one revision.
-        They are read as by `get_pages`. The dictionary's keys are bytes, and may also be looked up as str."""
+        """Return all keys that start with `prefix`, in order, with their values at a single revision. The
+        keys include the prefix, and are read in pages, as with `get_pages`. The dictionary's keys are bytes,
+        and may also be looked up as str."""
         pages = self.get_pages(prefix, prefix=True, consistency=consistency, timeout=timeout)
         return KeyDict({found.key: found.value async for page in pages for found in page.kvs})
 
@@ -404,8 +408,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """Delete one key or a range, specified as in `get`. To delete every key, pass only `all_keys=True`:
         an empty prefix raises ValueError.
 
-        The reply has the number of deleted keys and, with `prev_kv`, the deleted keys and values. It is
-        false if nothing was deleted.
+        The reply has the number of deleted keys and, with `prev_kv`, the deleted keys and values. It is falsy
+        if nothing was deleted.
         """
         request = delete_request(
             key, range_end=range_end, prefix=prefix, from_key=from_key, all_keys=all_keys, prev_kv=prev_kv
@@ -424,7 +428,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         operations.
 
         Build the parts with `clientctl.requests`: `compare`, `put_request`, `range_request`, `delete_request`
-        and `txn_request`. The reply, like its `succeeded`, is true if `success` ran.
+        and `txn_request`. The reply is truthy, and its `succeeded` is true, if `success` ran.
         """
         return await self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
@@ -436,16 +440,16 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> bytes:
-        """Atomically replace the value of `key` by `function(value)`, and return the new value. The function
-        gets None if there is no such key. An existing key keeps its lease. A key that this call creates
-        expires after `ttl`, if that is given, so it can count events within a window of time.
+        """Atomically replace the value of `key` with `function(value)`, and return the new value. The
+        function gets None if there is no such key. An existing key keeps its lease. A key that this call
+        creates expires after `ttl`, if given, which is useful for counting events in a time window.
 
-        One client's updates of one key take turns, unless one of them stalls for two seconds. If another
-        writer comes in between, the function is called again, so it should have no side effects. An exception
-        from it changes nothing. The update is applied exactly once, or at most once if it raises
-        `OutcomeUnknown`. `timeout` bounds all attempts together, and `WaitTimeout` is raised if the function
-        and conflicts use it up. By default, each call to a server has the client's timeout, and `NotDone` is
-        raised after about two minutes of conflicts.
+        Updates of the same key from the same client run one at a time, unless one of them stalls for two
+        seconds. If another writer changes the key first, the function is called again, so it should have no
+        side effects. If it raises an exception, nothing is changed. The update is applied exactly once, or at
+        most once if it raises `OutcomeUnknown`. `timeout` bounds all attempts together, and `WaitTimeout` is
+        raised if the function and the retries after conflicts exceed it. By default, each call to a server
+        has the client's timeout, and `NotDone` is raised after about two minutes of conflicts.
         """
         update = Update(self, self.update_turns, key, ttl, timeout)
         try:
@@ -475,13 +479,14 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         (`proto.kv_pb2.Event`) and a context manager.
 
         The watch starts at this call, or at `start_revision`. The blocking client returns once a server has
-        created it. An asynchronous client returns at once, and holds back its own later writes until then;
-        entering the watch's block waits for that moment, after which it sees the writes of all clients.
+        created it. An asynchronous client returns immediately, and holds back its own later writes until the
+        watch has been created. Entering the watch's block also waits until then, and from that point the
+        watch sees the writes of all clients.
 
         Events arrive in order and without gaps, even if servers or connections fail. The watch raises
         `clientctl.errors.Compacted` if its next events were compacted, its subclass `HistoryForked` if a
-        restore has dropped revisions that it has passed, and `NotDone` if a `timeout` is given and no server
-        creates the watch within it.
+        restore has discarded revisions that the watch has already seen, and `NotDone` if a `timeout` is given
+        and no server creates the watch within it.
 
         `prev_kv` adds the previous key and value. `filters` omits puts or deletes. `progress_notify` requests
         empty responses while the watch is idle; `Watch.receive` returns them. `fragment` lets the server
@@ -523,7 +528,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     async def lease_keep_alive(
         self, lease_id: LeaseId, *, timeout: Duration | None = None
     ) -> LeaseKeepAliveResponse:
-        """Renew a lease once. If there is no such lease, the reply is false, and its TTL is 0."""
+        """Renew a lease once. If there is no such lease, the reply is falsy, and its TTL is 0."""
         renew = partial(renew_once, lease_id=id_of(lease_id))
         return await self._operations.ask_on(renew, self._deadline(timeout))
 
@@ -599,11 +604,11 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """Keep `key` in the cluster while the block runs, and delete it afterwards. If this process crashes,
         the key expires after `ttl`. The block begins once the key is stored, and is never cancelled.
 
-        The key comes back by itself after an outage, a lost lease or a restore, and within a third of `ttl`
-        after somebody has deleted or overwritten it. `set_value` changes its value.
+        The key is recreated automatically after an outage, a lost lease or a restore, and within a third of
+        `ttl` if someone deletes or overwrites it. `set_value` changes its value.
 
-        A new registration takes the key from an earlier one, which logs a warning and waits until the key is
-        free again.
+        A new registration takes over the key from an earlier one, which logs a warning and waits until the
+        key is free again.
         """
         registration = Registration(self, to_bytes(key), to_bytes(value), ttl_of(ttl))
         async with registration.running(self._open_nursery()):
@@ -622,22 +627,24 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """Return the lock `name`. Hold it in a block, or from `acquire` to `release`.
 
         If this client crashes, the lock is released after `ttl`. If no server answers for that long, or if
-        somebody deletes its key, the lock is lost: `lost` turns true, an asynchronous block is cancelled, and
-        leaving the block raises `LeaseLost`. The lock gets its own lease unless `lease` is given; callers
+        someone deletes its key, the lock is lost: `lost` becomes true, an asynchronous block is cancelled,
+        and leaving the block raises `LeaseLost`. The lock gets its own lease unless `lease` is given; callers
         that share a lease share the lock. A block raises `WaitTimeout` if another client still holds the lock
         after `timeout`; with `timeout=0` this is a try-lock.
 
         As in etcd, every key below `name/` counts as a holder, so the lock `jobs` waits for the lock
-        `jobs/1`. Such a wait logs a warning. A key without a lease raises `InvalidRequest` instead.
+        `jobs/1`. Such a wait logs a warning. If that key has no lease, `InvalidRequest` is raised instead of
+        waiting forever.
         """
         return locks.Mutex(self, name_of(name), ttl_of(ttl), lease, self._lease_limits, timeout)
 
     def semaphore(
         self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
     ) -> Semaphore:
-        """Return the semaphore `name`: a lock that up to `limit` callers hold at once, in order of arrival.
+        """Return the semaphore `name`: a lock that up to `limit` callers can hold at once, granted in order
+        of arrival.
 
-        All its users should give the same `limit`. `ttl`, `timeout` and the keys below `name/` are as in
+        All of its users should pass the same `limit`. `ttl`, `timeout` and the keys under `name/` work as in
         `lock`.
         """
         key, ttl_s, limits = name_of(name), ttl_of(ttl), self._lease_limits
@@ -651,8 +658,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         retry_delay: Duration = JOB_RETRY_DELAY_S,
         max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
     ) -> Queue:
-        """Return the durable job queue `name`, whose keys are below `name/`. Jobs are taken in the order in
-        which they became ready.
+        """Return the durable job queue `name`, whose keys are stored under `name/`. Jobs are taken in the
+        order in which they became ready.
 
         If a worker crashes, its job returns to the queue after `ttl`. A job that fails waits for
         `retry_delay`, which doubles with each further attempt, up to `max_retry_delay`.
@@ -667,15 +674,17 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> Value:
-        """Run `function(leadership)` whenever this client leads the election `name`, with `value` for its
-        observers. If the leader crashes, the next candidate leads after `ttl`.
+        """Run `function(leadership)` whenever this client leads the election `name`, publishing `value` to
+        its observers. If the leader crashes, the next candidate leads after `ttl`.
 
         If the leadership is lost, an asynchronous function is cancelled; a blocking one must return once
-        `leadership.lost` is true. The client then campaigns again, as it does if the function fails for lack
-        of a server or of space. If the function returns while it leads, or raises anything else, the client
-        resigns and passes that on. A generator function raises TypeError, because it would run too late.
+        `leadership.lost` is true. The client then campaigns again, as it does if the function fails because
+        no server is available or the cluster is out of space. If the function returns while the client still
+        leads, or raises any other exception, the client resigns, and then returns the result or propagates
+        the exception. A generator function raises TypeError, because its body would only run after the client
+        had resigned.
 
-        For a wait that another thread can end, use `lead` and `cancel` of an `election` instead.
+        To cancel the wait from another thread, use the `lead` and `cancel` methods of an `election` instead.
         """
         return await self.election(name, ttl=ttl).lead(function, value=value)
 
@@ -700,13 +709,13 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         of the workers that use `name`, the key that records the last run.
 
         Ticks are due at multiples of `seconds` since 1970, or according to a `cron` expression in `timezone`.
-        If several ticks were missed, as during downtime, only the latest is delivered. With
+        If several ticks were missed, for example during downtime, only the latest is delivered. With
         `skip_missed=False`, all of them are, immediately and oldest first.
 
         A tick is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing
-        token. A wait may be cancelled or interrupted: a tick that it has claimed comes at the next one. After
-        a change of `seconds`, `cron` or `timezone`, the schedule starts from the present. The iterator's
-        `close` ends a waiting loop, and leaves the next tick to the other workers.
+        token. A wait may be cancelled or interrupted: a tick that it had already claimed is delivered by the
+        next wait. After a change of `seconds`, `cron` or `timezone`, the schedule restarts from the current
+        time. The iterator's `close` ends a waiting loop, and leaves the next tick to the other workers.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, name_of(name), times, self._lease_limits, skip_missed=skip_missed)

@@ -44,7 +44,7 @@ class Leadership:
 
     @property
     def lost(self) -> bool:
-        """True if this client has resigned, its lease is lost, or its key is found deleted."""
+        """True if this client has resigned, its lease is lost, or its key is known to have been deleted."""
         return self._turn.is_lost
 
     async def proclaim(self, value: Data) -> TxnResponse:
@@ -57,7 +57,8 @@ class Leadership:
         return reply
 
     async def resign(self) -> None:
-        """Let the next candidate lead. Leaving the `campaign` block also resigns."""
+        """Give up leadership, so that the next candidate can lead. Leaving the `campaign` block also
+        resigns."""
         await self._turn.entry.leave()
 
 
@@ -107,8 +108,9 @@ class Election:
             await trio.sleep(self._limits.renewal_pause_min_s)
 
     def cancel(self) -> None:
-        """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, now and later. A
-        leader keeps leading. Any thread or a signal handler may call this."""
+        """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, both in current
+        calls and in future ones. A client that already leads keeps leading. This is safe to call from any
+        thread or from a signal handler."""
         self._waits.cancel()
 
     def _at(self, client: QueueClient) -> Election:

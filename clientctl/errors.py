@@ -52,8 +52,8 @@ class KeyValueError(Exception):
     """An operation failed. `code` is the numeric gRPC status code, and `text` is the message. Servers use
     etcd's texts.
 
-    `reason` identifies a failure that etcd does not have, or is None; `details` are its particulars.
-    `cause` is the failure that explains a timeout, if one is known, and has the same attributes.
+    `reason` identifies a failure that etcd does not have, or is None; `details` has more information about
+    it. `cause` is the failure that explains a timeout, if one is known, and has the same attributes.
     """
 
     outcome_note = ""
@@ -87,7 +87,7 @@ class NotDone(KeyValueError):
 
 
 class NoSpace(NotDone):
-    """The write was refused because the cluster has the NOSPACE alarm. Reads and deletions still work."""
+    """The write was refused because the cluster has a NOSPACE alarm. Reads and deletions still work."""
 
 
 class InvalidRequest(NotDone):
@@ -114,7 +114,8 @@ class HistoryForked(Compacted):
     """The cluster was restored or replaced, and may lack revisions that the watch or read has seen. "History"
     in this name means the cluster's lineage.
 
-    Recover as from `Compacted`: read all keys again. `compact_revision` is the cluster's current revision.
+    Recover in the same way as from `Compacted`: read all keys again. `compact_revision` is the cluster's
+    current revision.
     """
 
     def __init__(self, compact_revision: int) -> None:
@@ -128,7 +129,7 @@ class WatchCanceled(NotDone):
 
 
 class LeaseLost(NotDone):
-    """The lease has ended, or may have, and with it its keys, locks and leaderships."""
+    """The lease has ended, or may have, so its keys, locks and leaderships are lost too."""
 
 
 class WaitTimeout(NotDone, TimeoutError):
@@ -144,8 +145,8 @@ class WaitCancelled(NotDone):
 
 
 class ClientClosed(RuntimeError):
-    """A blocking or asyncio client is used after `close`, or was closed during the operation. A write that
-    was in flight may have happened."""
+    """A blocking or asyncio client was used after `close`, or was closed during the operation. A write that
+    was in flight may have been applied."""
 
 
 class OutcomeUnknown(KeyValueError):
@@ -155,8 +156,8 @@ class OutcomeUnknown(KeyValueError):
 
 
 class ReplyLost(OutcomeUnknown):
-    """The write has happened, so do not repeat it. Its reply was lost with a connection, and was too large
-    for the cluster to store. For a transaction, it is unknown which branch has run."""
+    """The write was applied, so do not retry it. Its reply was lost when the connection failed, and was too
+    large for the cluster to store. For a transaction, it is unknown which branch ran."""
 
     outcome_note = " (the write was applied, but its reply was too large to store for a retry)"
 

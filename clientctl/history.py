@@ -5,7 +5,7 @@
     await take_back(client, lost.deleted())
 
 History reaches back to the last compaction. Keys with a lease are not reverted unless you ask for them: they
-are mostly locks, which would come back without their leases, and so be held for ever.
+are mostly locks, which would come back without their leases, and so be held forever.
 """
 
 from collections import deque

@@ -40,8 +40,8 @@ def _delay_of(delay: Duration, name: str) -> float:
 class Job:
     """A job that this worker has claimed. It is the value of a `with queue.take()` block.
 
-    `value` is what was put, and `id` is what `Queue.put` returned. `attempts` counts how often the job has
-    been taken, so it is 1 the first time. An attempt whose worker has died counts too.
+    `value` is what was put, and `id` is what `Queue.put` returned. `attempts` counts how many times the job
+    has been taken, so it is 1 the first time. An attempt whose worker has died counts too.
     """
 
     def __init__(self, job_id: str, job: KeyValue, claim: KeyValue, lease: Lease, recorded: int = 0) -> None:
@@ -74,7 +74,7 @@ class Job:
 
     def on_success(self, *operations: Operation) -> None:
         """Add writes, built with `clientctl.requests`, to the transaction that removes the job when its block
-        ends without an exception. They happen exactly once, however often the job is attempted.
+        ends without an exception. They happen exactly once, however many times the job is attempted.
 
         Raises `LeaseLost` if the job is lost.
         """
@@ -83,8 +83,9 @@ class Job:
         self.operations += operations
 
     def retry_after(self, delay: Duration) -> None:
-        """Return the job to the queue when its block ends, with or without an exception, and have it wait
-        for `delay`. The writes of `on_success` are dropped. Raises `LeaseLost` if the job is lost."""
+        """Return the job to the queue when its block ends, with or without an exception, and make it
+        available again after `delay`. The writes of `on_success` are dropped. Raises `LeaseLost` if the job
+        is lost."""
         self._check()
         self.retry_delay_s = _delay_of(delay, "delay")
 
@@ -128,8 +129,8 @@ class Queue:
         """Add a job to the end of the queue, and return its id. No worker gets it before `delay` has passed.
 
         If you choose an `id`, nothing is added while the queue has an unfinished job with that id. With
-        `unique_for`, such calls add the job only once within that time, even if it is finished meanwhile.
-        Only then is it safe to repeat a call that has raised `OutcomeUnknown`.
+        `unique_for`, such calls add the job only once within that time, even if it finishes in the meantime.
+        Only then is it safe to retry a call that raised `OutcomeUnknown`.
         """
         value, delay_s = to_bytes(value), _delay_of(delay, "delay")
         if id is not None and not (isinstance(id, str) and id):
@@ -191,8 +192,8 @@ class Queue:
         If the block ends without an exception, the job is removed. If it raises, the job returns to the end
         of the queue after the retry delay; if the worker dies, after the `ttl`. If the claim is lost, an
         asynchronous block is cancelled, and leaving the block raises `LeaseLost`. Leaving it raises
-        `OutcomeUnknown` if no server confirms the removal; the job is then either removed, with its writes,
-        or it returns.
+        `OutcomeUnknown` if no server confirms the removal; the job has then either been removed, with its
+        writes applied, or will return to the queue.
         """
         async with self.claim(timeout) as job:
             yield job

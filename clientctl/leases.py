@@ -59,8 +59,9 @@ class Lease:
 
     @property
     def lost(self) -> bool:
-        """True if the lease has ended, or may have. It turns true before a server can expire the lease, and
-        stays true. It reads the clock, so it is right on any thread, even if no task has run for long."""
+        """True if the lease has ended, or may have. It becomes true before a server can expire the lease, and
+        then stays true. It reads the clock, so it is accurate on any thread, even if no task has run for a
+        long time."""
         if self.has_ended:
             self._is_lost = True
         return self._is_lost

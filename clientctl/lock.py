@@ -59,13 +59,13 @@ class Lock:
 
     @property
     def held(self) -> Compare:
-        """A condition for `Client.txn`, which the cluster finds true only while the lock is held. In an `if`,
-        it raises TypeError: use `lost` there."""
+        """A condition for `Client.txn` that is true only while the lock is held. It is evaluated by the
+        cluster, so using it in an `if` raises TypeError; test `lost` instead."""
         return self._turn.key.condition
 
     @property
     def lost(self) -> bool:
-        """True if the lock is released, its lease is lost, or its key is found deleted."""
+        """True if the lock is released, its lease is lost, or its key is known to have been deleted."""
         return self._turn.is_lost
 
 
@@ -132,12 +132,12 @@ class BaseMutex[LeaseT](ABC):
         """Return the lock that this object has acquired and not yet released."""
 
     def cancel(self) -> None:
-        """Make all waits of this object raise `WaitCancelled`, now and later. What it holds stays held. Any
-        thread or a signal handler may call this."""
+        """Make all current and future waits on this object raise `WaitCancelled`. Anything that it already
+        holds is not released. This is safe to call from any thread or from a signal handler."""
         self._waits.cancel()
 
     def locked(self) -> bool:
-        """True from `acquire` until `release` of this object, even if the lock is lost in between."""
+        """True from `acquire` until `release` of this object, even if the lock is lost in the meantime."""
         return self._current() is not None
 
     @property
@@ -158,8 +158,8 @@ class BaseMutex[LeaseT](ABC):
 
     @property
     def held(self) -> Compare:
-        """A condition for `Client.txn`, which the cluster finds true only while the lock is held. In an `if`,
-        it raises TypeError: use `lost` there."""
+        """A condition for `Client.txn` that is true only while the lock is held. It is evaluated by the
+        cluster, so using it in an `if` raises TypeError; test `lost` instead."""
         return self._acquired().held
 
     @property
@@ -211,7 +211,7 @@ class BaseMutex[LeaseT](ABC):
 
 class Mutex(BaseMutex[Lease], AsyncGuard):
     """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
-    times. Tasks that share it exclude each other. It is not reentrant."""
+    times. Only one of the tasks that share it can hold it at a time. It is not reentrant."""
 
     def __init__(
         self,
@@ -261,8 +261,9 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
             self._end_turn()
 
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
-        """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
-        to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
+        """Wait for the lock and return True, or return False if it is still held by someone else after
+        `timeout`, which defaults to the one passed to `Client.lock`. With `blocking=False`, do not wait.
+        Losing the lock does not cancel your task, so check `lost`."""
         with suppress(WaitTimeout), self._noting_outcome(self._caller(trio.lowlevel.current_task())):
             keeper = _Keeper(await self._take_turn(self._wait_s(blocking, timeout)))
             try:

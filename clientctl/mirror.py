@@ -34,9 +34,9 @@ class Mirror:
     lease are copied first. Without it, the mirror cannot know whether a key that only the destination has was
     deleted at the source, so it refuses to start unless `keep_other_keys` is set.
 
-    The copy of a key with a lease gets a lease of the same TTL, which the mirror renews while the original
-    lasts and the source answers. If it expires, the key is copied again. With `leases` False, copies are
-    permanent instead.
+    The copy of a key with a lease gets a lease of the same TTL, which the mirror renews as long as the
+    original exists and the source is reachable. If it expires, the key is copied again. With `leases` False,
+    copies are permanent instead.
 
     `limits` is for tuning, and not part of the public API. `say` is called with a message when a cluster
     starts failing, when it recovers, and when copies have expired.
@@ -84,8 +84,9 @@ class Mirror:
         """Mirror until cancelled, retrying through connection and server failures.
 
         Raises `NotDone` if a cluster does not answer at startup, and `Compacted` if the source no longer has
-        the next changes, or has lost mirrored ones. Raises `InvalidRequest` if a cluster rejects a request,
-        if the destination has other keys, or if it is the source and the prefixes overlap.
+        the next changes, or has lost changes that were already mirrored. Raises `InvalidRequest` if a cluster
+        rejects a request, if the destination has keys that the source does not, or if it is the source and
+        the prefixes overlap.
         """
         source, destination, prefixes = self._source, self._destination, self._prefixes
         reply = await destination.retry(

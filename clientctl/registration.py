@@ -67,8 +67,9 @@ class Registration:
         return self._has_key and checked is not None and not (checked.is_deleted or checked.lease.has_ended)
 
     async def set_value(self, value: Data) -> None:
-        """Change the key's value. If that is not possible now, as during an outage, the value is stored as
-        soon as it is. Raises `InvalidRequest` if the server rejects the value, and then keeps the old one."""
+        """Change the key's value. If the value cannot be stored right now, for example during an outage, it
+        is stored as soon as possible. If the server rejects the value, this raises `InvalidRequest` and the
+        old value is kept."""
         if self._running.cancel_called:
             raise RuntimeError("this registration has ended with its block")
         wanted = to_bytes(value)

@@ -52,8 +52,8 @@ class BaseSemaphore[Lease_co, Permit: BaseMutex[Any]](BaseMutex[Lease_co]):
         return f"<Semaphore {quoted(self.name)}, {len(self._holders)} of {self.limit} held by this object>"
 
     def new_permit(self) -> Permit:
-        """Return a permit for one user, which is not acquired yet. It has the methods of a lock, and any task
-        or thread may release it."""
+        """Return a new permit for a single caller, not yet acquired. It has the same methods as a lock, and
+        any task or thread may release it."""
         permit = self._new_lock()
         permit._has_one_user, permit._waits.parent = True, self._waits
         return permit
@@ -100,7 +100,8 @@ def _current_task() -> object:
 
 class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
     """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks that
-    share it should each call `new_permit`; otherwise it infers from the call stack whose permit is meant."""
+    share it should each call `new_permit`; otherwise it infers from the call stack which permit a call refers
+    to."""
 
     def __init__(self, name: bytes, limit: int, new_permit: Callable[[], Mutex]) -> None:
         super().__init__(name, limit, new_permit, _current_task)
@@ -117,11 +118,11 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
         )
 
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
-        """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
+        """Wait for a permit. The arguments and the result are the same as for `Mutex.acquire`."""
         with self._taking(Caller.of_method(self._runner()), has_block=False) as permit:
             return await permit.acquire(blocking, timeout)
 
     async def release(self) -> None:
-        """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
-        has taken none."""
+        """Release a permit. Raises `LeaseLost` if it was lost while held, and RuntimeError if none was taken
+        with `acquire`."""
         await self._to_release(Caller.of_method(self._runner()), has_block=False).release()

@@ -203,8 +203,8 @@ class _Block[T](Deferred[holds.Hold[T]], Guard):
 
 class Client:
     """A blocking client for proxyd, raftd nodes or etcd. Use it in a `with` block, or `close` it. Any number
-    of threads may share it, and the last of their blocks closes it. A forked child reconnects automatically,
-    but does not inherit the parent's leases, locks and watches."""
+    of threads may share it, and it is closed when the last of their blocks ends. A forked child reconnects
+    automatically, but does not inherit the parent's leases, locks and watches."""
 
     def __init__(
         self,
@@ -252,8 +252,8 @@ class Client:
         With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
         user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
         the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
-        Windows). The other arguments override all of these. Raises ValueError, which names the file or the
-        variable.
+        Windows). The other arguments override all of these. An invalid setting raises a ValueError that names
+        the file or variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -276,8 +276,8 @@ class Client:
     def close(self) -> None:
         """Close the client, failing any operations that other threads are waiting for. Idempotent.
 
-        A lock that is still held is not released, because its holder may be working: it is `lost` at once,
-        and expires after its `ttl`.
+        A lock that is still held is not released, because its holder may still be working: it becomes `lost`
+        immediately, and expires after its `ttl`.
         """
         self._background.close()
 
@@ -442,8 +442,9 @@ Client.__doc__ = with_arguments(Client.__doc__)
 
 
 class Mutex(MutexHandle, Guard):
-    """Returned by `Client.lock`, and used like a `threading.Lock`: in `with`, or by `acquire` and `release`,
-    any number of times. Threads that share it exclude each other. It is not reentrant."""
+    """Returned by `Client.lock`, and used like a `threading.Lock`: in a `with` block, or with `acquire` and
+    `release`, any number of times. Only one of the threads that share it can hold it at a time. It is not
+    reentrant."""
 
     def __enter__(self) -> Lock:
         return self._begin_block(is_statement=is_with_statement())
@@ -462,8 +463,8 @@ class Mutex(MutexHandle, Guard):
         _leave(self._acquisition.context, has_failed=kind is not None)
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
-        """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
-        to that of `Client.lock`. `blocking=False` does not wait."""
+        """Wait for the lock and return True, or return False if it is still held by someone else after
+        `timeout`, which defaults to the one passed to `Client.lock`. With `blocking=False`, do not wait."""
         context = self._new_context(self._wait_s(blocking, timeout))
         try:
             with self._noting_outcome(self._caller(threading.get_ident())):
@@ -479,7 +480,7 @@ class Mutex(MutexHandle, Guard):
             raise
 
     def release(self) -> None:
-        """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
+        """Release the lock. Raises `LeaseLost` if it was lost while held, and RuntimeError if it has not been
         acquired."""
         self._check_release(self._caller(None))  # a pool's thread may have worked for somebody else
         _leave(self._to_release())
@@ -487,7 +488,8 @@ class Mutex(MutexHandle, Guard):
 
 class Semaphore(BaseSemaphore[Lease, Mutex], Guard):
     """Returned by `Client.semaphore`. Use it in `with`, or call `acquire` and `release`. Threads that share
-    it should each call `new_permit`; otherwise it has to infer from the call stack whose permit is meant."""
+    it should each call `new_permit`; otherwise it has to infer from the call stack which permit a call refers
+    to."""
 
     def __enter__(self) -> Lock:
         with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
@@ -497,13 +499,13 @@ class Semaphore(BaseSemaphore[Lease, Mutex], Guard):
         self._to_release(Caller.of_method(self._runner()), has_block=True).__exit__(kind)
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
-        """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
+        """Wait for a permit. The arguments and the result are the same as for `Mutex.acquire`."""
         with self._taking(Caller.of_method(self._runner()), has_block=False) as permit:
             return permit.acquire(blocking, timeout)
 
     def release(self) -> None:
-        """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
-        has taken none."""
+        """Release a permit. Raises `LeaseLost` if it was lost while held, and RuntimeError if none was taken
+        with `acquire`."""
         self._to_release(Caller.of_method(self._runner()), has_block=False).release()
 
 
@@ -681,8 +683,9 @@ class Registration(RegistrationHandle):
     """The value of a `client.register(…)` block. `key` is the registered key."""
 
     def set_value(self, value: Data) -> None:
-        """Change the key's value. If that is not possible now, as during an outage, the value is stored as
-        soon as it is. Raises `InvalidRequest` if the server rejects the value, and then keeps the old one."""
+        """Change the key's value. If the value cannot be stored right now, for example during an outage, it
+        is stored as soon as possible. If the server rejects the value, this raises `InvalidRequest` and the
+        old value is kept."""
         self._thread.wait(partial(self._registration.set_value, value))
 
 
@@ -728,5 +731,5 @@ class Leadership(LeadershipHandle):
         return self._thread.wait(partial(self._leadership.proclaim, value))
 
     def resign(self) -> None:
-        """Let the next candidate lead."""
+        """Give up leadership, so that the next candidate can lead."""
         self._thread.wait(self._leadership.resign)

@@ -24,7 +24,7 @@ __all__ = ["Deletion", "Parts", "Scope", "Selection", "deletions", "take_back_pa
 
 @dataclass(slots=True)
 class Deletion:
-    """A revision that has deleted `count` keys. `missing` of them have not been written since."""
+    """A revision that deleted `count` keys. `missing` of them have not been written since."""
 
     revision: int
     first_key: bytes
@@ -90,7 +90,7 @@ async def deletions(
 
 async def take_back_part(client: Keys, part: Differences) -> int:
     """Revert these keys, without leases, and in one transaction if possible. Keys that were written after
-    `part.revision` are left alone; return how many. Raises the same errors as `Client.txn`."""
+    `part.revision` are skipped, and their number is returned. Raises the same errors as `Client.txn`."""
 
     async def revert(keys: Sequence[Difference]) -> Sequence[Difference]:
         request = await reverting_txn(client, replace(part, keys=keys))

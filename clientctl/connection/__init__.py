@@ -1,7 +1,8 @@
 """How the library connects to a cluster: its links, streams and sessions.
 
-Each `SharedLink` has one current server, and only it changes that. The other modules notice signs, and report
-them to it. A client has three links, which move separately: the session's, the watches' and the leases'.
+Each `SharedLink` has one current server, and only the link itself switches to another. The other modules
+detect signs of trouble and report them to it. A client has three links, which switch servers independently:
+one for the session, one for watches and one for leases.
 
 | sign                     | noticed by      | what moves                     | return                       |
 |--------------------------|-----------------|--------------------------------|------------------------------|
@@ -22,6 +23,6 @@ them to it. A client has three links, which move separately: the session's, the 
 | the next server has      | `watch_stream`  | the watches, back to the       | when that stream ends        |
 | compacted a moved watch  |                 | member that stands aside       |                              |
 
-A move repeats the reads in flight, and the session makes a repeated write harmless.
-`clientctl.cli.fast_start.dialling` has its own copy of the second row, without Trio.
+Switching servers retries the reads in flight, and the session ensures that a retried write is applied only
+once. `clientctl.cli.fast_start.dialling` has its own copy of the second row, without Trio.
 """

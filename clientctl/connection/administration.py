@@ -125,8 +125,8 @@ class Administration(ClusterCalls):
     async def top(
         self, endpoint: str, *, rows: int = 0, timeout: Duration | None = None
     ) -> usage_pb2.TopResponse:
-        """Return the busiest clients and key prefixes of the server at `endpoint`: for each measure the
-        `rows` highest, by default 20."""
+        """Return the busiest clients and key prefixes of the server at `endpoint`: the top `rows` for each
+        metric, 20 by default."""
         reply = await self._call(endpoint, _USAGE["Top"], usage_pb2.TopRequest(rows=rows), timeout)
         assert isinstance(reply, usage_pb2.TopResponse)
         return reply
@@ -143,8 +143,8 @@ class Administration(ClusterCalls):
         """Return the sizes of the key prefixes under `prefix`, `depth` levels deep, largest first.
 
         An entry named `prefix` counts the keys that are directly under it. The store is read in pages, each
-        within `timeout`, so concurrent writes may be counted in part. `progress` is called with values from 0
-        to 1.
+        within `timeout`, so concurrent writes may be only partly counted. `progress` is called with values
+        from 0 to 1.
         """
         request = usage_pb2.SizesRequest(prefix=to_bytes(prefix), separator=to_bytes(separator), depth=depth)
         sums: dict[bytes, tuple[int, int, int]] = {}
@@ -174,7 +174,7 @@ class Administration(ClusterCalls):
         return sorted(found, key=lambda folder: (-folder.live_bytes - folder.history_bytes, folder.name))
 
     async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
-        """Return a server's view of the cluster, or None for etcd. Needs no authentication."""
+        """Return a server's view of the cluster, or None for etcd. Does not require authentication."""
 
         async def read(link: links.Link) -> TableUpdate:
             async with link.stream(links.LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
@@ -194,8 +194,8 @@ class Administration(ClusterCalls):
         self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> Lineage | None:
         """Return the cluster's lineage: its id, which every reply has as `header.cluster_id`, and the
-        lineages that it was restored or forced from. Needs no quorum. Returns None for a server that does not
-        report a lineage, such as etcd.
+        lineages that it was restored or forced from. Does not require a quorum. Returns None for a server
+        that does not report a lineage, such as etcd.
 
         Despite its name, this does not return the past versions of a key; `clientctl.history` does.
         """
@@ -234,7 +234,7 @@ class Administration(ClusterCalls):
     async def defragment(self, endpoint: str, *, timeout: Duration | None = None) -> None:
         """Make the server at `endpoint` release the disk space left by deleted data.
 
-        etcd serves no requests meanwhile. This can take a long time, so pass a `timeout`.
+        etcd cannot serve requests while this runs. It can take a long time, so pass a `timeout`.
         """
         await self._call(endpoint, links.MAINTENANCE["Defragment"], DefragmentRequest(), timeout)
 
@@ -272,9 +272,9 @@ class Administration(ClusterCalls):
         A regular file appears only once it is complete. `-` means standard output. Raises OSError if writing
         fails.
 
-        The state of a node without a quorum may lack acknowledged writes, so that raises `NotDone` unless
-        `consistency` is "serializable". The result is then the number of entries in the node's log that the
-        snapshot does not include; with a quorum, it is None.
+        The state of a node without a quorum may be missing acknowledged writes, so saving it raises `NotDone`
+        unless `consistency` is "serializable". The result is then the number of entries in the node's log
+        that the snapshot does not include; with a quorum, it is None.
         """
         allows_stale = consistency == "serializable"
         file = OutputFile(path, 0o600)

@@ -68,8 +68,8 @@ class ClusterCalls(ABC):
         return dict(reply.counters)
 
     async def member_names(self, endpoint: str | None = None) -> dict[int, str]:
-        """Return the members' names by id, as far as a server knows them; empty if none answers, and for
-        etcd. Needs neither a quorum nor authentication."""
+        """Return the members' names by id, as far as a server knows them. The result is empty if no server
+        answers, or if the server is etcd. Requires neither a quorum nor authentication."""
         for candidate in await self._live_endpoints() if endpoint is None else (endpoint,):
             with suppress(KeyValueError):
                 table = await self.leader_table(candidate)

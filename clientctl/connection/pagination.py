@@ -49,7 +49,7 @@ class PagedReads(ABC):
         """Read a range of any size, specified as in `get`. Returns an iterator of RangeResponse.
 
         All pages are read at the revision of the first; `count` and `more` refer to the whole range. Raises
-        `InvalidRequest` if that revision is compacted meanwhile. `timeout` applies to each page.
+        `InvalidRequest` if that revision is compacted in the meantime. `timeout` applies to each page.
         """
         request = range_request(
             key,

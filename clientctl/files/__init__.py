@@ -1,1 +1,1 @@
-"""Input and output: the standard streams, files that a user names, and output whose reader is slow."""
+"""Input and output: the standard streams, files named by the user, and buffering for slow readers."""

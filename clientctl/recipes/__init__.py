@@ -1,1 +1,1 @@
-"""The parts that locks, elections, schedules and caches are built from."""
+"""The building blocks of locks, elections, schedules and caches."""

@@ -1,4 +1,5 @@
 """Runs the Trio client on a background thread, for `clientctl.sync` and `clientctl.aio`.
 
-Retries, sessions and failover thus exist once, at the price of two thread switches for each call.
+This way, retries, sessions and failover are implemented only once, at the cost of two thread switches per
+call.
 """

@@ -46,8 +46,8 @@ class Lease:
 
     @property
     def lost(self) -> bool:
-        """True if the lease has ended, or may have. It turns true before a server can expire the lease, and
-        stays true. Always true in a forked child, because the lease belongs to the parent."""
+        """True if the lease has ended, or may have. It becomes true before a server can expire the lease, and
+        then stays true. Always true in a forked child, because the lease belongs to the parent."""
         return self._context.is_over or self.on_trio.lost
 
     def check(self) -> None:
@@ -82,7 +82,7 @@ class Lock:
 
     @property
     def lost(self) -> bool:
-        """True if the lock is released, its lease is lost, or its key is found deleted."""
+        """True if the lock is released, its lease is lost, or its key is known to have been deleted."""
         return self.lease.lost
 
     @classmethod
@@ -187,8 +187,9 @@ class ElectionHandle:
         return first if self._client is None else first._at(self._client.on_trio)
 
     def cancel(self) -> None:
-        """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, now and later. A
-        leader keeps leading. Any thread or a signal handler may call this."""
+        """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, both in current
+        calls and in future ones. A client that already leads keeps leading. This is safe to call from any
+        thread or from a signal handler."""
         self._first_election.cancel()
 
 
@@ -208,7 +209,7 @@ class LeadershipHandle:
 
     @property
     def lost(self) -> bool:
-        """True if this client has resigned, its lease is lost, or its key is found deleted."""
+        """True if this client has resigned, its lease is lost, or its key is known to have been deleted."""
         return self.lease.lost or self._leadership.lost
 
 

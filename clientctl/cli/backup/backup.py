@@ -185,10 +185,10 @@ def _run(
     listen_metrics_url: str | None,
     **policy: Any,
 ) -> int:
-    """Back up the cluster to URL until stopped: snapshots now and then, and every change in between.
+    """Back up the cluster to URL until stopped: periodic snapshots, and every change in between.
 
-    URL is a directory or s3://BUCKET/PREFIX. Several uploaders may share it. They need an administrator's
-    rights in the cluster.
+    URL is a directory or s3://BUCKET/PREFIX. Several uploaders may share it. They need administrator access
+    to the cluster.
     """
 
     async def run(client: Client) -> None:
@@ -283,10 +283,11 @@ def _restore(
     rev: int | None,
     timeline: int | None,
 ) -> int:
-    """Write the newest state in URL, or that of --to or --rev, as a snapshot to the new FILE.
+    """Create the snapshot FILE from the latest state in URL, or from the state at --to or --rev.
 
-    This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`. The
-    default lineage is the one that was written last; if several are live, you must choose.
+    This does not need a running cluster. FILE is in etcd's format, for `raftd --restore` and
+    `etcdutl snapshot restore`. By default, the most recently written timeline is used; if several are still
+    being written, choose one with --timeline.
     """
     refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
@@ -379,9 +380,9 @@ def _warn(timeline: Timeline, restored: Restored, to: int | None) -> None:
 @_PLACE
 @TIMELINE
 def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int | None) -> int:
-    """Read every object in URL, replay the backup, and compare it with the HashKV that the cluster gave.
+    """Read every object in URL, replay the backup, and compare it with the HashKV recorded from the cluster.
 
-    This needs no cluster. Exits with 1 if something is missing, damaged or different.
+    This does not need a running cluster. Exits with 1 if something is missing, damaged or different.
     """
     refuse_formats(settings, *_ONLY_SIMPLE)
     with opened(url, s3_endpoint) as repository:

@@ -85,11 +85,11 @@ def _make_mirror(
     **dest_settings: Any,
 ) -> int:
     """The number of mirrored keys is shown every 30 seconds. The mirror survives connection and server
-    failures without missing a change. The copy of a key with a lease ends with its original, or at most its
-    TTL after the mirror has stopped or lost the source.
+    failures without missing a change. The copy of a key that has a lease expires together with the original,
+    or at most one TTL after the mirror stops or loses contact with the source.
 
-    Without --rev, it refuses to start if DESTINATION has keys under the prefix that the source lacks: they
-    may have been deleted while no mirror ran.
+    Without --rev, it refuses to start if DESTINATION has keys under the prefix that the source does not have,
+    because they may have been deleted while no mirror was running.
     """
     if no_dest_prefix and dest_prefix:
         raise click.UsageError("--dest-prefix and --no-dest-prefix are mutually exclusive")

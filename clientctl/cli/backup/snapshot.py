@@ -140,7 +140,7 @@ def _restore(
     bump_revision: int | None,
     mark_compacted: bool,
 ) -> int:
-    """Create the data directory of a new cluster's member from the snapshot in FILE.
+    """Create the data directory for a member of a new cluster from the snapshot in FILE.
 
     Run this for each member with the same file, then start raftd on these directories. `raftd --restore FILE`
     does both in one step.

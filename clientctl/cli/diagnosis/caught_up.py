@@ -29,7 +29,7 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
     """Wait until each server has applied all entries that the leader had committed when the command started.
 
     In a rolling restart, run it before restarting each server, and after the last one. Exits with 3 if a
-    server has not caught up within --timeout. It needs no user, even with authentication enabled.
+    server has not caught up within --timeout. It does not require a user, even if authentication is enabled.
     """
     progress = _Progress()
 

@@ -55,10 +55,10 @@ _OPERATORS_SETTINGS = "root/clientctl.toml"
     help="The directory created by `setup`.  Default: certs, or else /etc/raftd/certs.",
 )
 def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
-    """Exits with 0 if all is well, and with 1 otherwise. It needs no quorum and no user, and a proxy is
-    enough as an endpoint. Without endpoints and certificates, it takes the directory of `setup`, and checks
-    the machines over SSH too: their ports, clocks, services and renewal. Otherwise it checks only this
-    machine.
+    """Exits with 0 if all is well, and with 1 otherwise. It requires neither a quorum nor a user, and a
+    single proxy is enough as an endpoint. If no endpoints or certificates are given, it uses the directory
+    created by `setup`, and also checks the machines over SSH: their ports, clocks, services and certificate
+    renewal. Otherwise it checks only this machine.
     """
     refuse_formats(settings, "table", "fields", "protobuf")
     if directory is None and not _names_cluster():

@@ -45,7 +45,7 @@ _Answers = dict[str, "TopResponse | str"]
 @click.option("--once", is_flag=True, help="Print once, even on a terminal.")
 def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: bool) -> int:
     """On a terminal the tables are refreshed until Ctrl-C. Rates cover the last 5 to 10 s. A node also shows
-    the clients of all proxies. Needs root, and an administrator's certificate.
+    the clients of all proxies. Requires the root role and an admin certificate.
     """
     refuse_formats(settings, "protobuf", "fields")
     is_live = not once and settings.write_out != "json" and sys.stdout is not None and sys.stdout.isatty()
@@ -208,8 +208,8 @@ def _json_value(value: Any) -> Any:
     help="Number of rows to show; 0 shows all.",
 )
 def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int) -> int:
-    """History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the
-    keys that are directly under it. Needs permission to read all keys with PREFIX.
+    """History is what a compaction would free: old versions, and deleted keys. The row named PREFIX counts
+    the keys directly under it. Requires permission to read all keys that start with PREFIX.
     """
     refuse_formats(settings, "protobuf", "fields")
     if not separator:

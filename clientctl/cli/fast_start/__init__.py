@@ -1,5 +1,6 @@
 """Runs short commands over blocking sockets, because importing Trio takes longer than they do.
 
-A command is a coroutine, which never suspends while all goes well. At the first trouble it does, and Trio
-continues it from there with the full client, which fails over and explains errors. So no step is repeated.
+A command is a coroutine that never suspends as long as everything succeeds. On the first failure it suspends,
+and Trio resumes it from that point with the full client, which handles failover and explains errors. As a
+result, no step runs twice.
 """

@@ -41,8 +41,8 @@ def _history(
     settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int
 ) -> int:
     """The range is from KEY up to but excluding RANGE_END. Compacted changes are not available. The time of a
-    change is known for at least a day, as long as a node has been running since, and for the newest 1,000
-    revisions shown.
+    change is remembered for at least a day, provided that a node has been running ever since. Times are shown
+    for at most the newest 1,000 revisions in the output.
 
     Exits with 1 if there are no changes.
     """

@@ -203,7 +203,7 @@ _ADVICE = "a value that begins with a dash must follow two dashes: put KEY -- VA
 def _put(
     settings: Settings, value: bytes | None, ignore_value: bool, ttl: int | None, **parameters: Any
 ) -> int:
-    """Give a value that begins with a dash after "--"."""
+    """If the value begins with a dash, put "--" before it."""
     if value is None and not ignore_value:
         value = _read_value(settings)
     request = _put_request(value=value, ignore_value=ignore_value, **parameters)
@@ -248,7 +248,7 @@ def _read_value(settings: Settings) -> bytes:
 def _get(settings: Settings, **parameters: Any) -> int:
     """The range is from KEY up to but excluding RANGE_END.
 
-    Exits with 1 if a single key is absent.
+    Exits with 1 if you ask for a single key and it does not exist.
     """
     values_only = parameters["print_value_only"]
     if values_only and settings.write_out != "simple":

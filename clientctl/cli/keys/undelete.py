@@ -105,10 +105,10 @@ def _undelete(
     url: str | None,
     **flags: Any,
 ) -> int:
-    """If several deletions could be meant, they are listed, and you choose one with --deletion. The planned
-    changes are shown first. Existing keys are left alone unless --exactly is given, and so are keys that had
-    a lease, such as locks. More than 4,096 keys or 1 MiB are restored in several transactions; after an
-    interruption, run the command again.
+    """If there are several matching deletions, they are listed so that you can choose one with --deletion.
+    The planned changes are shown first. Existing keys are left alone unless --exactly is given, and so are
+    keys that had a lease, such as locks. More than 4,096 keys or 1 MiB are restored in several transactions;
+    after an interruption, run the command again.
 
     Exits with 1 if there is nothing to restore, or if you must choose.
     """

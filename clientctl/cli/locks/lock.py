@@ -67,9 +67,10 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wai
     revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. The key's value names
     the holder's host, process id and program, which a waiter prints on standard error.
 
-    Signals are passed on to the command and the programs that it has started, and the lock is held until they
-    have ended. If the lock cannot be renewed, they get SIGTERM in the last fifth of --ttl, and SIGKILL before
-    it expires. If somebody else ends the lock, they get SIGTERM, and SIGKILL 5 seconds later.
+    Signals are forwarded to the command and to any processes that it has started, and the lock is held until
+    all of them have exited. If the lock cannot be renewed, they get SIGTERM in the last fifth of --ttl, and
+    SIGKILL before it expires. If someone else deletes the lock, they get SIGTERM, and SIGKILL 5 seconds
+    later.
     """
     refuse_formats(settings, "table")
     wait = _wait_limit(settings, wait)

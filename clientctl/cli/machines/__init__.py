@@ -1,1 +1,1 @@
-"""The commands that set machines up, deliver to them, restore them and take them down."""
+"""The commands that manage a cluster's machines: setup, deliver, restore and teardown."""

@@ -83,13 +83,14 @@ def _deliver(
     new_cluster: bool,
     replace: tuple[str, ...],
 ) -> int:
-    """This checks the machines, and shows its plan. It asks before it permanently removes, revokes, stops
-    or deletes anything, before it goes to an older release, and before a user of an existing cluster gets
-    more than its own prefix; without a terminal, such a plan needs --yes. It installs raftd where it is
-    missing, adds and removes members one at a time, restarts nodes in turn, and gives each client and admin
-    its user. It prints what it did on each machine, and exits with 3 if one failed, if a client machine does
-    not reach the cluster, or if the backup does not work. Run it again to resume. The variable RAFTD_SSH
-    replaces the command ssh.
+    """This checks the machines and shows a plan. It asks for confirmation before it permanently removes,
+    revokes, stops or deletes anything, before a downgrade, and before it gives a user of an existing cluster
+    access beyond that user's own prefix; without a terminal, such a plan needs --yes.
+
+    It installs raftd where it is missing, adds and removes members one at a time, restarts the nodes one at a
+    time, and creates a user for each client and admin. It prints what it did on each machine, and exits with
+    3 if one failed, if a client machine cannot reach the cluster, or if the backup does not work. Run it
+    again to resume. Set RAFTD_SSH to use a command other than ssh.
     """
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
     if rollback and (upgrade or software or pure is not None):

@@ -100,9 +100,7 @@ def approve(plan: Plan, *, dry_run: bool, asks: bool) -> bool:
         return False
     is_final = any(step.is_final for step in plan.steps)
     lines = (
-        [
-            f"The plan{' (! marks permanent steps, wider access, and downgrades)' if is_final else ''}:"
-        ]
+        [f"The plan{' (! marks permanent steps, wider access, and downgrades)' if is_final else ''}:"]
         if plan.steps
         else []
     )

@@ -55,10 +55,11 @@ def _restore(
     pure: bool | None,
     wait: float,
 ) -> int:
-    """This shows its plan with the writes that will be lost, and asks. It sets up new machines, and leaves
-    out a minority of dead nodes. It stops no node until all have the new data ready, and keeps their old
-    data. Authentication stays on, even with the snapshot of another cluster or of an etcd. Exits with 3 if a
-    machine failed. If it is interrupted, run it again to resume.
+    """This shows a plan, including which writes will be lost, and asks for confirmation. It sets up any new
+    machines, and skips dead nodes if they are a minority. No node is stopped until all of them have the new
+    data ready, and their old data is kept. Authentication stays enabled, even if the snapshot comes from
+    another cluster or from etcd. Exits with 3 if a machine failed. If it is interrupted, run it again to
+    resume.
     """
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
     source = _source(file, to, rev, timeline, undo=undo)

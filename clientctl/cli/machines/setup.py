@@ -116,8 +116,9 @@ def _setup(
     days: float | None,
     **added: tuple[str, ...],
 ) -> int:
-    """The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
-    left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
+    """The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and the
+    certificates of those that were removed are revoked. Each machine is reached at its first HOST. This
+    command does not change any machine: run `deliver` next.
     """
     values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
     values |= {"renew-on": renew_on, "lifetime": None if lifetime is None else f"{lifetime:g}d"}

@@ -27,9 +27,9 @@ LOCK_WAIT_S: Final = 120.0
 def _teardown(
     settings: Settings, given: Path | None, dry_run: bool, yes: bool, delete_data: bool, delete_backup: bool
 ) -> int:
-    """This shows its plan, and asks. It removes the services, programs, keys and settings, keeps the data and
-    the backup, and lists all that it leaves. While the data exists, `deliver` brings the cluster back. Exits
-    with 3 if a machine failed; run it again to resume.
+    """This shows a plan and asks for confirmation. It removes the services, programs, keys and settings,
+    keeps the data and the backup, and lists everything that it leaves behind. As long as the data exists,
+    `deliver` can bring the cluster back. Exits with 3 if a machine failed; run it again to resume.
     """
     failed: list[str] = []
 

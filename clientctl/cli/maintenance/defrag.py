@@ -18,8 +18,8 @@ lazy from clientctl.errors import KeyValueError
 @CLUSTER
 @click.option("--data-dir", hidden=True, default="")
 def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
-    """Servers are defragmented one at a time, because etcd serves no requests meanwhile. --timeout applies to
-    each.
+    """Servers are defragmented one at a time, because etcd cannot serve requests while it is being
+    defragmented. --timeout applies to each server.
     """
     if data_dir:
         raise click.UsageError(

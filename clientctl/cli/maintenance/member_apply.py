@@ -44,9 +44,10 @@ def _parse_members(_context: click.Context, _parameter: click.Parameter, text: s
 def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wait: float) -> int:
     """Change the members to exactly these, one safe step at a time. List them as in --initial-cluster.
 
-    Start the new nodes before or while this runs, and stop the former ones after it. A listed member is never
-    removed, however long it is down. Exits with 3 if the cluster cannot get further; run it again to resume.
-    The cluster records the list. Exits with 1 once a later command has declared another one.
+    Start the new nodes before or while this runs, and stop the removed ones afterwards. A listed member is
+    never removed, however long it is down. Exits with 3 if no further progress is possible; run it again to
+    resume. The cluster records the list, and this command exits with 1 if a later command declares a
+    different one.
     """
     refuse_formats(settings, "json", "fields", "protobuf", "table")
 

@@ -15,9 +15,9 @@ PROGRAM = "clientctl"
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
 @click.option("--no-descriptions", is_flag=True, hidden=True, expose_value=False)
 def _completion(settings: Settings, shell: str) -> int:
-    """For bash add to ~/.bashrc: eval "$(clientctl completion bash)".
+    """For bash, add this to ~/.bashrc: eval "$(clientctl completion bash)".
 
-    For PowerShell add to $PROFILE: clientctl completion powershell | Out-String | Invoke-Expression
+    For PowerShell, add this to $PROFILE: clientctl completion powershell | Out-String | Invoke-Expression
     """
     found = get_completion_class(shell)
     assert found is not None

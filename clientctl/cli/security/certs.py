@@ -123,9 +123,9 @@ def _issue(
     admin: tuple[str, ...],
     days: float | None,
 ) -> int:
-    """Issue certificates to new holders, or reissue them to existing ones, for example with other hosts.
+    """Issue certificates to new holders, or reissue them to existing ones, for example with different hosts.
 
-    In a directory of `setup`, this also adds them to cluster.toml, and updates all folders.
+    In a directory created by `setup`, this also adds them to cluster.toml, and updates all folders.
     """
     holders = _parse_holders(node, proxy, client, admin)
     if not holders:
@@ -157,7 +157,7 @@ def _issue(
 def _renew(
     settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float | None
 ) -> int:
-    """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left.
+    """Renew the certificates of the holders NAME, or all that have less than a third of their lifetime left.
 
     They get new keys, so their whole folders must be delivered. `extend` keeps the keys.
     """
@@ -208,7 +208,8 @@ def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days
 def _revoke(settings: Settings, directory: Path, name: str) -> int:
     """Revoke all certificates of the holder NAME, and write new revocation lists for nodes and proxies.
 
-    NAME also leaves cluster.toml. Unlike `setup --remove`, this revokes a node while it is still a member.
+    NAME is also removed from cluster.toml. Unlike `setup --remove`, this revokes a node even if it is still a
+    member.
     """
 
     def revoke(certificates: CertificateDirectory) -> None:
@@ -254,7 +255,7 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
 @subcommand(GROUP, "show")
 @_directory
 def _show(settings: Settings, directory: Path) -> int:
-    """Show all certificates and authorities: identity, expiry, and state (valid, due, expired or revoked)."""
+    """Show all certificates and CAs: identity, expiry, and state (valid, due, expired or revoked)."""
 
     def show(certificates: CertificateDirectory) -> None:
         rows = [_row(*row) for row in certificates.show()]

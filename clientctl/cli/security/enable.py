@@ -19,7 +19,7 @@ GROUP = subgroup(root, "auth")
 
 @subcommand(GROUP, "enable")
 def _enable(settings: Settings) -> int:
-    """Enable authentication. The user root must exist, and is granted the role root."""
+    """Enable authentication. The user root must exist, and is granted the root role."""
 
     async def enable(client: FastStartClient) -> None:
         try:

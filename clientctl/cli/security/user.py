@@ -43,7 +43,7 @@ GROUP = subgroup(
 def _add(
     settings: Settings, user: str, interactive: bool, new_user_password: str | None, no_password: bool
 ) -> int:
-    """Add a user. With --no-password or --new-user-password, the name may have colons."""
+    """Add a user. With --no-password or --new-user-password, the name may contain colons."""
     refuse_formats(settings, "table")
     name, separator, password = user.partition(":")
     if no_password or new_user_password:

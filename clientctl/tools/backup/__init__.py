@@ -1,7 +1,7 @@
-"""Continuous backup to a directory or a bucket, and restore to any moment.
+"""Continuous backup to a directory or a bucket, and point-in-time restore.
 
-docs/guides/backup.md is the operator's view, and clientctl/FORMATS.md has the formats. `raftd.backup` is a
-node's side of a snapshot file.
+docs/guides/backup.md is the operator's view, and clientctl/FORMATS.md has the formats. `raftd.backup` has the
+node's code for snapshot files.
 
 THE OBJECTS
 
@@ -9,15 +9,15 @@ A backup is a set of immutable objects. Each name says what the object holds, so
 restore or a deletion. Each lineage of the cluster has a folder, its *timeline*, with three kinds of objects:
 
     snapshot   the whole database at one revision, in etcd's format
-    segment    the changes between two revisions, and the leases at their end
+    segment    makes the changes between two revisions, and the leases at their end
     check      the result, verified or failed, of comparing a replay from one snapshot with the cluster
 
 A restore replays a *chain*: a snapshot, and the segments that lead from it to the wanted revision. The *tip*
-is the newest object of the newest chain. A snapshot is *sound* unless a check of it has failed, and no check
-of a later revision has passed.
+is the newest object of the newest chain. A snapshot is *sound* unless one of its checks has failed and no
+check of a later revision has passed.
 
-Each uploader also keeps a *mark*: an empty object that says which timeline it writes, how far that has come,
-and whether the uploader still runs. Uploaders need no other coordination, because a replay skips overlaps.
+Each uploader also keeps a *mark*: an empty object that says which timeline it is writing, how far it has got,
+and whether it is still running. Uploaders need no other coordination, because a replay skips overlaps.
 
 THE UPLOADER'S TASKS
 
@@ -29,10 +29,11 @@ THE UPLOADER'S TASKS
     renew         `Presence` renews the mark, and retires those of dead uploaders
     report        tells the servers what `Status` has collected, for `doctor`
 
-A cluster id does not identify a history. A timeline with the cluster's id is only its *namesake*: it may be
-that of a *clone*, which runs from a copy of the data directories, or of an etcd before its restore. So the
-attachment compares a replay with the cluster's HashKV. If compaction or damage prevents that, the lineage or
-an earlier attachment decides; without these, the timeline is *in doubt*. `choose` then takes the first row:
+A cluster id does not identify a history. A timeline with the cluster's id is only its *namesake*: it may
+belong to a *clone*, which runs from a copy of the data directories, or to an etcd cluster before it was
+restored. So the attachment compares a replay with the cluster's HashKV. If compaction or damage prevents
+that, the lineage or an earlier attachment decides; without these, the timeline is *in doubt*. `choose` then
+applies the first row that matches:
 
     evidence                                               choice
     own timeline, proven up to its tip                     Continue, unless changes were missed or foreign
@@ -40,9 +41,9 @@ an earlier attachment decides; without these, the timeline is *in doubt*. `choos
     a clone's timeline, at a start without --new-timeline  Refuse
     otherwise                                              Begin a new timeline
 
-To begin beside other timelines, the cluster must be *kin* to one, that is, have an ancestor in common with
-it. Doubt and --new-timeline waive that. If two uploaders of one cluster each begin a timeline, these are
-*twins*, and both uploaders move to the later one.
+To start a timeline alongside existing ones, the cluster must be *kin* to one of them, that is, have an
+ancestor in common with it. This is not required if a timeline is in doubt, or with --new-timeline. If two
+uploaders of one cluster each begin a timeline, these are *twins*, and both uploaders move to the later one.
 
 WHO MAY DELETE WHAT
 
@@ -51,8 +52,8 @@ WHO MAY DELETE WHAT
     presence.py     marks that a newer one supersedes
     repository.py   its own upload, if that reads back damaged
 
-The first two keep `Timeline.last_verified` and all that follows, and let only a sound snapshot take the place
-of older objects. Free space and estimates cause warnings, and never a deletion.
+The first two keep `Timeline.last_verified` and everything after it, and let only a sound snapshot take the
+place of older objects. Low free space and size estimates only cause warnings, never a deletion.
 
 THE FILES, IN READING ORDER
 

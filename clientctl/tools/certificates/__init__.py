@@ -1,1 +1,1 @@
-"""A cluster's own certificate authorities, and what they issue."""
+"""A cluster's own certificate authorities (CAs), and the certificates that they issue."""

@@ -1,1 +1,1 @@
-"""The rules by which `doctor` finds problems, and their remedies: in the cluster, and on its machines."""
+"""The checks that `doctor` runs on the cluster and its machines, and the remedies that it suggests."""

@@ -1,13 +1,13 @@
-"""Sets up a cluster's machines. Each line imports only from those below it:
+"""Sets up a cluster's machines. Each layer imports only from the layers below it:
 
     delivery, restore, teardown, rebuilding, renewal        the commands
-    verify                                                  whether the result works
-    apply                                                   the changes
-    plan                                                    which changes are needed
-    observe                                                 what the machines are like
-    describe                                                what they should be like
-    ssh                                                     the way to them
-    raftd_python, system_python                             what runs on them
+    verify                                                  checks that the result works
+    apply                                                   makes the changes
+    plan                                                    decides which changes are needed
+    observe                                                 finds the machines' current state
+    describe                                                defines their desired state
+    ssh                                                     connects to them
+    raftd_python, system_python                             code that runs on them
     machine, source, errors
 
 A command may also build on another, as `restore` does on `delivery`.

@@ -1,1 +1,1 @@
-"""A cluster's members: what they report, and how they change to a declared set."""
+"""Surveys a cluster's members, and reconciles the membership with a declared list."""

@@ -1,6 +1,7 @@
 """A cluster's declared users, for `deliver` and for the Helm chart.
 
-The cluster gets what a declaration has gained, and loses what it has lost. Whatever somebody has changed by
-hand stays. For that, the cluster keeps the last declaration of each user as a role that nobody holds, so a
-snapshot has the users and their records alike. `clientctl/FORMATS.md` describes those roles.
+Whatever is added to a declaration is added to the cluster, and whatever is removed from it is removed from
+the cluster. Changes made by hand are preserved. To tell the two apart, the cluster stores each user's last
+declaration as a role that is granted to nobody, so a snapshot contains both the users and these records.
+`clientctl/FORMATS.md` describes those roles.
 """

@@ -1,1 +1,1 @@
-"""`export` and `import`, which move many keys out of and into a cluster as files that people can read."""
+"""`export` and `import`, which move many keys out of and into a cluster as human-readable files."""

@@ -25,8 +25,9 @@ lazy from raftd.shared.pb.kv_pb2 import KeyValue
     "--leased", is_flag=True, help="Include the keys that have a lease, along with their remaining TTL."
 )
 def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
-    """They are in order, and all of one revision. Bytes that are not UTF-8 are written as key_base64 or
-    value_base64. The output of a failed export ends with a line that `import` refuses.
+    """The keys are sorted, and are all read at the same revision. Bytes that are not UTF-8 are written as
+    key_base64 or value_base64. If an export fails, its output ends with a line that makes `import` reject the
+    file.
     """
     try:
         with ExportOutput() as output:

@@ -58,8 +58,8 @@ _TTL_AND_NUMBER: Final = Struct("qq")
     "--dry-run", is_flag=True, help="List the keys that are new or different, without changing anything."
 )
 def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite: bool, dry_run: bool) -> int:
-    """All of them are checked before the first is written. No key is deleted, and an equal one is left alone.
-    If this is interrupted, run it again.
+    """All keys are checked before any is written. Nothing is deleted, and keys that already have the same
+    value are left unchanged. If the import is interrupted, run it again.
 
     With --dry-run, exits with 1 if a key is new or different.
     """

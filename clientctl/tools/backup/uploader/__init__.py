@@ -1,4 +1,4 @@
-"""Keeps a backup current. The tour in `clientctl.tools.backup` describes its tasks."""
+"""Keeps a backup current. The overview in `clientctl.tools.backup` describes its tasks."""
 
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,1 +1,1 @@
-"""What the cluster should be: `cluster.toml`, and the machines' folders that follow from it."""
+"""The cluster's desired state: `cluster.toml`, and the machines' folders that are generated from it."""

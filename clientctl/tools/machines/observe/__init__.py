@@ -1,1 +1,1 @@
-"""What the machines and the cluster are like now. Nothing here changes their files or services."""
+"""Observes the current state of the machines and the cluster, without changing any files or services."""

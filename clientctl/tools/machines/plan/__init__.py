@@ -1,4 +1,4 @@
-"""The steps that lead from an observation to the description. Nothing here does I/O."""
+"""Plans the steps from the observed state to the desired one. Nothing here does I/O."""
 
 from clientctl.tools.machines.plan.steps import Plan, Step
 

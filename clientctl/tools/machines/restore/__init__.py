@@ -1,1 +1,1 @@
-"""A restore: a delivery that gives all nodes other data before it starts them."""
+"""Restores a cluster. A restore is a delivery that replaces every node's data before starting it."""

@@ -1,1 +1,1 @@
-"""Whether the machines work: at the end of a delivery, and for `clientctl doctor`."""
+"""Checks that the machines work, at the end of a delivery and for `clientctl doctor`."""
