@@ -1,7 +1,8 @@
 """Service registration: a key that exists for as long as its process runs.
 
 The key is attached to a lease, and checked like the key of a lock. Whenever the key or the lease is gone, a
-task writes it again. Only a new registration takes a key from another one, so two of them never take turns.
+task writes it again. Only a new registration takes a key from another one, so two of them never fight over
+it.
 """
 
 from collections.abc import AsyncIterator

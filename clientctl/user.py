@@ -1,4 +1,4 @@
-"""Password authentication: signs in, and attaches the user's token to the metadata of each call."""
+"""Password authentication: logs in, and attaches the user's token to the metadata of each call."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -22,7 +22,7 @@ __all__ = ["SignInFailed"]
 AUTH: Final[Mapping[str, MethodDescriptor]] = DESCRIPTOR.services_by_name["Auth"].methods_by_name
 
 SIGN_IN_S: Final = 30.0
-"""Timeout for signing in. Servers check passwords one at a time, so a burst of clients has to queue."""
+"""Timeout for logging in. Servers check passwords one at a time, so a burst of clients has to queue."""
 
 
 _TOKEN_ATTEMPTS: Final = 3
@@ -41,7 +41,7 @@ class _Caller(Protocol):
 
 
 class User:
-    """Holds a user's token. Signs in before the first call, and again when the server rejects the token."""
+    """Holds a user's token. Logs in before the first call, and again when the server rejects the token."""
 
     def __init__(self, name: str, password: str) -> None:
         self._request = AuthenticateRequest(name=name, password=password)
@@ -51,11 +51,11 @@ class User:
         """The metadata to send while authentication is disabled."""
         self._is_placeholder_refused = False
         self.has_reached_server = False
-        """True once a sign-in has had a connection. Without a quorum it may then wait for a long time."""
+        """True once a login has had a connection. Without a quorum it may then wait for a long time."""
 
     def dialling(self, dial: Dial, *, has_other_endpoints: bool = False) -> Dial:
         """Wrap `dial` so that calls on its connections are authenticated as this user. With
-        `has_other_endpoints`, a sign-in does not wait for a member that is behind."""
+        `has_other_endpoints`, a login does not wait for a member that is behind."""
 
         @asynccontextmanager
         async def dial_as_user(address: str) -> AsyncIterator[Link]:
@@ -100,7 +100,7 @@ class User:
         self.forget(token)
 
     def forget(self, token: Mapping[str, str]) -> None:
-        """Discard `token` if it is still the current one, so that the next call signs in again."""
+        """Discard `token` if it is still the current one, so that the next call logs in again."""
         if self._token is token:
             self._token = None
 
@@ -192,7 +192,7 @@ class _UserLink(WrappedLink):
     async def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AsyncIterator[MessageStream]:
-        """Like `Link.stream`. If the token is rejected, the next stream signs in again."""
+        """Like `Link.stream`. If the token is rejected, the next stream logs in again."""
         token = await self._token(metadata)
 
         def ended(status: Status | None) -> None:
@@ -218,7 +218,7 @@ class _UserLink(WrappedLink):
             self._user.forget(token)
 
     def _for_sign_in(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
-        """Return the metadata for the sign-in of a call that has this `metadata`."""
+        """Return the metadata for logging in for a call that has this `metadata`."""
         is_last_resort = metadata is not None and metadata.get(HAS_OTHER_ENDPOINTS) == "false"
         return None if is_last_resort else self._sign_in_metadata
 

@@ -1,4 +1,4 @@
-"""Reads a client's arguments from where the `clientctl` command finds its settings."""
+"""Reads a client's arguments from the same sources as the `clientctl` command's settings."""
 
 import math
 import os

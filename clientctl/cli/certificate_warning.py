@@ -1,4 +1,5 @@
-"""Warns of a client certificate that etcd accepts and raftd refuses, so that it is reissued before a move."""
+"""Warns of a client certificate that etcd accepts and raftd refuses, so that it can be reissued before a
+migration."""
 
 from functools import cache
 

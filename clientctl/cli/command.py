@@ -87,7 +87,7 @@ def with_client[Value](
     waits: bool = False,
 ) -> Value:
     """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
-    cluster itself, it also runs when no server answers the sign-in; its calls then sign in.
+    cluster itself, it also runs when no server answers the login; its calls then log in.
 
     Raises `Interrupted`, or click's UsageError if the settings conflict.
     """

@@ -1,4 +1,4 @@
-"""The commands of `clientctl`. Its help lists them from here, without loading any.
+"""The commands of `clientctl`. The help lists them from this table, without importing their modules.
 
 A summary is the first sentence of that command's own help, and its function's docstring is the rest.
 """

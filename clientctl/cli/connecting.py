@@ -50,7 +50,7 @@ class CommandClient(Client):
             raise click.UsageError(str(error)) from None
 
     async def sign_in(self) -> None:
-        """Sign in as the --user, if one is given. Raises the same errors as `User.sign_in`."""
+        """Log in as the --user, if one is given. Raises the same errors as `User.sign_in`."""
         if self._user is not None:
             await self._user.sign_in(self)
 

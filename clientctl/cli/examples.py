@@ -1,4 +1,4 @@
-"""The examples in the help, by command. Those of the program itself are under the empty name."""
+"""The examples in the help, by command. The examples for the program itself are under the empty name."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -1,4 +1,5 @@
-"""Says what to do about a failed call. Servers cannot, because etcd's clients match on their messages."""
+"""Suggests what to do about a failed call. The servers cannot add such hints, because etcd's clients match on
+the exact text of their errors."""
 
 import os
 import re

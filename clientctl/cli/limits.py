@@ -1,4 +1,5 @@
-"""The limits of what commands read. They are apart from `clientctl.config`, which is slow to import."""
+"""Size limits for the input of commands. They are separate from `clientctl.config`, which is slow to
+import."""
 
 from typing import Final
 

@@ -12,7 +12,7 @@ from clientctl.cli.settings import Settings
 
 
 def password_of(settings: Settings) -> str:
-    """Return the password of --user, or "" if there is no need to sign in. A command asks only once. Raises
+    """Return the password of --user, or "" if there is no need to log in. A command asks only once. Raises
     click's UsageError."""
     name, password = name_and_password(settings.user, settings.password)
     if not name or password is not None:

@@ -1,4 +1,4 @@
-"""Finds out how the commands that a message suggests reach the cluster that it is about."""
+"""Works out which flags a suggested command needs in order to reach the right cluster."""
 
 from pathlib import Path
 

@@ -29,7 +29,7 @@ class Settings(NamedTuple):
     cert: str = ""
     key: str = ""
     user: str = ""
-    """The user to sign in as: `name` or `name:password`."""
+    """The user to log in as: `name` or `name:password`."""
     password: str = ""
     insecure_transport: bool = True
     """False to use TLS even for endpoints without a scheme or certificates."""

@@ -1,5 +1,5 @@
 """Dials the addresses that members advertise. Unlike the endpoints that the user has given, such an address
-carries a call only after the server there has shown that it belongs to the cluster."""
+is used for a call only after the server there has shown that it belongs to the cluster."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

@@ -1,4 +1,5 @@
-"""Lets a client write through a follower while it cannot reach the leader, and takes it back when it can."""
+"""Lets a client write through a follower while it cannot reach the leader, and switches back to the leader
+once it can."""
 
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Dials the other endpoints beside one that is silent, like a stopped machine, as RFC 8305 does.
+"""Dials the other endpoints in parallel if one does not respond, such as a stopped machine (RFC 8305).
 
 Only connections race, never calls. The loser fails before it has carried any, just as if it had been refused,
 so callers try their next endpoint by their usual rules.

@@ -1,4 +1,4 @@
-"""Sends an overdue read to another endpoint too, and moves there if that one answers first.
+"""Sends an overdue read to another endpoint too, and switches to that endpoint if it answers first.
 
 `raftd.shared.session.hedging` says when. Only the oldest read is hedged; the others move with the stream.
 """

@@ -1,7 +1,7 @@
 """Finds out whether operations are stalled because their server has no leader, or the path to it is broken.
-They then move to another endpoint, or their timeouts name the cause.
+They then move to another endpoint, or their timeout errors report the cause.
 
-A server names that cause only just before the deadline, and its reply may come too late.
+A server reports that cause only just before the deadline, and its reply may come too late.
 """
 
 import math

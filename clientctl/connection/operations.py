@@ -76,7 +76,7 @@ class Operations:
                 and result.outcome == Outcome.DEFINITE
                 and errors.INVALID_AUTH_TOKEN.matches(result)
             ):
-                # The command was logged after a password change, and the client has signed in again since.
+                # The command was logged after a password change, and the client has logged in again since.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
                 return self._parse_reply(reply, result.body, error_of_result(result))

@@ -162,7 +162,7 @@ class WatchStreams:
                     end = await self._receive(link, stream)
                     tasks.cancel_scope.cancel()
                 if end.code == errors.UNAUTHENTICATED:
-                    raise end  # the link may have to sign in again
+                    raise end  # the link may have to log in again
             return end
         except Status as error:
             return error

@@ -1,7 +1,7 @@
 """Standard streams that read to the end and write everything, even if their descriptors are non-blocking.
 
 All programs that share a pipe or a terminal share its mode, and some, such as Node.js, change it at any time.
-Python's own streams then take a pause for the end of the input, and drop the output that does not fit.
+Python's own streams then mistake a pause for the end of the input, and drop the output that does not fit.
 """
 
 import io

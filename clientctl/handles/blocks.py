@@ -1,5 +1,5 @@
-"""The `with` blocks of handles: of those that are open from their creation, such as a client or a watch, and
-of those that do nothing until they are entered, such as a campaign."""
+"""The `with` blocks of handles, both those that are open as soon as they are created, such as a client or a
+watch, and those that do nothing until they are entered, such as a campaign."""
 
 import opcode
 import sys

@@ -1,7 +1,7 @@
 """What happens to a handle that a program drops without closing it.
 
-A watch or a cache ends, since nobody could read it. A lock, a lease or a job stays held: the program may be
-working under it.
+A watch or a cache ends, since nobody could read it. A lock, a lease or a job stays held: the program may
+still be relying on it.
 
 The garbage collector runs these callbacks on any thread, between any two lines, so they must not block. A
 handle detaches its finalizer when it is closed. Its collection then runs no Python code, in which a Ctrl-C

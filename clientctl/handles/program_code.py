@@ -1,7 +1,7 @@
 """Keeps a program's own code off the thread of a blocking or asyncio client.
 
 A log handler, a hook of `warnings` or a callback may be slow, raise, call the client, or wait for a thread
-that is calling it. On the client's thread, that would cost leases, end the client, or hang it for ever.
+that is calling it. On the client's thread, that could lose leases, crash the client, or hang it forever.
 """
 
 import atexit

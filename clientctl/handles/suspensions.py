@@ -1,5 +1,5 @@
-"""Measures how long this machine was suspended or hibernated. Trio's clock stops meanwhile, except on
-Windows, but leases keep running out. A paused virtual machine may count nothing."""
+"""Measures how long this machine was suspended or hibernated. Trio's clock stops during that time, except on
+Windows, but leases keep running out. The time for which a virtual machine is paused may not be counted."""
 
 import sys
 import time

@@ -1,4 +1,4 @@
-"""Ends the waits of one handle, from any thread, while its client stays open."""
+"""Cancels the waits on one handle, from any thread, while its client stays open."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

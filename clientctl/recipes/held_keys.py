@@ -1,8 +1,8 @@
 """Tells the holders of locks, permits, leaderships and jobs that somebody has deleted their keys.
 
-A lease outlives its keys, so its renewals do not show that. Instead, a client checks all its held keys
-together, a few times per TTL. A watch for each would cost calls even for a short hold, and could fall behind
-unnoticed.
+A lease outlives its keys, so renewing it does not reveal the deletion. Instead, a client checks all its held
+keys together, a few times per TTL. A watch for each would cost calls even for a short hold, and could fall
+behind unnoticed.
 """
 
 from collections.abc import Awaitable, Callable, Iterator

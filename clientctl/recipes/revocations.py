@@ -1,6 +1,6 @@
 """Revokes the leases that their holders have given up, even if the cluster is down at that moment.
 
-Leases do not count down without a leader, and a new one prolongs them. If such a lease were left to expire,
+Leases do not count down without a leader, and a new leader extends them. If such a lease were left to expire,
 its lock would stay taken for up to its TTL after the outage.
 """
 

@@ -1,4 +1,4 @@
-"""Copes with servers that fork without running Python's `os.register_at_fork` hooks, as uWSGI does."""
+"""Handles servers that fork without running Python's `os.register_at_fork` hooks, as uWSGI does."""
 
 import os
 import sys

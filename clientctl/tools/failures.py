@@ -1,4 +1,4 @@
-"""Words a failed call for the operator."""
+"""Describes a failed call for the operator."""
 
 from raftd.shared import errors
 from raftd.shared.errors import Status

@@ -1,4 +1,5 @@
-"""Advice whose commands are data, to be formatted for the machine and cluster where it is shown."""
+"""Advice that contains commands as data, so that they can be formatted for the machine and cluster where the
+advice is shown."""
 
 import shlex
 from collections.abc import Sequence

@@ -1,4 +1,5 @@
-"""Connects to the first endpoint that answers, and dials the next one beside any that is silent (RFC 8305).
+"""Connects to the first endpoint that answers, and also dials the next one if an endpoint is slow to answer
+(RFC 8305).
 
 Each attempt is a generator, which yields whenever it has to wait for its socket.
 """

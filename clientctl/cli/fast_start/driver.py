@@ -1,4 +1,5 @@
-"""Runs a command's coroutine without an event loop, and its rest under Trio if it hands over."""
+"""Runs a command's coroutine without an event loop, and runs the rest of it under Trio if it hands over to
+the full client."""
 
 import types
 from collections.abc import Awaitable, Callable, Generator
@@ -39,13 +40,13 @@ def with_fast_start[Value](
         except StopIteration as finished:
             return cast(Value, finished.value)
         first, *others = settings.endpoints
-        # A server that greets, but leaves the sign-in unanswered, would win the race again.
+        # A server that greets, but leaves the login unanswered, would win the race again.
         client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
         moved = settings._replace(endpoints=client.endpoints)
         try:
             return run_on_trio(moved, take_over, session=client.session_in_doubt)
         except NotDone as error:
-            if client.full is None:  # the sign-in has failed, and only the command knows how far it has come
+            if client.full is None:  # the login has failed, and only the command knows how far it has come
                 try:
                     steps.throw(error)
                 except StopIteration as finished:

@@ -1,6 +1,6 @@
 """TLS for the fast start, with the full client's checks of files and servers.
 
-That also parses the certificates, but only to explain what OpenSSL or raftd would refuse anyway.
+The full client also parses the certificates, but only to explain what OpenSSL or raftd would reject anyway.
 """
 
 import selectors

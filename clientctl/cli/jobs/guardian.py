@@ -1,7 +1,7 @@
-"""Starts the commands of `lock` and `watch`, and kills them if clientctl dies, as by SIGKILL.
+"""Starts the commands of `lock` and `watch`, and kills them if clientctl dies, for example from SIGKILL.
 
 It runs as a script, without the package, and forks a guardian for each command. The guardian is the command's
-parent and, on Linux, adopts each descendant whose own parent ends, so none gets out of its reach. It leaves
+parent and, on Linux, adopts each descendant whose own parent exits, so that none can escape. It leaves
 clientctl's session, in order to survive a SIGKILL to the process group. `launcher.py` has the protocol.
 """
 

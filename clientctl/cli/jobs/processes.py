@@ -1,7 +1,7 @@
 """Finds the processes that a command has started.
 
-On Linux, its guardian adopts those whose parents end. Elsewhere, only those are found that still have a known
-parent, and on Windows none.
+On Linux, the command's guardian adopts any orphaned ones. On other systems, only processes that still have a
+known parent are found, and on Windows none are.
 """
 
 import os

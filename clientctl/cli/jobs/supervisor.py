@@ -1,4 +1,4 @@
-"""Runs a user's commands, passes signals on to them, and outlasts them.
+"""Runs a user's commands, forwards signals to them, and waits for them to exit.
 
 A job is a command with the processes that it starts. It stays in this program's process group, so that the
 terminal, Ctrl-Z, pipelines and a SIGKILL to the group work as they would without this program.

@@ -1,4 +1,4 @@
-"""Parses the text form of a transaction, as etcdctl has it: comparisons, success and failure operations.
+"""Parses the text form of a transaction, in etcdctl's syntax: comparisons, success and failure operations.
 
 There are three sections, each ended by an empty line:
 

@@ -1,4 +1,4 @@
-"""The wait of `lock` and `elect`: its limit, and the message that says who is ahead."""
+"""Waiting in `lock` and `elect`: the time limit, and the message that names the current holder."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The `teardown` command, which takes a cluster off its machines."""
+"""The `teardown` command, which uninstalls a cluster from its machines."""
 
 from pathlib import Path
 from typing import Final

@@ -1,4 +1,4 @@
-"""Commands that are one call of the Auth service."""
+"""Helpers for commands that make a single call to the Auth service."""
 
 from collections.abc import Callable, Iterable
 from typing import Any

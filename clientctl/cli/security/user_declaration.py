@@ -1,5 +1,5 @@
-"""The `user declare` command, which the Helm chart runs. It is not for people, because it would delete the
-users that `deliver` has declared."""
+"""The `user declare` command, which the Helm chart runs. It is not meant to be run by hand, because it would
+delete the users that `deliver` has declared."""
 
 import json
 import os

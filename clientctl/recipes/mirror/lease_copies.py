@@ -1,8 +1,9 @@
 """The leases that a mirror holds at its destination, one for each lease of the source that has mirrored keys.
 
-They have ids of their own: the destination may be the source, or have a lease with the original's id. The
-destination's client keeps each alive until its last key has gone, which is how the end of the original shows.
-While the source does not answer, that cannot show, so none is renewed.
+They have their own ids, because the destination may be the source, or may already have a lease with the
+original's id. The destination's client keeps each one alive until its last key is deleted, which is how the
+mirror learns that the original has ended. It cannot learn that while the source is unreachable, so no lease
+is renewed during that time.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,4 +1,4 @@
-"""The life of one claim: it is made, and then finished or released.
+"""The life cycle of a claim: it is made, and then either finished or released.
 
 Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
 """

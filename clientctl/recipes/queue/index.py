@@ -1,7 +1,7 @@
 """A client's copy of the front of a job queue, without values: which jobs are free, and which are due soon.
 
-It does no I/O and has no clock. It lags behind the cluster, which costs a failed claim now and then, but is
-never unsafe: a claim succeeds only if the job is still as it is here.
+It does no I/O and has no clock. It lags behind the cluster, which occasionally causes a claim to fail, but is
+never unsafe: a claim succeeds only if the job has not changed.
 """
 
 import heapq

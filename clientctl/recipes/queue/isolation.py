@@ -1,7 +1,8 @@
-"""Runs a job alone if it may be what kills its workers.
+"""Runs a job in isolation if it is suspected of crashing its workers.
 
-The jobs of a dead process return together. If they always ran together, all would use up their attempts with
-the one that is to blame. Most deaths have other causes, so a job's first attempt does not make it a suspect.
+The jobs of a dead process all return to the queue together. If they always ran together, they would all use
+up their attempts along with the one that causes the crash. Most crashes have other causes, so a job's first
+attempt does not make it a suspect.
 """
 
 import math

@@ -1,8 +1,8 @@
 """The keys of a job queue, and the requests on them. clientctl/FORMATS.md describes the layout.
 
 A job's key stays in place, unless the job is small and has failed. A claim is a second key under a lease, so
-the job of a dead worker is free again without anybody's help. A third, small key counts the attempts, and
-says when the next one is due.
+the job of a dead worker becomes free again automatically. A third, small key counts the attempts, and says
+when the next one is due.
 
 The writes for each job name only single keys, because a leader can evaluate such a transaction by itself.
 One condition on a range would almost triple what a job costs the cluster.

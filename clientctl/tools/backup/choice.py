@@ -1,4 +1,4 @@
-"""Chooses the timeline that a restore takes. This module does no I/O."""
+"""Chooses the timeline to restore from. This module does no I/O."""
 
 from collections.abc import Sequence
 from operator import attrgetter

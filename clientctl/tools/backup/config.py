@@ -1,4 +1,4 @@
-"""The settings and bounds of backups."""
+"""Backup settings and limits."""
 
 import sys
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""The errors of backups. Each text is one line for the operator."""
+"""Backup errors. Each message is a single line for the operator."""
 
 import errno
 

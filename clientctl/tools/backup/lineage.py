@@ -1,4 +1,4 @@
-"""Tells whether a cluster continues a timeline, was restored from one, or is a stranger."""
+"""Tells whether a cluster continues a timeline, was restored from one, or is unrelated."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

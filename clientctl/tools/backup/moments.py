@@ -1,4 +1,5 @@
-"""Finds the point of a timeline that a revision or a time means. Functions with a repository block."""
+"""Finds the point of a timeline that a revision or a time refers to. Functions that take a repository are
+blocking."""
 
 from contextlib import suppress
 from dataclasses import dataclass

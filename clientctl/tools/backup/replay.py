@@ -1,4 +1,4 @@
-"""Rebuilds the database of one moment from a snapshot and segments.
+"""Rebuilds the database at a point in time from a snapshot and segments.
 
 No server takes part, so no lease can expire during the replay. All functions block, and raise BackupError, or
 OSError if a local file fails.

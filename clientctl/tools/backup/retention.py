@@ -1,7 +1,7 @@
 """Decides which objects of a timeline have expired, and deletes them.
 
-An object expires only if the clock and the backup's own record agree on its age. The record is the time that
-the later objects cover, in which a step of the clock is a gap like an outage, and counts for nothing.
+An object expires only if the clock and the backup's own record agree on its age. The record is the total time
+covered by later objects. A jump of the clock leaves a gap in it, as an outage does, so it does not count.
 """
 
 from bisect import bisect_left

@@ -1,7 +1,7 @@
 """Checks /etc/raftd/backup.env before systemd starts the uploader, and prints the backup's URL.
 
-systemd skips the lines of an environment file that it does not understand, and takes a trailing comment for a
-part of the value. The backup would then go to another place, or lack its credentials.
+systemd skips the lines of an environment file that it does not understand, and treats a trailing comment as
+part of the value. The backup would then go to the wrong place, or be missing its credentials.
 """
 
 import codecs

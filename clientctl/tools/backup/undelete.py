@@ -1,4 +1,4 @@
-"""Finds a running cluster's past, and the deletions in it, in a backup, for `clientctl.undelete`."""
+"""Searches a backup for a running cluster's past states and deletions, for `clientctl.undelete`."""
 
 import math
 import sqlite3

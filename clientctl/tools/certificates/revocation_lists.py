@@ -1,4 +1,4 @@
-"""Compares the authorities and the revocation lists in PEM texts.
+"""Compares the CA certificates and the revocation lists in PEM texts.
 
 `machines.ssh.remote` sends this module to machines with other releases, so it imports nothing of
 ours.

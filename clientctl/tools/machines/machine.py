@@ -1,4 +1,4 @@
-"""A machine of a cluster, and the spellings of its address."""
+"""A machine of a cluster, and the different forms of its address."""
 
 import ipaddress
 from dataclasses import dataclass, field

@@ -1,4 +1,5 @@
-"""Rebuilds a lost directory of `setup` from the machine that renews the certificates. No machine changes."""
+"""Rebuilds a lost directory of `setup` from the machine that renews the certificates, without changing any
+machine."""
 
 import json
 import re

@@ -1,4 +1,5 @@
-"""Takes a cluster off its machines. Like a delivery, it observes, plans and applies, and can be repeated."""
+"""Uninstalls a cluster from its machines. Like a delivery, it observes, plans and applies, and can be
+repeated."""
 
 from collections.abc import Callable, Iterator, Mapping
 from enum import IntEnum, auto

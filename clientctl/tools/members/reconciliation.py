@@ -5,11 +5,12 @@
 A call records its declaration in the cluster, and the leader takes its steps only while that is the newest.
 Each step follows from the declaration and the cluster's present state alone
 (`clientctl.tools.members.steps`), so a call that was interrupted is resumed by the next one. Starting and
-stopping the nodes is the caller's business.
+stopping the nodes is the caller's responsibility.
 
 Of two concurrent calls, the one that began later wins. Each request carries its call's age, so the leader
 needs no wall clock. A new leader knows at most when it applied the last declaration, so it may misjudge a
-call that began before. A declaration that no call pursues is only reported, by `doctor`.
+call that began before. If no call is working towards a declaration, `doctor` reports the difference, but
+nothing acts on it.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -26,7 +26,7 @@ class User(NamedTuple):
     permissions: Permissions = frozendict()
     is_admin: bool = False
     password: str = ""
-    """For a new user. Without one, it signs in by its certificate."""
+    """For a new user. Without one, it authenticates with its certificate."""
 
     @property
     def role(self) -> str:

@@ -1,4 +1,4 @@
-"""Makes the calls of an import, each about a batch of records."""
+"""Makes the calls of an import, each for one batch of records."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

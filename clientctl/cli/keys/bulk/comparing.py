@@ -1,4 +1,4 @@
-"""Compares the records of an import with a cluster, and fetches the values of no other keys."""
+"""Compares the records of an import with a cluster, without fetching the values of any other keys."""
 
 from collections.abc import Sequence
 from enum import StrEnum

@@ -1,7 +1,8 @@
-"""Writes the lines of an export so that `import` refuses them unless they are all there.
+"""Writes the lines of an export so that `import` rejects the file unless it is complete.
 
-The format has no end mark, so whole lines look like a whole export. Until the end, every write therefore
-stops within a line, which is what a killed export leaves. One that fails adds a line that says so.
+The format has no end marker, so any sequence of complete lines looks like a complete export. Every write
+except the last therefore stops in the middle of a line, so that a killed export leaves an incomplete line. An
+export that fails appends a line that says so.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Reads the JSON values of a file one by one, so that it need not fit into memory."""
+"""Reads the JSON values of a file one by one, so that the file does not have to fit in memory."""
 
 import re
 from collections.abc import Iterator

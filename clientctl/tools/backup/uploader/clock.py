@@ -1,4 +1,5 @@
-"""The time of day that the uploader records: it follows a step of the system's clock only once that lasts."""
+"""The time of day that the uploader records: it follows a jump of the system clock only if the jump
+persists."""
 
 from collections.abc import Callable
 

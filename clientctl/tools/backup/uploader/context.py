@@ -1,4 +1,4 @@
-"""What the parts of an uploader share."""
+"""The state shared by the parts of an uploader."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Takes snapshots and verifies the backup beside a recorder, each when it is due."""
+"""Takes snapshots and verifies the backup on schedule, while a recorder is running."""
 
 from dataclasses import replace
 from typing import Never

@@ -1,4 +1,4 @@
-"""Polls what no watch reports: leases, members, users and roles."""
+"""Polls for the state that watches do not report: leases, members, users and roles."""
 
 import zlib
 from typing import Any

@@ -1,4 +1,4 @@
-"""Notices when the servers at the client's endpoints may have come to serve another lineage."""
+"""Notices when the servers at the client's endpoints may have switched to another lineage."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,4 +1,4 @@
-"""Builds the release of a checkout on this computer, by that checkout's `deploy/release`."""
+"""Builds the release of a checkout on this computer, using that checkout's `deploy/release`."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""Gets a release to the machines that need it. Running services keep their release."""
+"""Installs a release on the machines that need it. Running services stay on their current release."""
 
 import hashlib
 from collections import defaultdict

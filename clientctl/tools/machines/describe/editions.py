@@ -1,8 +1,8 @@
-"""Tells whether a directory may change a machine, as git tells whether a push may change a branch.
+"""Decides whether a directory may update a machine, much as git checks that a push is a fast-forward.
 
 An *edition* is one state of a cluster's directory. The directory keeps the ids of its earlier editions, and
-each machine the edition that it was last given. A directory that has never had that one would undo somebody's
-changes. `clientctl/FORMATS.md` describes the records.
+each machine keeps the edition that was last delivered to it. Delivering from a directory whose history does
+not include that edition would undo someone's changes. `clientctl/FORMATS.md` describes the records.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import read_text
 
 HISTORY_MAX: Final = 1000
-"""A machine that has missed more editions than this passes for diverged."""
+"""A machine that has missed more editions than this is treated as diverged."""
 BACKUP: Final = "the backup"
 RENEWAL: Final = "the renewal"
 """Keys of `Edition.described`."""
@@ -43,15 +43,15 @@ class Edition:
     authorities: str = ""
     """Their fingerprint."""
     described: Mapping[str, str] = field(default_factory=dict)
-    """The description, without how somebody logs in, which may differ between colleagues."""
+    """The description without the SSH settings, which may differ between colleagues."""
     digests: Mapping[str, str] = field(default_factory=dict)
-    """Of the keys, the settings and the revocations."""
+    """Digests of the keys, the settings and the revocations."""
     history: tuple[str, ...] = ()
-    """The ids of its predecessors, and last its own."""
+    """The ids of its predecessors, followed by its own."""
     author: str = ""
     """On a machine: who has delivered it, and when."""
     holders: Mapping[str, Listed] = field(default_factory=dict, compare=False)
-    """This and `settings` say for programs what `described` says for people."""
+    """This and `settings` are the machine-readable form of `described`."""
     settings: Mapping[str, str | int] = field(default_factory=dict, compare=False)
     """By their keys in cluster.toml."""
 

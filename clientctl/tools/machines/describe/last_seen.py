@@ -1,5 +1,5 @@
-"""What deliveries have seen of the cluster, kept in the directory and on each machine, so that it outlasts
-the loss of either, and of all data."""
+"""What deliveries have seen of the cluster, kept in the directory and on each machine, so that it survives
+the loss of either one, and of all the cluster's data."""
 
 import json
 from collections.abc import Iterable, Sequence

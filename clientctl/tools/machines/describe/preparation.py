@@ -8,15 +8,16 @@ Besides its certificates, a machine's folder has:
     backup.env                 on the machine that runs the continuous backup
     backup.env.unused          the operator's lines of a backup.env that no service reads
     proxyd-count               on proxies with NGINX: how many proxyd run behind it
-    prometheus-targets.json    on servers: what Prometheus is to scrape there
+    prometheus-targets.json    on servers: the targets that Prometheus should scrape there
     known-host-keys            its SSH host keys, as of the last delivery
-    founded                    on nodes: the cluster exists, so `configure.sh` lets this node found none
+    founded                    on nodes: the cluster exists, so `configure.sh` must not bootstrap a new one
     ssh-destination            where it is delivered; a revoked machine keeps it until it has been stopped
 
 A person's folder has a `clientctl.toml` too, which works wherever the folder is.
 
-Whoever leaves the description is revoked. A node is first *retiring*: it stays valid, and in the others'
-lists, until `delivery` has removed its member, because the cluster may need its vote until then.
+A machine or person that is removed from the description is revoked. A node is first *retiring*: it stays
+valid, and in the others' lists, until `delivery` has removed its member, because the cluster may need its
+vote until then.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""What Prometheus is to scrape on a machine, in the format of its `file_sd_configs`."""
+"""The targets that Prometheus should scrape on a machine, in the format of its `file_sd_configs`."""
 
 import json
 import tomllib

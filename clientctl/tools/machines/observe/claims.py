@@ -1,4 +1,4 @@
-"""Locks the machines for one run, and asks them whose they are."""
+"""Locks the machines for one run, and checks which cluster they belong to."""
 
 import getpass
 import os

@@ -1,4 +1,4 @@
-"""Finds out all that the plan of a delivery depends on. It changes nothing on any machine."""
+"""Gathers everything that the plan of a delivery depends on. It changes nothing on any machine."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Finds the changes of settings with which a delivery will delete data. This module does no I/O."""
+"""Finds the changed settings that will cause a delivery to delete data. This module does no I/O."""
 
 import math
 from collections.abc import Callable, Iterator

@@ -105,7 +105,7 @@ def revoked_elsewhere(name: str) -> str:
 
 
 def missing_founders(seen: Observation, failed: Set[str]) -> str:
-    """Say why no cluster is founded while these machines have failed: such a node may have the data of
+    """Say why no cluster is bootstrapped while these machines have failed: such a node may have the data of
     one."""
     if not (
         nodes := [

@@ -1,7 +1,7 @@
 """Installs a machine's certificates, keys and revocation lists. Nothing else does.
 
 `receiver` calls this for `deliver` and `configure.sh`. The renewal runs it, with a tar archive of the
-machine's folder on standard input, of which it takes no keys:
+machine's folder on standard input, and then ignores any keys in the archive:
 
     python -m clientctl.tools.machines.raftd_python.certificate_files TLS_DIRECTORY OPERATOR_DIRECTORY
 """

@@ -1,4 +1,4 @@
-"""Which files of a machine's folder count, and which services they configure."""
+"""Which files in a machine's folder are delivered, and which services they configure."""
 
 from collections.abc import Mapping
 from contextlib import suppress

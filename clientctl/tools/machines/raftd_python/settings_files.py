@@ -86,8 +86,8 @@ def with_variable(text: str, name: str, value: str) -> str:
 
 
 def without_founding(text: str) -> str:
-    """Return a node's settings, changed so that an empty data directory founds no cluster, unless they have
-    an initial-cluster-state of their own. Raises ValueError."""
+    """Return a node's settings, changed so that an empty data directory does not bootstrap a cluster, unless
+    they have an initial-cluster-state of their own. Raises ValueError."""
     is_given = any(key.replace("_", "-") == _STATE for key in tomllib.loads(text))
     return text if is_given else with_value(text, (_STATE,), "existing")
 

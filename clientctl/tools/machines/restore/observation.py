@@ -1,4 +1,4 @@
-"""Finds and checks what is to be restored: a file here, a moment of the backup, or data on the nodes."""
+"""Finds and checks the data to restore: a local file, a restore point of the backup, or data on the nodes."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""The rules that add a restore, or its undoing, to the plan of a delivery. They do no I/O.
+"""The rules that add a restore, or its undo, to the plan of a delivery. They do no I/O.
 
 Either can be interrupted anywhere, so each node keeps a `Record` of the stage that it has reached:
 
@@ -11,9 +11,9 @@ Either can be interrupted anywhere, so each node keeps a `Record` of the stage t
 | SWITCHED | ready to start       | `earlier_data`        | `present_data`       |
 | DONE     | serving              | `earlier_data`        | `present_data`       |
 
-No node is started until all have switched. An undoing goes through the same stages. If the restored cluster
-may have served, it restores a snapshot of the `earlier_data`, so that the revision does not go back.
-Otherwise it just *puts back* that data.
+No node is started until all have switched. An undo goes through the same stages. If the restored cluster may
+have served, it restores a snapshot of the `earlier_data`, so that the revision does not go back. Otherwise it
+just *puts back* that data.
 """
 
 from collections import defaultdict
@@ -161,7 +161,7 @@ def _undoing_of(seen: Observation, last: Record) -> tuple[int, str]:
 
 
 def _may_have_served(seen: Observation, number: int, witnesses: list[str]) -> bool:
-    """False if these nodes show that no cluster was ever founded with the data of a restore."""
+    """False if these nodes show that no cluster was ever bootstrapped with the data of a restore."""
     names = [name for name in seen.volumes.keys() & witnesses if _record_on(seen, name, number)]
     switched = [name for name in names if _has_switched(seen, name, number)]
     ids = {_cluster_id_in(seen, _restored_data(seen, name, number)) for name in switched}

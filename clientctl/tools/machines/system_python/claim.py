@@ -1,4 +1,5 @@
-"""Whose machine this is, and who may change it now. Functions may raise Refused or OSError."""
+"""Tracks which cluster this machine belongs to, and which run may change it now. Functions may raise Refused
+or OSError."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Runs on a machine, as root: makes a snapshot of the backup or of earlier data, or gives a node other data.
+"""Runs on a machine, as root: makes a snapshot of the backup or of earlier data, or replaces a node's data.
 
-Each restore, and each undoing, keeps a record on each node, so that any step can be repeated after a crash.
+Each restore, and each undo, keeps a record on each node, so that any step can be repeated after a crash.
 `clientctl/FORMATS.md` describes the files. Functions may raise Refused or OSError.
 """
 

@@ -11,7 +11,7 @@ Each message is a line of JSON, with the `id` of the request that it belongs to:
 A call with the argument `content`, and a result, may be raw bytes instead. The message then has
 {"bytes": COUNT}, and that many follow its line.
 
-Replies begin with `MARK`, which tells them from whatever else a login prints.
+Replies begin with `MARK`, which distinguishes them from whatever else a login prints.
 """
 
 from __future__ import annotations

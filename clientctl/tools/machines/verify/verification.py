@@ -1,4 +1,4 @@
-"""The checks with which a delivery ends."""
+"""The checks at the end of a delivery."""
 
 import math
 import time
