@@ -99,7 +99,7 @@ def _deliver(
         )
     options = Options(
         Choice(software, upgrades=upgrade, is_pure=pure, rolls_back=rollback),
-        founds_again=new_cluster,
+        bootstraps_again=new_cluster,
         replaced=replace,
         enables_auth=enable_auth,
         takes_over=take_over,
@@ -110,7 +110,7 @@ def _deliver(
 
     def deliver(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
-        is_first = enable_auth or not folders.is_founded
+        is_first = enable_auth or not folders.is_bootstrapped
         with logins(folders.description.ssh_key, plans.progress) as made:
             delivery = Delivery(folders, made, wait, plans.progress, options)
             if plans.approve(delivery.plan, dry_run=dry_run, asks=not yes):

@@ -32,7 +32,7 @@ from clientctl.tools.machines.plan.planning import (
     UNSEEN_USERS,
     Options,
     Phase,
-    missing_founders,
+    missing_initial_nodes,
     plan_delivery,
     revoked_elsewhere,
 )
@@ -132,7 +132,7 @@ class Delivery:
             Phase.RETIRE_OTHERS: self._stop_revoked,
             Phase.INSTALL_NGINX: lambda proxies: self._each(self._install_nginx, proxies),
             Phase.MASK_WEB_SERVER: lambda proxies: self._each(self._mask_web_server, proxies),
-            Phase.FOUND: self._found,
+            Phase.BOOTSTRAP: self._bootstrap,
             Phase.REPLACE: self._replace,
             Phase.START: self._start,
             Phase.CHANGE_MEMBERS: lambda _: self._change_members(),
@@ -168,7 +168,7 @@ class Delivery:
         delivered = (editions.Edition.parse(claim["edition"]) for claim in self._seen.claims.values())
         editions.save(self._directory, self._seen.edition.following(delivered))
         seen = self._seen.last_seen
-        if self.plan.names_in(Phase.FOUND):  # so that the next delivery finishes an interrupted one alike
+        if self.plan.names_in(Phase.BOOTSTRAP):  # so that the next delivery finishes an interrupted one alike
             seen = seen._replace(requires_auth=bool(self.plan.names_in(Phase.CHANGE_USERS)))
         self._folders.note_last_seen(seen)
         if self._options.software.is_pure:
@@ -176,7 +176,7 @@ class Delivery:
         else:
             (self._directory / PURE_FILE).unlink(missing_ok=True)
         if self._seen.cluster.members:
-            self._folders.note_founded()
+            self._folders.mark_bootstrapped()
         for name, facts in self._seen.inspection.facts.items():
             if name not in self.plan.excluded:
                 self._folders.remember_host_keys(name, facts["host_keys"])
@@ -274,9 +274,9 @@ class Delivery:
 
     # The cluster. These methods may raise Blocked.
 
-    def _found(self, nodes: Sequence[Machine]) -> None:
+    def _bootstrap(self, nodes: Sequence[Machine]) -> None:
         """Leave all nodes with the same list of founders, and let each found the cluster once."""
-        if obstacle := missing_founders(self._seen, self.outcomes.dropped):
+        if obstacle := missing_initial_nodes(self._seen, self.outcomes.dropped):
             raise Blocked(obstacle)
         # A node without SSH may have the data of a cluster, and cannot be asked, so then no node is retired.
         if all(machine.ssh for machine in self._folders.in_service().of(Role.NODE)):
@@ -307,7 +307,7 @@ class Delivery:
             self._ask(Request.START, [machine])
         # A node that SSH does not reach may be running well.
         missing = (set(self._failed_nodes()) - set(unreached)) | self._seen.inspection.cut_off
-        if missing and (self.plan.names_in(Phase.FOUND) or len(nodes) - len(missing) <= len(nodes) // 2):
+        if missing and (self.plan.names_in(Phase.BOOTSTRAP) or len(nodes) - len(missing) <= len(nodes) // 2):
             raise Blocked(f"it cannot serve without {', '.join(sorted(missing))}")
 
     def _change_members(self) -> None:
@@ -333,12 +333,12 @@ class Delivery:
                 members = trio.run(observe, self._client()).members
                 self._retire_nodes({member.name_among(retired) for member in members})
             raise
-        self._folders.note_founded()
+        self._folders.mark_bootstrapped()
         self._retire_nodes(members=())
 
     async def _before_step(self, step: Step) -> None:
         known = {machine.name: machine for machine in (*self._seen.in_service, *self._seen.revoked)}
-        planned = (*self.plan.names_in(Phase.CHANGE_MEMBERS), *self.plan.names_in(Phase.FOUND))
+        planned = (*self.plan.names_in(Phase.CHANGE_MEMBERS), *self.plan.names_in(Phase.BOOTSTRAP))
         if step.action in (*_DONE, Action.MOVE) and step.name in known and step.name not in planned:
             raise Blocked(f"the plan did not include {step}; deliver again")
         self._progress(f"{step}")

@@ -129,7 +129,7 @@ class Teardown:
             and nodes & self._inventories.keys()
             and nodes.isdisjoint(self.outcomes.dropped)
         ):
-            self._folders.forget_founding()
+            self._folders.unmark_bootstrapped()
 
     def leftovers(self) -> Iterator[str]:
         """Yield a line for each place that still has something of the cluster."""

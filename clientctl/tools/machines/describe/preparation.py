@@ -109,8 +109,8 @@ class MachineFolders:
         self.certificates.hide_from_git()
         for change in changes:
             change.make()
-        if self.is_founded:
-            self.note_founded()
+        if self.is_bootstrapped:
+            self.mark_bootstrapped()
         editions.save(self._directory, self.edition())
         return changes
 
@@ -119,11 +119,11 @@ class MachineFolders:
         return editions.of_directory(self.certificates, self.description)
 
     @property
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """True once a delivery has seen the cluster run."""
         return is_present(self._directory / FOUNDED_FILE)
 
-    def note_founded(self) -> None:
+    def mark_bootstrapped(self) -> None:
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
             if not is_present(path := self._directory / folder / FOUNDED_FILE):
                 write_output(path, b"", 0o644)
@@ -137,7 +137,7 @@ class MachineFolders:
         if seen.requires_auth is not None and seen != self.last_seen(()):
             write_output(self._directory / LAST_SEEN_FILE, seen.as_json().encode(), 0o644)
 
-    def forget_founding(self) -> None:
+    def unmark_bootstrapped(self) -> None:
         """Let the next delivery found a cluster."""
         (self._directory / LAST_SEEN_FILE).unlink(missing_ok=True)
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):

@@ -45,7 +45,7 @@ class Observation:
     edition: Edition
     authorities: str = ""
     """In PEM."""
-    is_founded: bool = False
+    is_bootstrapped: bool = False
     retiring: Sequence[Machine] = ()
     revoked: Sequence[Machine] = ()
     revoked_holders: Sequence[str] = ()
@@ -144,7 +144,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         folders.description,
         folders.edition(),
         authorities=certificates.authorities_pem(),
-        is_founded=folders.is_founded,
+        is_bootstrapped=folders.is_bootstrapped,
         retiring=folders.retiring(),
         revoked=folders.revoked(),
         revoked_holders=[holder.name for holder in certificates.holders(revoked=True)],

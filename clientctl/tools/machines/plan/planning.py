@@ -45,7 +45,7 @@ class Phase(IntEnum):
     RETIRE_OTHERS = auto()
     INSTALL_NGINX = auto()
     MASK_WEB_SERVER = auto()
-    FOUND = auto()
+    BOOTSTRAP = auto()
     REPLACE = auto()
     STAGE_DATA = auto()
     """Only a restore has this phase, the next two, and `AWAIT_CLUSTER`."""
@@ -67,14 +67,14 @@ class Phase(IntEnum):
     @property
     def needs_cluster(self) -> bool:
         """If such a phase is blocked, the later ones of this kind are skipped."""
-        return Phase.FOUND <= self <= Phase.CHANGE_USERS or self >= Phase.CHECK_CLIENTS
+        return Phase.BOOTSTRAP <= self <= Phase.CHANGE_USERS or self >= Phase.CHECK_CLIENTS
 
 
 class Options(NamedTuple):
     """The flags of `deliver`."""
 
     software: Choice = Choice()
-    founds_again: bool = False
+    bootstraps_again: bool = False
     """Empty nodes may found a cluster although there has been one."""
     replaced: Sequence[str] = ()
     """The nodes that get new members, and whose data is moved aside."""
@@ -104,7 +104,7 @@ def revoked_elsewhere(name: str) -> str:
     )
 
 
-def missing_founders(seen: Observation, failed: Set[str]) -> str:
+def missing_initial_nodes(seen: Observation, failed: Set[str]) -> str:
     """Say why no cluster is bootstrapped while these machines have failed: such a node may have the data of
     one."""
     if not (
@@ -147,7 +147,9 @@ class _Planner:
         if not restores and (unfinished := seen.unfinished_restore):
             command = seen.mention("restore", *shlex.split(unfinished["command"]))
             self._exclude(CLUSTER, f"left alone, because a restore is unfinished; run {command} again")
-        elif not restores and (obstacle := self._obstacle_to_founding() if is_new else self._foreign_nodes()):
+        elif not restores and (
+            obstacle := self._obstacle_to_bootstrap() if is_new else self._foreign_nodes()
+        ):
             self._exclude(CLUSTER, obstacle)
         steps = [*self._of_cluster(conflict, is_new=is_new), *self._retirements()]
         for machine in (
@@ -214,7 +216,7 @@ class _Planner:
                 "made from, or a fresh copy of it, and repeat your changes there; if it is lost, give "
                 "--take-over"
             )
-        if self._options.founds_again and self._cluster_exists():
+        if self._options.bootstraps_again and self._cluster_exists():
             return (
                 "nothing was changed, because --new-cluster needs empty nodes, and these already contain a "
                 "cluster's data; omit the flag to keep that data, or first delete it with `clientctl "
@@ -227,7 +229,7 @@ class _Planner:
             return f"nothing was changed, because {ignored}"
         clients = {machine.name for machine in self._description.of(Role.CLIENT)}
         dispensable = {machine.name for machine in self._seen.retiring}
-        is_in_use = self._seen.is_founded or any(facts["running"] for facts in self._facts.values())
+        is_in_use = self._seen.is_bootstrapped or any(facts["running"] for facts in self._facts.values())
         if is_in_use:  # a client machine that is off catches up at the next delivery
             dispensable |= clients & self._seen.inspection.unreachable.keys()
         has_old_server = bool(self._rollout.unsupported.keys() - clients)
@@ -241,7 +243,7 @@ class _Planner:
         nodes = [machine for machine in self._seen.in_service if machine.role is Role.NODE]
         return any(self._state(node) == MEMBER or peer_url(node) in self._running_at() for node in nodes)
 
-    def _obstacle_to_founding(self) -> str:
+    def _obstacle_to_bootstrap(self) -> str:
         """Empty nodes must not found a second cluster when they start."""
         seen = self._seen
         if running := self._running_at():
@@ -249,7 +251,7 @@ class _Planner:
                 f"not started, because the cluster is running at {running[0]}, and no listed node has its "
                 "data; keep its nodes in cluster.toml, and add the new machines under other names"
             )
-        if (seen.is_founded or seen.cluster.members) and not self._options.founds_again:
+        if (seen.is_bootstrapped or seen.cluster.members) and not self._options.bootstraps_again:
             return (
                 "not started, because none of the listed nodes that answered has the cluster's data; "
                 f"correct the addresses, run {seen.mention('restore')}, or give --new-cluster to start with "
@@ -260,7 +262,7 @@ class _Planner:
                 f"not started, because {waiting[0]} is waiting to join an earlier cluster; stop it, and "
                 "empty its data directory"
             )
-        return missing_founders(seen, self._excluded)
+        return missing_initial_nodes(seen, self._excluded)
 
     def _foreign_nodes(self) -> str:
         """Say which nodes run beside a serving cluster. Only the operator knows whose data is to stay."""
@@ -437,7 +439,7 @@ class _Planner:
             yield Step(Phase.INSTALL_FOLDERS, name, "adapt its settings to that release")
         elif Edition.parse(claim["edition"]).id != self._edition.id:
             yield Step(Phase.INSTALL_FOLDERS, name, "record the description")
-        if self._seen.is_founded or self._cluster_exists():
+        if self._seen.is_bootstrapped or self._cluster_exists():
             for text in deletions(self._seen, name):
                 yield Step(Phase.INSTALL_FOLDERS, name, text, is_final=True)
         if preview and BACKUP_UNIT in preview.surplus:
@@ -454,7 +456,7 @@ class _Planner:
         if self._seen.retiring:
             stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
         if is_new and machine.role is Role.NODE:
-            yield Step(Phase.FOUND, name, "bootstrap a new cluster")
+            yield Step(Phase.BOOTSTRAP, name, "bootstrap a new cluster")
         if (is_new or self._options.restores) and machine.role is Role.NODE:
             stopped, stale = set(units), stale - {server_unit(machine)}
         if facts and NGINX_UNIT in units and not facts["has_nginx"]:

@@ -20,7 +20,7 @@ from raftd.shared.bolt.writer import write_bolt
 
 HexBuckets = dict[str, dict[str, str]]
 """Rows by the name of their bucket, with keys and values in hexadecimal."""
-UNFOUNDED: Final = 0
+NOT_BOOTSTRAPPED: Final = 0
 """The cluster id of data with which a node has never been a member."""
 UNKNOWN: Final = None
 """The cluster id of data that lacks its log, because a move was interrupted."""
@@ -39,7 +39,7 @@ class SnapshotContents(TypedDict):
 
 class DataContents(TypedDict):
     cluster_id: int | None
-    """May be `UNFOUNDED` or `UNKNOWN`."""
+    """May be `NOT_BOOTSTRAPPED` or `UNKNOWN`."""
     has_tables: bool
     written_ms: int
     has_auth: bool

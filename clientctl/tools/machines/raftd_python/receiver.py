@@ -48,7 +48,7 @@ from clientctl.tools.machines.raftd_python.settings_files import (
     differences,
     differs_only_in_machines,
     merged,
-    without_founding,
+    without_bootstrap,
 )
 from clientctl.tools.machines.system_python.host import (
     NEW_CLUSTER,
@@ -400,7 +400,7 @@ class Receiver:
         """Return a file of the folder as this machine is to have it."""
         is_of_node = bool(self._node) and self._units.get(name) == self._node
         try:
-            return without_founding(self._files[name]) if is_of_node else self._files[name]
+            return without_bootstrap(self._files[name]) if is_of_node else self._files[name]
         except ValueError as error:
             raise Refused(f"the folder's {name}: {error}; correct it") from None
 
@@ -552,9 +552,9 @@ def main(root: str, folder: str = "") -> int:
     try:
         receiver = Receiver(read_folder(Path(folder)) if folder else {}, root)
         if folder:
-            is_founder = receiver.is_new_node() and not Path(folder, FOUNDED_FILE).exists()
+            may_bootstrap = receiver.is_new_node() and not Path(folder, FOUNDED_FILE).exists()
             receiver.install(updates=False)
-            if is_founder:
+            if may_bootstrap:
                 receiver.found()
         if os.path.exists(f"{root}/etc/raftd/{BACKUP_FILE}"):
             receiver.prepare_backup()

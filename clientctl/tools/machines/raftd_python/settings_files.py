@@ -85,7 +85,7 @@ def with_variable(text: str, name: str, value: str) -> str:
     return _merged_variables(text, _variables(text).get(name, ""), value and f"{name}={value}")
 
 
-def without_founding(text: str) -> str:
+def without_bootstrap(text: str) -> str:
     """Return a node's settings, changed so that an empty data directory does not bootstrap a cluster, unless
     they have an initial-cluster-state of their own. Raises ValueError."""
     is_given = any(key.replace("_", "-") == _STATE for key in tomllib.loads(text))

@@ -129,7 +129,7 @@ def _must_protect(seen: Observation, options: Options) -> bool:
 
 
 def _refuse_if_undecided(seen: Observation, options: Options) -> None:
-    is_unknown = seen.is_founded and seen.last_seen.requires_auth is None
+    is_unknown = seen.is_bootstrapped and seen.last_seen.requires_auth is None
     if is_unknown and not (options.enables_auth or options.accepts_open):
         raise InvalidSetup(
             "authentication is disabled in the snapshot, and there is no record of whether this cluster had "

@@ -292,7 +292,7 @@ class Restore(Delivery):
 
     def _note_done(self) -> None:
         self.is_done = True
-        self._folders.note_founded()
+        self._folders.mark_bootstrapped()
         self.outcomes.note(CLUSTER, f"has {self._record['title']}")
 
     # Requests

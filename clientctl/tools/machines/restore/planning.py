@@ -27,7 +27,7 @@ from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.plan.steps import Plan, Step
-from clientctl.tools.machines.raftd_python.contents import UNFOUNDED, UNKNOWN, DataContents
+from clientctl.tools.machines.raftd_python.contents import NOT_BOOTSTRAPPED, UNKNOWN, DataContents
 from clientctl.tools.machines.restore.observation import Snapshot
 from clientctl.tools.machines.system_python.restorer import (
     DONE,
@@ -165,7 +165,7 @@ def _may_have_served(seen: Observation, number: int, witnesses: list[str]) -> bo
     names = [name for name in seen.volumes.keys() & witnesses if _record_on(seen, name, number)]
     switched = [name for name in names if _has_switched(seen, name, number)]
     ids = {_cluster_id_in(seen, _restored_data(seen, name, number)) for name in switched}
-    if ids - {UNKNOWN, UNFOUNDED}:
+    if ids - {UNKNOWN, NOT_BOOTSTRAPPED}:
         return True
     return UNKNOWN in ids and switched == names  # no node is started until all have switched
 
@@ -319,7 +319,7 @@ def earlier_copies(seen: Observation, undoing: Record) -> dict[str, list[str]]:
         revision = max(
             seen.data[path]["revision"] for name in names for path in paths[name] if path in seen.data
         )
-        return cluster_id != UNFOUNDED, 2 * len(names) > len(seen.description.of(Role.NODE)), revision
+        return cluster_id != NOT_BOOTSTRAPPED, 2 * len(names) > len(seen.description.of(Role.NODE)), revision
 
     return {name: paths[name] for name in (by_cluster[max(by_cluster, key=rank)] if by_cluster else unknown)}
 
@@ -401,15 +401,15 @@ def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
         for other, volume in seen.volumes.items()
         for known in _undone_by(undoing, volume)
         if known["stage"] >= SWITCHED and not puts_back(known)
-    } - {UNKNOWN, UNFOUNDED}
+    } - {UNKNOWN, NOT_BOOTSTRAPPED}
     kept = (earlier_data(other, _first_move(volume, undoing)) for other, volume in seen.volumes.items())
     earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {UNKNOWN}
     present_id = _cluster_id_in(seen, [present_data(name)])
-    if restored_ids and present_id not in (UNKNOWN, UNFOUNDED):
+    if restored_ids and present_id not in (UNKNOWN, NOT_BOOTSTRAPPED):
         # A node that has joined and was then forced has another id too, but a higher revision.
         reached = max(copy["revision"] for copy in seen.data.values() if copy["cluster_id"] in restored_ids)
         return present_id not in restored_ids and seen.data[present_data(name)]["revision"] < reached
-    if earlier_ids and present_id not in (UNKNOWN, UNFOUNDED):
+    if earlier_ids and present_id not in (UNKNOWN, NOT_BOOTSTRAPPED):
         return present_id in earlier_ids
     leader = seen.cluster.leader
     return leader is not None and all(

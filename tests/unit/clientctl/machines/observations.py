@@ -82,7 +82,7 @@ def observed(state=MEMBER, **changes):
     seen = Observation(
         DESCRIPTION,
         EDITION,
-        is_founded=True,
+        is_bootstrapped=True,
         inspection=Inspection(facts),
         claims={name: claim | {"identity": f"{name} of test"} for name in MACHINES},
         previews={name: Reply(node=state if name in NODES else EMPTY) for name in MACHINES},

@@ -104,7 +104,7 @@ def test_only_the_operator_opens_a_cluster(file):
     with pytest.raises(InvalidSetup, match="would be unprotected"):
         adoption.of_data(protected(), Options(), [], is_in_use=False)
     assert not adoption.of_data(protected(), Options(accepts_open=True), [], is_in_use=False).has_auth
-    assert plan(observed(EMPTY, last_seen=LastSeen(True)), founds_again=True).names_in(Phase.CHANGE_USERS)
+    assert plan(observed(EMPTY, last_seen=LastSeen(True)), bootstraps_again=True).names_in(Phase.CHANGE_USERS)
 
 
 def test_any_readable_record_of_authentication_counts():

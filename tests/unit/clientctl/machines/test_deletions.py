@@ -169,12 +169,12 @@ def test_without_a_record_the_delivered_description_tells_the_limit(url, machine
     assert marked(seen) == ["p1: change the backup's size limit from 20GB to 20MB"] * is_marked
 
 
-@pytest.mark.parametrize(("state", "is_founded"), [(EMPTY, False), (EMPTY, True), (MEMBER, False)])
-def test_only_a_first_delivery_that_is_resumed_asks_nothing(state, is_founded):
-    seen = observed(state, is_founded=is_founded)
+@pytest.mark.parametrize(("state", "is_bootstrapped"), [(EMPTY, False), (EMPTY, True), (MEMBER, False)])
+def test_only_a_first_delivery_that_is_resumed_asks_nothing(state, is_bootstrapped):
+    seen = observed(state, is_bootstrapped=is_bootstrapped)
     more, less = (retention_in({"backup.env": f"{LIMIT}{size}"}) for size in ("9GB", "1GB"))
     seen.previews["p1"] = Reply(node=EMPTY, retention=more, coming_retention=less)
-    assert bool(marked(seen)) == (is_founded or state == MEMBER)
+    assert bool(marked(seen)) == (is_bootstrapped or state == MEMBER)
 
 
 def test_no_secret_leaves_the_machine():

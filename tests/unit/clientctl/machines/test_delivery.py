@@ -23,7 +23,7 @@ from tests.unit.clientctl.machines.conftest import certificate
 @pytest.fixture
 def deliver(made, directories, monkeypatch, capsys):
     """Returns the exit status, and the lines by machine."""
-    for stage in ("_found", "_start", "_change_members", "_check_servers", "_change_users"):
+    for stage in ("_bootstrap", "_start", "_change_members", "_check_servers", "_change_users"):
         monkeypatch.setattr(delivery.Delivery, stage, lambda *_: None)
 
     def deliver(*flags):

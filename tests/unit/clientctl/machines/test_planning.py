@@ -35,10 +35,10 @@ def for_good(seen, **options):
     return [f"{step.name}: {step.text}" for step in plan(seen, **options).steps if step.is_final]
 
 
-def founds(seen, **options):
+def bootstraps(seen, **options):
     made = plan(seen, **options)
     assert CLUSTER not in made.excluded or not made.names_in(Phase.START)
-    return made.names_in(Phase.FOUND) == NODES
+    return made.names_in(Phase.BOOTSTRAP) == NODES
 
 
 def test_a_cluster_that_is_up_to_date_is_only_checked():
@@ -67,28 +67,28 @@ def test_a_reinstallation_plans_the_restart_of_what_runs():
 
 
 def test_a_directory_founds_a_second_cluster_only_on_request():
-    assert founds(observed(EMPTY, is_founded=False))
-    assert not founds(observed(EMPTY))
+    assert bootstraps(observed(EMPTY, is_bootstrapped=False))
+    assert not bootstraps(observed(EMPTY))
     assert "give --new-cluster" in dict(plan(observed(EMPTY)).problems)[CLUSTER]
-    assert founds(observed(EMPTY), founds_again=True)
+    assert bootstraps(observed(EMPTY), bootstraps_again=True)
 
 
 def test_a_cluster_that_only_a_proxy_remembers_is_not_founded_again():
-    seen = observed(EMPTY, is_founded=False, cluster=survey(NODES, by_node=False))
-    assert not founds(seen)
-    assert founds(seen, founds_again=True)
+    seen = observed(EMPTY, is_bootstrapped=False, cluster=survey(NODES, by_node=False))
+    assert not bootstraps(seen)
+    assert bootstraps(seen, bootstraps_again=True)
 
 
 def test_no_cluster_is_founded_beside_one_that_runs_elsewhere():
-    assert not founds(observed(EMPTY, cluster=survey(["elsewhere"])), founds_again=True)
+    assert not bootstraps(observed(EMPTY, cluster=survey(["elsewhere"])), bootstraps_again=True)
 
 
 def test_no_cluster_is_founded_while_a_node_waits_to_join_or_cannot_be_asked():
     waiting, silent = observed(EMPTY), observed(EMPTY)
     waiting.previews["n2"] = Reply(node=JOINING)
     silent.inspection.unreachable["n2"] = "timed out"
-    assert not founds(waiting, founds_again=True)
-    assert not founds(silent, founds_again=True)
+    assert not bootstraps(waiting, bootstraps_again=True)
+    assert not bootstraps(silent, bootstraps_again=True)
 
 
 @pytest.mark.parametrize("witness", ["preview", "volume", "report"])
@@ -97,7 +97,7 @@ def test_empty_nodes_join_a_listed_one_with_data(witness):
     seen.claims["n2"]["has_data"] = witness == "volume"
     if witness == "preview":
         seen.previews["n2"] = Reply(node=MEMBER)
-    assert "--new-cluster needs empty nodes" in plan(seen, founds_again=True).refusal
+    assert "--new-cluster needs empty nodes" in plan(seen, bootstraps_again=True).refusal
     assert "n1" in plan(seen).names_in(Phase.START)
     assert "n1" in plan(seen).names_in(Phase.CHANGE_MEMBERS)
 
@@ -225,7 +225,7 @@ FIRST_USERS = ["create the user app for the keys under app/", "enable authentica
 
 
 def test_only_a_new_cluster_gets_authentication_unasked():
-    new, running = observed(EMPTY, is_founded=False), observed(accounts=Accounts())
+    new, running = observed(EMPTY, is_bootstrapped=False), observed(accounts=Accounts())
     assert (of_users(new), of_users(new, accepts_open=True)) == (FIRST_USERS, [])
     assert (of_users(running), of_users(running, enables_auth=True)) == ([], FIRST_USERS)
 
@@ -251,7 +251,7 @@ def test_the_plan_names_each_user_and_marks_a_withdrawal():
 
 def test_only_an_existing_cluster_is_asked_before_it_gets_wide_access():
     with_admin = replace(DESCRIPTION, people=[Holder("alice", Role.ADMIN)])
-    assert "!" not in "".join(of_users(observed(EMPTY, is_founded=False, description=with_admin)))
+    assert "!" not in "".join(of_users(observed(EMPTY, is_bootstrapped=False, description=with_admin)))
     (unseen,) = of_users(observed(description=with_admin, accounts=None), enables_auth=True)
     assert unseen == "! enable authentication, with users for root, app, alice (as root)"
     (shared,) = of_users(observed(accounts=Accounts(True, {"root"}, {"app"})))

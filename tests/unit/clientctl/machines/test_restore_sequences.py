@@ -46,7 +46,7 @@ SEQUENCES = st.lists(st.booleans().flatmap(lambda it: RESTORES if it else OTHERS
 class Lineage:
     id: int
     members: set[str]
-    is_founded: bool = False
+    is_bootstrapped: bool = False
 
 
 class Cluster(Nodes):
@@ -81,15 +81,15 @@ class Cluster(Nodes):
         found = []
         for title, lineage in self.lineages.items():
             up = lineage.members & {name for name, text in self.running().items() if text == title}
-            lineage.is_founded |= up == lineage.members
-            if lineage.is_founded and 2 * len(up) > len(lineage.members):
+            lineage.is_bootstrapped |= up == lineage.members
+            if lineage.is_bootstrapped and 2 * len(up) > len(lineage.members):
                 found.append(title)
                 self.last_served = title
         assert len(found) <= 1
         return next(iter(found), None)
 
     def cluster_id(self, text):
-        return self.lineages[text].id * self.lineages[text].is_founded
+        return self.lineages[text].id * self.lineages[text].is_bootstrapped
 
     def snapshot_of(self, copies, record):
         title = f"{super().snapshot_of(copies, record)}|{record['id']}"
@@ -103,7 +103,7 @@ class Cluster(Nodes):
     def seen(self):
         serving, found, leader = self.serving(), Survey(), 0
         for name, title in self.running().items():
-            if (lineage := self.lineages[title]).is_founded:
+            if (lineage := self.lineages[title]).is_bootstrapped:
                 ids = {member: 10 * lineage.id + NODES.index(member) for member in NODES}
                 table = {"cluster_id": lineage.id, "member_id": ids[name]}
                 if title == serving:
@@ -174,7 +174,7 @@ class Cluster(Nodes):
         (promise,) = (step.text for step in made.steps if step.is_final)
         named = re.search(r"\S+#\d+", promise)[0]
         self.lineages.setdefault(named, Lineage(now_s, set(record["nodes"])))
-        if command != "--undo" and not self.lineages[named].is_founded:
+        if command != "--undo" and not self.lineages[named].is_bootstrapped:
             self.before[named] = self.last_served
         expected = self.before[named] if "from before" in promise else named
         assert self.serves(expected) or served not in self.written or "will be lost" in promise
@@ -183,7 +183,7 @@ class Cluster(Nodes):
             chosen = Nodes.snapshot_of(self, copies, record)
             assert self.lineages[chosen].id < self.lineages[named].id, promise
             # A node may also have the data of a restore that no other node knows, and that never served.
-            if expected not in self.copies_on(record["nodes"]) or not self.lineages[chosen].is_founded:
+            if expected not in self.copies_on(record["nodes"]) or not self.lineages[chosen].is_bootstrapped:
                 expected = chosen
         with suppress(Crash):
             self.run(seen, record, made, named, dict([interruption]))
