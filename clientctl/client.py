@@ -119,9 +119,9 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     "172.18.0.0/16" or "private". `user` and `password` are used to log in if authentication is enabled;
     tokens are renewed as needed.
 
-    `timeout` is the default for each operation. Like every duration, it is a number of seconds or a `timedelta`.
-    `dial_timeout` fails pending operations after that many seconds without any connection. By default they
-    wait for their own timeouts.
+    `timeout` is the default for each operation. Like every duration, it is a number of seconds or a
+    `timedelta`. `dial_timeout` fails pending operations after that many seconds without any connection. By
+    default they wait for their own timeouts.
 
     Anything that waits without a timeout, such as a lock or a watch, keeps waiting through an outage or a
     lack of space. It raises `NotDone` only after `dial_timeout`, or if the client has never reached any

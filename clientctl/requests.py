@@ -161,7 +161,7 @@ def delete_request(
 ) -> DeleteRangeRequest:
     """Return the request for a delete. The arguments are as in `Client.delete`."""
     if all_keys and (to_bytes(key) or range_end is not None):
-        raise ValueError("all_keys excludes a key and range_end")
+        raise ValueError("all_keys cannot be used with a key or range_end")
     if (prefix or from_key) and not (all_keys or to_bytes(key)):
         raise ValueError("the key is empty; if you mean all keys, pass all_keys=True instead")
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key or (all_keys and not prefix))

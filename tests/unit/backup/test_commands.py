@@ -99,7 +99,7 @@ def test_a_state_that_failed_its_verification_must_be_asked_for(clientctl):
     (timeline,) = Repository(Directory(Path("b"))).timelines()
     fail_verification(timeline.snapshots[0], 6, HASH_KV + 1)
     status, said = clientctl("backup restore b out.db")
-    assert (status, "revision 6 failed verification" in said, "--rev 6 takes" in said) == (
+    assert (status, "revision 6 failed verification" in said, "--rev 6 restores" in said) == (
         3,
         True,
         True,

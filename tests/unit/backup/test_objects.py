@@ -94,7 +94,7 @@ def test_a_file_returns_whole_and_each_step_can_be_aborted(tmp_path):
 
 @pytest.mark.parametrize(
     ("packed", "text"),
-    [(gzip.compress(b"content", mtime=0)[:-4], "cut off"), (b"not gzip", "incorrect header")],
+    [(gzip.compress(b"content", mtime=0)[:-4], "truncated"), (b"not gzip", "incorrect header")],
     ids=["short", "plain"],
 )
 def test_a_bad_file_with_the_right_checksum_is_refused(tmp_path, packed, text):

@@ -58,7 +58,10 @@ async def test_what_was_received_is_stored_without_the_cluster(autojump_clock, m
     if isinstance(fault, Exception):
         cluster.faults.clear()
         await trio.sleep(SETTLED_S)
-        assert [run.has_said(f"polling the cluster {it}") for it in ("fails", "works again")] == [1, 1]
+        assert [run.has_said(f"polling the cluster {it}") for it in ("failed; retrying", "works again")] == [
+            1,
+            1,
+        ]
         assert (age_s(model, run) < 2.6, run.status.storage_failures) == (True, 0)
 
 
@@ -84,7 +87,7 @@ async def test_a_failing_storage_is_retried_and_nothing_is_claimed(autojump_cloc
     await trio.sleep(30)
     assert (status.revision, status.space.is_paused, model.pairs()) == (revision, False, cluster.pairs())
     for activity in ("storing changes", "renewing the uploader's mark"):
-        assert [run.has_said(f"{activity} {it}") for it in ("fails", "works again")] == [1, 1]
+        assert [run.has_said(f"{activity} {it}") for it in ("failed; retrying", "works again")] == [1, 1]
 
 
 async def test_few_changes_wait_in_memory(autojump_clock, model, cluster, monkeypatch):
@@ -336,7 +339,7 @@ async def test_old_objects_expire_once_a_later_snapshot_is_verified(autojump_clo
     revision = cluster.put("a")
     model.storage.faults["delete"] = StorageError("read-only")
     await trio.sleep(60)
-    assert (model.snapshots()[0], run.has_said("deleting expired objects fails")) == (2, 1)
+    assert (model.snapshots()[0], run.has_said("deleting expired objects failed")) == (2, 1)
     model.storage.faults.clear()
     await trio.sleep(30)
     assert (model.snapshots()[0], run.has_said("deleting expired objects works")) == (revision, 1)
@@ -374,7 +377,7 @@ async def test_a_failing_audit_is_reported(autojump_clock, model, cluster):
     model.storage.faults.clear()
     await trio.sleep(config.AUDIT_S_MAX)
     for activity in ("checking the storage", "applying the size limit"):
-        assert [run.has_said(f"{activity} {it}") for it in ("fails", "works again")] == [1, 1]
+        assert [run.has_said(f"{activity} {it}") for it in ("failed; retrying", "works again")] == [1, 1]
 
 
 @pytest.mark.parametrize(

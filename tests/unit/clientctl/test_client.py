@@ -517,9 +517,9 @@ async def test_arguments_that_make_no_sense(autojump_clock: MockClock) -> None:
     for _ in range(50):
         innermost = innermost.success.add().request_txn
     async with client_of(Node(Store())) as client:
-        with pytest.raises(ValueError, match="exclude"):
+        with pytest.raises(ValueError, match="mutually exclusive"):
             await client.get("k", "m", prefix=True)
-        with pytest.raises(ValueError, match="exclude"):
+        with pytest.raises(ValueError, match="mutually exclusive"):
             await client.put("k", "v", lease=1, ttl=1)
         with pytest.raises(ValueError, match="order"):
             await client.get("k", order="foo")

@@ -42,7 +42,7 @@ def test_key_ranges() -> None:
     assert key_range("", None, prefix=True, from_key=False) == (b"\0", b"\0")
     assert key_range("k", None, prefix=False, from_key=True) == (b"k", b"\0")
     assert key_range("", None, prefix=False, from_key=True) == (b"\0", b"\0")
-    with pytest.raises(ValueError, match="exclude"):
+    with pytest.raises(ValueError, match="mutually exclusive"):
         key_range("k", "m", prefix=True, from_key=False)
 
 

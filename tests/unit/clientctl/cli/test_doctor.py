@@ -215,8 +215,11 @@ CASES = {
     "n2: is short of memory": (report(short_memory_bytes=1024 * MIB), 1),
     "n2: its election timeout": (report(advised_election_timeout_ms=900), 1),
     "n2: has only 5 MiB": (report(headroom_bytes=5 * MIB), 1),
-    "n2: lacks 4 MiB": (report(missing_for_copy_bytes=3 * MIB + 1), 1),
-    "n2: grows by 500 MiB a day, and will be full in 2.0 days": (report(growth_bytes_per_day=500 * MIB), 1),
+    "n2: needs 4 MiB more": (report(missing_for_copy_bytes=3 * MIB + 1), 1),
+    "n2: is growing by 500 MiB a day, and will be full in 2.0 days": (
+        report(growth_bytes_per_day=500 * MIB),
+        1,
+    ),
     "n2: --initial-cluster does not list n4": (report(unlisted=["n4"]), 1),
     "n2: authority x expires": (
         lambda it: it.nodes[2].MergeFrom(

@@ -122,7 +122,7 @@ def test_the_library_follows_the_same_rule():
     for keys in ({"prefix": True}, {"from_key": True}):
         with pytest.raises(ValueError, match="all_keys=True"):
             delete_request("", **keys)
-    with pytest.raises(ValueError, match="excludes"):
+    with pytest.raises(ValueError, match="cannot be used with"):
         delete_request("a", all_keys=True)
     with pytest.raises(TypeError):
         delete_request("a", "z")

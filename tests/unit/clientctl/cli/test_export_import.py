@@ -332,7 +332,7 @@ def test_a_value_past_the_limit_is_refused_before_it_is_decoded(clientctl, monke
     content = f'{{"a": {value % ("x" * (1 << 20))}}}'.encode()
     tracemalloc.start()
     try:
-        with pytest.raises(key_files.BadFile, match="is (larger|longer) than"):
+        with pytest.raises(key_files.BadFile, match=r"is (larger|longer) than"):
             read(content, "object")
         assert tracemalloc.get_traced_memory()[1] < 4 * len(content)
     finally:

@@ -48,7 +48,7 @@ def helps(context):
 
 def test_the_help_has_defaults_and_no_huge_ranges():
     text = "".join(helps(click.Context(root, info_name="clientctl", **root.context_settings)))
-    assert "[default: 60]" in text
+    assert "[default: 60]" in " ".join(text.split())
     assert not re.search(r"<=\d{10}", text)
 
 

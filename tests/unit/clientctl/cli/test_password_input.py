@@ -46,7 +46,7 @@ def test_a_file_as_people_save_it(
     [
         ("grün\n".encode("latin-1"), "UTF-8"),
         ("пароль\n".encode("utf-16-le"), "UTF-8"),
-        (b"x" * (PASSWORD_BYTES_MAX + 1), "more than"),
+        (b"x" * (PASSWORD_BYTES_MAX + 1), "longer than"),
         (b"\n", "empty"),
         ("grün\r\n".encode("utf-16"), "UTF-8"),
         ("grün\n".encode("utf-16-be"), "UTF-8"),

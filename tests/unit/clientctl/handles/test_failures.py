@@ -213,7 +213,7 @@ def test_a_lock_of_etcd3_that_has_expired_in_its_block_is_logged(cluster, caplog
         lock.lease.revoke()
         if refreshes:
             lock.refresh()
-    assert "the lock 'name' has expired" in caplog.text
+    assert "the lock 'name' expired" in caplog.text
 
 
 def crash(client):

@@ -85,7 +85,7 @@ def test_finishing_a_restore_names_the_loss_until_all_nodes_have_switched(nodes)
     for _ in nodes.each_interruption(""):
         seen = nodes.seen()
         (loss,) = (step.text for step in nodes.plan(seen, "")[1].steps if step.is_final)
-        assert ("is lost" in loss) != have_switched(seen, NODES)
+        assert ("will be lost" in loss) != have_switched(seen, NODES)
 
 
 @pytest.mark.slow

@@ -60,7 +60,7 @@ async def test_conflicts_are_bounded(on_trio, cluster, monkeypatch):
         return "mine"
 
     monkeypatch.setattr(update, "UPDATE_CONFLICTS_MAX", 3)
-    with pytest.raises(NotDone, match="'k' met 3 conflicts"):
+    with pytest.raises(NotDone, match="'k' failed after 3 conflicts"):
         await on_trio.update("k", always_late)
 
 
