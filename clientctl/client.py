@@ -684,7 +684,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         the exception. A generator function raises TypeError, because its body would only run after the client
         had resigned.
 
-        To cancel the wait from another thread, use the `lead` and `cancel` methods of an `election` instead.
+        Use the `lead` and `cancel` methods of an `election` instead if another thread must be able to cancel
+        the wait.
         """
         return await self.election(name, ttl=ttl).lead(function, value=value)
 

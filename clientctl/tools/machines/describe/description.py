@@ -41,18 +41,18 @@ _SETTINGS: Final = (
 _TEMPLATE: Final = """\
 # The machines and people of a raftd cluster. After a change, run `clientctl setup` and `clientctl deliver`.
 #
-# A machine is NAME = "HOST". With several hosts, NAME = ["HOST", "OTHER"], it is dialled at the first.
-# Deliveries log in at HOST as ssh-user, or else as root.
-# For another address, write NAME = {{ hosts = "HOST", ssh = "[USER@]OTHER" }}.
+# List a machine as NAME = "HOST". If it has several hosts, NAME = ["HOST", "OTHER"], the first is used.
+# `deliver` logs in to HOST as ssh-user, or as root if that is not set.
+# To use a different SSH address, write NAME = {{ hosts = "HOST", ssh = "[USER@]OTHER" }}.
 {settings}
 [nodes]
 
 [proxies]
 
-# The machines of applications.
+# The machines that run your applications.
 [clients]
 
-# Those who fetch their certificate themselves: NAME = "admin", or NAME = "client".
+# People, who collect their certificates themselves: NAME = "admin", or NAME = "client".
 [people]
 """
 
