@@ -83,7 +83,7 @@ def test_a_client_on_loopback_works_without_following_a_redirect_elsewhere(conta
 def test_bench_runs(containers):
     flags = ("--endpoints", f"{PROXY}:2379", "--total", "5", "--warmup", "0", "--timeout", str(BOUND_S))
     ended = containers.python(INSIDE, "-m", "bench", "put", *flags, "--plaintext-networks", NETWORKS)
-    assert "5 in all" in ended.stdout, ended
+    assert "5 in total" in ended.stdout, ended
 
 
 def test_the_log_doctor_and_the_status_page_say_that_it_is_on(containers):

@@ -189,7 +189,7 @@ async def test_a_run_by_two_processes_is_one_document(tmp_path: Path) -> None:
     assert document["operations"] == etcd.puts == 200
     assert len(document["generator"]["cpu_shares"]) == len(document["generator"]["wait_shares"]) == 2
     assert sum(point["operations"] for point in document["series"]) == 200
-    assert "200 in all" in output
+    assert "200 in total" in output
     status, output, _ = await bench("report", str(path), str(path))
     assert status == 0
     assert "Same flags, machine, versions and commit." in output
@@ -227,7 +227,7 @@ async def test_an_endpoint_that_does_not_serve_is_named_and_the_run_done_without
             *("--warmup", "0"),
         )
     assert status == 0
-    assert "5 in all" in output
+    assert "5 in total" in output
     assert "Warning: no raftd, proxyd or etcd server at 127.0.0.1:1" in complaint
 
 

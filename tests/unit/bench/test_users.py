@@ -39,7 +39,7 @@ async def test_a_load_signs_in_and_keeps_the_password_out_of_its_results(tmp_pat
         arguments = (*command.split(), *SHORT, "--endpoints", url, "--json", "-")
         status, _, complaint = await bench(*arguments)
         assert status == 1
-        assert "give --user" in complaint
+        assert "specify --user" in complaint
         status, output, complaint = await bench(*arguments, "--user", "ann:of ann")
     assert status == 0, complaint
     assert "of ann" not in output
