@@ -123,7 +123,7 @@ def test_a_silent_holder_loses_its_lock_and_then_changes_nothing(connection, tmp
     read = {"call": f"{claim.__name__}:read_files", "arguments": {"directory": "/", "patterns": ["reply"]}}
     hurry = {"call": f"{claim.__name__}:lock", "arguments": {"holder": "first", "wait_s": 0, "silence_s": 0}}
     for request in (read, read, hurry):
-        connection._write(json.dumps({"id": -1, **request}))
+        connection._send({"id": -1, **request})
     with ssh_command() as ssh, closing(Connection(ssh, "machine")) as second:
         second.log_in()
         assert second.call(claim.lock, holder="second", wait_s=BOUND_S) == ""
