@@ -1,5 +1,6 @@
 """Drives each compaction to its end, with a series of bounded commands that remove the old versions."""
 
+import math
 from typing import Final
 
 import trio
@@ -21,9 +22,14 @@ COMPACTION_STEP_S: Final = 0.02
 the most old versions; this allows up to 20,000 of them per second."""
 MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
 WRITES_PER_STEP: Final = LIMITS.compaction_step_rows * 3 // 4
-YIELD_TO_WRITES_S: Final = 0.05
-"""While clients write, the next step is due after that many new versions, or after this time. So a compaction
-gains on the writes, but is spread among them instead of delaying a few for long."""
+BYTES_PER_VERSION: Final = LIMITS.compaction_step_bytes // LIMITS.compaction_step_rows
+"""A step removes fewer versions if they are larger than this, so such a write counts as several."""
+YIELD_TO_WRITES_S: Final = 0.2
+"""While clients write, the next step is due after `WRITES_PER_STEP` new versions, or after this time. So a
+compaction gains on the writes, but is spread among them instead of delaying a few for long."""
+IDLE_AFTER_S: Final = 0.05
+"""After this long without a write, the steps have nothing to yield to. A busy cluster applies its writes in
+batches, which may be tens of milliseconds apart."""
 COLD_PAUSE_S_MAX: Final = 1.0
 """The longest pause between two steps while the page cache is cold."""
 
@@ -37,8 +43,7 @@ class CompactionSteps:
         self._awaits_pruning = False
         self._unmatched_versions = 0
         """The versions written during this compaction, minus `WRITES_PER_STEP` for each step."""
-        self._has_writes = False
-        """Whether clients have written since the last step was proposed."""
+        self._written_at = -math.inf
         self._is_urgent = False
         node.follow(self._on_applied)
 
@@ -58,8 +63,8 @@ class CompactionSteps:
         elif versions is None:  # too many to count, so the steps could fall behind unnoticed
             self._is_urgent = True
         elif count := sum(map(len, versions)):
-            self._unmatched_versions += count
-            self._has_writes = True
+            self._unmatched_versions += max(count, len(entry.payload) // BYTES_PER_VERSION)
+            self._written_at = current_time()
         # An election appends an entry, so an idle cluster gets here too.
         self._awaits_pruning = applied.awaits_pruning
         if applied.compaction_pending or self._awaits_pruning:
@@ -88,7 +93,7 @@ class CompactionSteps:
 
     async def _pause_after(self, has_ended: trio.Event) -> None:
         """Wait until the step after the one that was just proposed is due."""
-        began, self._has_writes = current_time(), False
+        began = current_time()
         # Writes beyond this step's share count towards the next one, or a busy cluster would fall behind.
         self._unmatched_versions = max(0, self._unmatched_versions - WRITES_PER_STEP)
         with trio.move_on_after(COMPACTION_STEP_S):
@@ -109,7 +114,8 @@ class CompactionSteps:
         gates = self._node.gates
         if self._is_urgent or gates.lacks_space or gates.write_stall is not None:
             return False
-        return self._has_writes and self._unmatched_versions < WRITES_PER_STEP
+        is_idle = current_time() >= self._written_at + IDLE_AFTER_S
+        return not is_idle and self._unmatched_versions < WRITES_PER_STEP
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
         kind = Kind.ENABLE_PRUNING if self._awaits_pruning else Kind.COMPACT_STEP

@@ -77,12 +77,16 @@ class Compactor:
         async with self._halving:
             self._halved_at = revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
             if revision > compacted_revision and await self._compact(revision):
-                self._steps.hurry()
+                self.hurry()
                 log.warning(
                     "compacted the oldest history, because a member was about to run out of space",
                     revision=revision,
                     member=f"{member:x}",
                 )
+
+    def hurry(self) -> None:
+        """Finish the compaction that is in progress at full speed."""
+        self._steps.hurry()
 
     def has_preempted(self, revision: int) -> bool:
         """True if the history was compacted at exactly this revision for lack of space. etcd's recovery

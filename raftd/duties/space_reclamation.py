@@ -72,12 +72,20 @@ class SpaceReclamation:
             if self._defragment_after_s:
                 nursery.start_soon(self._defragment_when_fragmented)
 
+    async def defragment(self) -> None:
+        """Defragment this member at an operator's request. Raises Status."""
+        # Operators do so right after compacting, and the defragmenter waits for that only briefly.
+        await self._ask(ReclaimRequest(hurry=True))
+        await self._defragmenter.defragment()
+
     async def answer(self, request: ReclaimRequest) -> ReclaimReply:
         """Handle a member's request. Only the leader grants anything."""
         node, now = self._node, awake_time()
         reply = ReclaimReply(is_staying=self._defragmenter.is_staying)
         if not node.is_leader:
             return reply
+        if request.hurry:
+            self._compactor.hurry()
         if request.compact and self._compacts:
             await self._compactor.compact_oldest(request.compacted_revision, request.sender)
         holder, until = self._turn
@@ -99,8 +107,11 @@ class SpaceReclamation:
                 measured_at, least_bytes = compacted, space.used_bytes
             least_bytes = min(least_bytes, space.used_bytes)
             has_history = has_old_versions(self._node, self._store, space)
-            if has_history and not is_pending and self._alarm.needs_compaction(space, least_bytes):
-                await self._ask(ReclaimRequest(compact=True, compacted_revision=compacted))
+            if self._alarm.needs_compaction(space, least_bytes):
+                if is_pending:
+                    await self._ask(ReclaimRequest(hurry=True))
+                elif has_history:
+                    await self._ask(ReclaimRequest(compact=True, compacted_revision=compacted))
             await trio.sleep(self._alarm.check_after_s(space))
 
     async def _defragment_when_fragmented(self) -> None:

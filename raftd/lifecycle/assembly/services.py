@@ -209,7 +209,7 @@ def _operator_services(core: Core, duties: Duties, unary: Unary, security: Secur
         headers=core.headers,
         store=core.store,
         alarms=alarms,
-        defragment=duties.defragmenter.defragment,
+        defragment=duties.reclamation.defragment,
         warnings=security.warnings,
     )
     usage = Usage(core.admission, unary, core.state_machine, backup_age)

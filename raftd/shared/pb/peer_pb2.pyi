@@ -619,6 +619,7 @@ class ReclaimRequest(_message.Message):
     COMPACT_FIELD_NUMBER: _builtins.int
     COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
     DEFRAGMENT_FIELD_NUMBER: _builtins.int
+    HURRY_FIELD_NUMBER: _builtins.int
     sender: _builtins.int
     compact: _builtins.bool
     """The sender is running out of space, and asks the leader to compact the oldest history."""
@@ -626,6 +627,8 @@ class ReclaimRequest(_message.Message):
     """The sender's compacted revision when it measured its space. If the leader's differs, the request is stale."""
     defragment: _builtins.bool
     """The sender asks for its turn to defragment, or to keep it."""
+    hurry: _builtins.bool
+    """The sender is waiting for the compaction in progress, and asks the leader to finish it at full speed."""
     def __init__(
         self,
         *,
@@ -633,10 +636,11 @@ class ReclaimRequest(_message.Message):
         compact: _builtins.bool = ...,
         compacted_revision: _builtins.int = ...,
         defragment: _builtins.bool = ...,
+        hurry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact", b"compact", "compacted_revision", b"compacted_revision", "defragment", b"defragment", "sender", b"sender"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact", b"compact", "compacted_revision", b"compacted_revision", "defragment", b"defragment", "hurry", b"hurry", "sender", b"sender"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
