@@ -21,6 +21,7 @@ from raftd.store.limits import (
     ROWS_PER_LOOKUP,
     ROWS_PER_PART,
     SORTED_KEYS_PER_ROW,
+    SORTED_RUN_KEYS_MIN,
 )
 from raftd.store.tables.applied_view import AppliedView
 from raftd.store.tables.immutable_memtable import TableChanges
@@ -234,7 +235,8 @@ class WriteTransaction(FlushedTables):
         if counts or table not in DELETED_IN_BULK:
             index.include_deletions()
         while count := index.sort_pending(end):
-            self.has_sorted_keys = True
+            # Only a backlog justifies retrying a read. Every attempt may find a few newly appended keys.
+            self.has_sorted_keys |= count >= SORTED_RUN_KEYS_MIN
             give_way()
             self._charge(count // SORTED_KEYS_PER_ROW)
         while stale := index.take_stale(start, end):

@@ -485,6 +485,21 @@ def test_rows_that_are_appended_beyond_a_range_are_not_indexed_for_it(tmp_path):
         assert scanned(tables, b"b", b"c") == appended
 
 
+@pytest.mark.parametrize("prefix", [b"a", b"c"], ids=["before the range", "beyond the range"])
+@pytest.mark.parametrize(("written", "is_backlog"), [(1, False), (400, False), (3000, True)])
+def test_a_large_read_blames_sorting_only_for_a_backlog(tmp_path, prefix, written, is_backlog):
+    """Otherwise the event loop would retry the read for as long as clients write, instead of leaving it to a
+    worker."""
+    with open_store(tmp_path / "data") as store, changing(store) as tables:
+        tables.insert_all("keys", {b"b%05d" % number: () for number in range(5000)})
+        commit(store, tables)
+        for step in range(3):
+            tables.insert_all("keys", {prefix + b"%d%05d" % (step, number): () for number in range(written)})
+            with pytest.raises(OverBudget):
+                tables.attempt(1000, lambda: scanned(tables, b"b", b"c"))
+            assert tables.has_sorted_keys == is_backlog
+
+
 def test_a_backlog_of_unindexed_rows_is_worked_off_across_attempts(tmp_path):
     with open_store(tmp_path / "data") as store, changing(store) as tables:
         tables.insert_all("keys", {b"%05d" % number: () for number in range(3000)})
