@@ -4,15 +4,11 @@ from abc import abstractmethod
 
 from clientctl.arguments.durations import Duration as Duration
 from clientctl.connection.pagination import PagedReads
-from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, TxnRequest, TxnResponse
+from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 
 class Keys(PagedReads):
     """Reads and writes keys. Implemented by `Client`, and by servers that execute the requests themselves."""
-
-    @abstractmethod
-    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = None) -> PutResponse:
-        """Execute a put request."""
 
     @abstractmethod
     async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:

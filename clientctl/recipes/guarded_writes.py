@@ -6,14 +6,11 @@ common: guards that fail, and requests that exceed the server's limits.
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from clientctl.client import Client
 from clientctl.errors import InvalidRequest, NotDone
-from clientctl.keys import Keys
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
-
-_REFUSALS = (NotDone, Status)
-"""A client raises the first, and a proxy that executes the requests itself raises the second."""
 
 
 async def write_in_batches[Item](
@@ -35,7 +32,7 @@ async def write_in_batches[Item](
         return list(items)
     try:
         remaining = await try_write(items)
-    except _REFUSALS as refusal:
+    except (NotDone, Status) as refusal:  # a proxy that executes the requests itself raises Status
         if not may_exceed_a_limit(refusal):
             raise
         remaining = items
@@ -45,7 +42,7 @@ async def write_in_batches[Item](
     return given_up
 
 
-async def execute_guarded(client: Keys, request: TxnRequest) -> TxnResponse:
+async def execute_guarded(client: Client, request: TxnRequest) -> TxnResponse:
     """Like `client.execute_txn`, but it can write every value that a plain put can.
 
     A put of nearly the maximum size leaves no room for guards. In that case they are checked just before the
@@ -53,7 +50,7 @@ async def execute_guarded(client: Keys, request: TxnRequest) -> TxnResponse:
     """
     try:
         return await client.execute_txn(request)
-    except _REFUSALS as refusal:
+    except NotDone as refusal:
         is_single_put = len(request.success) == 1 and request.success[0].HasField("request_put")
         if not (is_single_put and _is_too_large(refusal)):
             raise
@@ -61,7 +58,7 @@ async def execute_guarded(client: Keys, request: TxnRequest) -> TxnResponse:
         checked = await client.execute_txn(TxnRequest(compare=request.compare, failure=request.failure))
         if not checked.succeeded:
             return checked
-    except _REFUSALS as refusal:
+    except NotDone as refusal:
         # If the key itself is that large, no guard can name it.
         if not _is_too_large(refusal):
             raise
@@ -81,7 +78,7 @@ def halves[Item](items: Sequence[Item]) -> list[Sequence[Item]]:
     return [half for half in (items[:middle], items[middle:]) if half]
 
 
-def _is_too_large(refusal: NotDone | Status) -> bool:
+def _is_too_large(refusal: NotDone) -> bool:
     # A server's gRPC layer has a size limit of its own.
     is_refused_by_grpc = isinstance(refusal, InvalidRequest) and refusal.code == errors.RESOURCE_EXHAUSTED
     return is_refused_by_grpc or errors.REQUEST_TOO_LARGE.matches(refusal)

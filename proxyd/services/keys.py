@@ -13,14 +13,7 @@ from raftd.serving.transport.service import Service
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import keys_pb2
-from raftd.shared.pb.rpc_pb2 import (
-    PutRequest,
-    PutResponse,
-    RangeRequest,
-    RangeResponse,
-    TxnRequest,
-    TxnResponse,
-)
+from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from raftd.shared.transport.call import Call
 
 _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]
@@ -39,11 +32,6 @@ class _CallersKeys(Keys):
     ) -> RangeResponse:
         reply = await invoke(self._kv.range, request.SerializeToString(), self._call)
         return RangeResponse.FromString(bytes(reply))
-
-    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = None) -> PutResponse:
-        reply = await invoke(self._kv.put, request.SerializeToString(), self._call)
-        self.has_written = True
-        return PutResponse.FromString(bytes(reply))
 
     async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
         reply = TxnResponse.FromString(

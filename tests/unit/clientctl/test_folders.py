@@ -25,9 +25,6 @@ class Server(Keys):
     async def execute_range(self, request, *, min_revision=0, timeout=None):
         return self.node.unary("Range", request)
 
-    async def execute_put(self, request, *, timeout=None):
-        raise AssertionError("a listing only reads")
-
     async def execute_txn(self, request, *, timeout=None):
         await trio.sleep(self.answers_after_s)
         replies = [self.node.unary("Range", operation.request_range) for operation in request.success]
