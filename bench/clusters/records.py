@@ -26,7 +26,8 @@ class NodeRecord:
     log: str
     argv: tuple[str, ...]
     relayed_url: str = ""
-    """With sites: where clients at the first one reach this node. `client_url` has no delay."""
+    """If the cluster simulates several sites: the URL for clients at the first site, which adds the network
+    delay. `client_url` has no delay."""
 
 
 @dataclass(frozen=True, slots=True)

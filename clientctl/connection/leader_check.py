@@ -1,7 +1,8 @@
-"""Finds out whether operations are stalled because their server has no leader, or the path to it is broken.
-They then move to another endpoint, or their timeout errors report the cause.
+"""Detects when operations are stalled because their server has no leader, or cannot be reached. The client
+then switches to another endpoint, or at least names the cause in its timeout errors.
 
-A server reports that cause only just before the deadline, and its reply may come too late.
+The client has to ask: a server reports a missing leader only just before an operation's deadline, and that
+reply may arrive too late.
 """
 
 import math
@@ -22,20 +23,22 @@ from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import StreamEnded
 
 LEADER_CHECK_S: Final = 0.25
-"""While a server serves none of a client's operations, the client asks it for its leader this often."""
+"""While none of its operations completes, a client asks the server for its leader this often."""
 
 SEARCH_ROUND_TRIPS = 3
 """Asking another server takes a round trip each for TCP, for TLS and for the question."""
 
 
 class LeaderCheck:
-    """Asks the pipeline's server for its leader, from one task, `run`, but only while it serves nothing."""
+    """Asks the pipeline's server for its leader whenever operations are pending and no replies arrive."""
 
     def __init__(self, link: SharedLink, pipeline: Pipeline) -> None:
         self._link = link
         self._pipeline = pipeline
         self._wanted = trio.Event()
         self._leaderless_until = -math.inf
+        """When the server's report of having no leader expires. It is infinite during the search for another
+        server, and minus infinity if there is no such report."""
 
     @property
     def is_leaderless(self) -> bool:
@@ -54,7 +57,7 @@ class LeaderCheck:
                 await self._wanted.wait()
             served = self._pipeline.replies_served
             await trio.sleep(LEADER_CHECK_S)
-            # The pipeline may have no stream yet, because the server does not even name its lineage.
+            # The link may be connected while the pipeline still waits for the server to identify its cluster.
             is_connected = self._pipeline.is_connected or self._link.is_connected
             if len(self._pipeline) and is_connected and served == self._pipeline.replies_served:
                 await self._check()
@@ -70,19 +73,22 @@ class LeaderCheck:
         self._link.reached()
         self._leaderless_until = -math.inf if leader else math.inf
         if not leader:
-            # Leaving without a better server would restart serializable reads, which this one can answer.
+            # Switch only if another server has a leader. This one can still answer serializable reads.
             others = [address for address in self._link.addresses if address != self._link.address]
             if better := await find_leader(self._link.dial, others):
                 self._link.not_leader(link, better, is_probed=True)
-            # The answer counts until the next one is overdue.
+            # Keep the result until the next check has had time to replace it.
             self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
 
     async def _leave_if_silent(self, link: Link, question: trio.CancelScope) -> None:
-        """Unless `question` is answered in time, give it up. Leave the connection if nothing has moved on it,
-        and another server answers promptly: if this machine's own link is slow, it is slow to all of them."""
+        """Cancel the leader query, `question`, if the server does not answer it in time.
+
+        Also drop the connection if it has transferred no data, and another server answers promptly. That
+        second condition rules out that this machine's own network is slow.
+        """
         shared, better, moved_bytes = self._link, None, self._pipeline.moved_bytes()
         await trio.sleep(LEADER_CHECK_S)
-        answer_due_at = trio.current_time() + LEADER_SEARCH_S  # its server may merely be far away
+        answer_due_at = trio.current_time() + LEADER_SEARCH_S  # the server may just be far away
         others = [address for address in shared.addresses if address != shared.address]
         with trio.move_on_after(LEADER_CHECK_S):
             better = await find_leader(shared.dial, others)
@@ -94,7 +100,8 @@ class LeaderCheck:
 
 
 async def leader_known_at(link: Link) -> int | None:
-    """Return the id of the leader that a server knows, or 0. None if it does not say, like etcd."""
+    """Return the id of the server's leader, or 0 if it has none. Return None if the query fails, as it always
+    does with etcd."""
     with suppress(Status, StreamEnded):
         async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
             return int((await stream.receive_all())[-1].leader)
@@ -102,7 +109,7 @@ async def leader_known_at(link: Link) -> int | None:
 
 
 async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
-    """Return a redirect to the first of these servers to say that it has a leader, if any does so in time."""
+    """Return a redirect to the first of these servers that reports a leader, or None if none does in time."""
     found: list[NotLeader] = []
 
     async def ask(address: str) -> None:

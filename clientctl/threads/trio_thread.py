@@ -1,6 +1,9 @@
 """Runs Trio on a background thread, for asyncio programs and blocking programs.
 
 `clientctl.sync` and `clientctl.aio` are built on it, so that there is only one client implementation.
+
+`TrioThread` runs the program's calls as Trio tasks. `HeldContext` does the same for a *block*: a `with`
+statement in the program, such as one that holds a lock, whose async context manager has to run on the thread.
 """
 
 import os
@@ -96,7 +99,8 @@ class TrioThread:
         self.failure: BaseException | None = None
         """The error that has ended the thread, if any."""
         self._pending: dict[trio.CancelScope, Callable[[Exception], None]] = {}
-        """How to fail each unfinished call. Whoever removes an entry reports that call's result."""
+        """The failure callback of each unfinished call. Whoever removes an entry must report that call's
+        result, so that it is reported only once."""
         self._pid = os.getpid()
         self._stopping: trio.Event
         self._nursery: trio.Nursery
@@ -126,7 +130,7 @@ class TrioThread:
             self._on_died(error)
 
     def _on_died(self, error: BaseException) -> None:
-        """Pass the error on to everybody who waits. Trio may have ended without unwinding its tasks."""
+        """Fail everything that is waiting for the thread. Trio may have ended without unwinding its tasks."""
         self.failure = error
         self.over.set(None)
         self._started.set(error if isinstance(error, Exception) else self._ended())
@@ -215,7 +219,8 @@ class TrioThread:
             raise RuntimeError(FORKED_TEXT)
 
         def give_up() -> None:
-            # Otherwise the thread is dying, and `_on_died` will know why.
+            # Fail the call only if it was cancelled, or the thread was stopped on purpose. Otherwise the
+            # thread is crashing, and `_on_died` will fail the call with the real error.
             if scope.cancel_called or self._stopping.is_set():
                 self._fail_call(scope, self._ended())
 
@@ -236,7 +241,9 @@ class TrioThread:
             except RuntimeError:  # the thread is shutting down
                 give_up()
 
-        self._pending[scope] = fail  # first, so that either `_on_died` sees the call or this sees the end
+        # Register the call before checking that the thread is alive. If it dies in between, `_on_died` then
+        # finds the call.
+        self._pending[scope] = fail
         if not (self.over.is_set or sys.is_finalizing()):
             try:
                 self._call_on_trio(begin)
@@ -250,9 +257,12 @@ class TrioThread:
         return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
 
     async def begin_closing(self, closing: HeldContext[Any]) -> None:
-        """Cancel the context managers that are still being entered, and wait for them and for those that are
-        exiting, except `closing`, to clean up. From now on, tasks that find a resource closed fail with the
-        error of `ended`."""
+        """Prepare to close the client, whose own block is `closing`.
+
+        This cancels the blocks that are still being entered. It then waits until they, and any others that
+        are exiting, have cleaned up. From now on, a task that finds a resource closed fails with the error
+        that `ended` returns.
+        """
         self._is_closing = True
         for block in [block for block in self._blocks if block.is_left or not block.value.is_set]:
             block._end()
@@ -269,7 +279,7 @@ class TrioThread:
         """Run an async function and return its result. Ctrl-C cancels it."""
         if self.is_current and not self.is_inherited:
             raise RuntimeError("a finalizer cannot make a blocking call on the client's own thread")
-        # A bare lock: a future's condition variable costs a blocking get several percent.
+        # Use a plain lock: a future's condition variable would slow a blocking get by several percent.
         pending = threading.Lock()
         pending.acquire()
         results: list[T | Exception] = []
@@ -309,9 +319,9 @@ class HeldContext[T]:
     """Enters an async context manager in a task on the thread, and holds it from `enter` until `leave` or
     `abandon`.
 
-    The context manager may cancel its block, as a lost lease does. It then exits at once, unless it
-    `waits_for_leave`, so that it cleans up after the caller's block has ended. Until it exits, it keeps
-    `client` from being garbage collected, which would close that.
+    The context manager may cancel its block, as a lost lease does. It then normally exits at once. With
+    `waits_for_leave`, it does not clean up until the program has left its own `with` statement. This object
+    keeps a reference to `client`, because the client would be closed if it were garbage collected.
     """
 
     def __init__(
@@ -331,7 +341,7 @@ class HeldContext[T]:
         self._is_left = False
         self._finalizer: Finalizer | None = None
         self.orphan = ""
-        """What is held, once its handle was dropped and nobody can leave."""
+        """A description of what is held. It is set only if the program drops its handle without leaving."""
         self.value: Promise[T] = Promise()
         """The value that the context manager returned on entry."""
         self.ending: Promise[None] = Promise()
@@ -340,7 +350,7 @@ class HeldContext[T]:
         """Set once the context manager has exited."""
 
     def enter(self) -> Promise[T]:
-        """Begin to enter. Whoever is interrupted from here on must call `abandon`."""
+        """Start entering the context manager. A caller that is interrupted afterwards must call `abandon`."""
         self.thread._spawn(self._hold, self._scope, self.over.set, self._fail)
         return self.value
 
@@ -392,7 +402,7 @@ class HeldContext[T]:
         return self.over
 
     def abandon(self) -> None:
-        """Stop entering, or exit, without waiting for either."""
+        """Cancel the entry if it is still in progress, and otherwise exit. Does not wait."""
         self._is_left = True
         self.thread.call_soon(self._end)
         self._detach()
@@ -402,14 +412,15 @@ class HeldContext[T]:
         self._finalizer = when_dropped(handle, self.abandon)
 
     def outlive(self, handle: object, what: str) -> None:
-        """Instead, keep holding `what` if `handle` is garbage collected before `leave`, and warn."""
+        """If `handle` is garbage collected before `leave`, keep holding `what`, and warn about it. This
+        replaces an earlier `abandon_with`."""
         self._detach()
         self._finalizer = when_dropped(handle, partial(self._on_dropped, what))
 
     def _on_dropped(self, what: str) -> None:
         self.orphan = what
         if self.is_over:
-            self.abandon()  # it is lost, and has only waited for its holder to leave
+            self.abandon()  # it is already lost, and was only waiting for the program to leave
         elif not (self.thread.over.is_set or _lease_of(self.value.result()).has_ended):
             warn_of_drop(unreleasable(what))
 

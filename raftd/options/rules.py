@@ -39,7 +39,7 @@ _MEMBER_FLAGS: Final = {"name", "initial-cluster", "listen-peer-urls", "initial-
 
 
 def completed[C: NodeOptions](node: C) -> C:
-    """Return the configuration with its dependent defaults, and with corrections of what etcd tolerates."""
+    """Fill in the defaults that depend on other options, and correct the mistakes that etcd tolerates."""
     return _with_reachable_client_urls(_with_peer_urls(_with_timers(node)))
 
 
@@ -65,7 +65,8 @@ def _with_peer_urls[C: NodeOptions](node: C) -> C:
     if secure and secure != node.listen_peer_urls:
         reason = "any process could impersonate a member at its plaintext URLs, so they are not served"
         node = replace(node.corrected("listen-peer-urls", reason), listen_peer_urls=secure)
-    # As in etcd, --initial-cluster may name this member's address differently, such as by a host name.
+    # As in etcd, --initial-cluster may spell this member's address differently, such as with a host name. If
+    # all its URLs for this member lead here, advertise those, so that the two settings agree.
     listed = tuple(url for name, url in node.initial_cluster if name == node.name)
     own = node.initial_advertise_peer_urls or node.listen_peer_urls
     matches = _is_same if node.initial_advertise_peer_urls else _is_served_by
@@ -75,20 +76,22 @@ def _with_peer_urls[C: NodeOptions](node: C) -> C:
 
 
 def may_lead_to(url: str, listen_url: str) -> bool:
-    """False if `url` is certainly another address than the listener's. Blocks."""
+    """True if a connection to `url` might reach the listener, which includes the cases where we cannot tell.
+    Blocks on DNS."""
     is_unknown = _host_of(listen_url) in _ANY_HOST or not _addresses_of(_host_of(url))
     return is_secure(url) == is_secure(listen_url) and (is_unknown or _is_same(url, listen_url))
 
 
 def _is_served_by(url: str, listen_url: str) -> bool:
-    """True if a listener takes the connections to `url`. A pod's name may not resolve before it is ready."""
+    """True if connections to `url` reach the listener. For a wildcard listener, only the scheme and the port
+    are compared, because a pod's name may not resolve until the pod is ready."""
     if _host_of(listen_url) not in _ANY_HOST or socket_path(url):
         return _is_same(url, listen_url)
     return (is_secure(url), urlsplit(url).port) == (is_secure(listen_url), urlsplit(listen_url).port)
 
 
 def _is_same(url: str, other: str) -> bool:
-    """True if two URLs have the same scheme and port, and hosts with an address in common. Blocks."""
+    """True if two URLs have the same scheme and port, and their hosts share an IP address. Blocks on DNS."""
     if socket_path(url) or socket_path(other):
         return url == other
     first, second = urlsplit(url), urlsplit(other)
@@ -128,7 +131,7 @@ def _host_of(url: str) -> str | None:
 
 
 def unwise(node: NodeOptions) -> dict[str, str]:
-    """Return the flags that are accepted although they probably do not do what was meant, with reasons."""
+    """Return a warning for each flag that is valid, but probably does not do what the user intended."""
     reasons = {}
     if node.cert_file and node.plaintext_client_urls:
         urls = ",".join(node.plaintext_client_urls)
@@ -160,6 +163,7 @@ def problems(node: NodeOptions, invalid: Collection[str]) -> Iterator[str]:
     if {"bump-revision", "mark-compacted", "restore", "force-new-cluster"}.isdisjoint(invalid):
         yield from _restore_problems(node)
     try:
+        # Reading `retention` parses the flag, which requires a valid mode.
         _ = "auto-compaction-mode" in invalid or node.retention
     except ValueError as error:
         yield (f"--auto-compaction-retention {node.auto_compaction_retention}: expected {error}")
@@ -195,7 +199,7 @@ def _address_problems(node: NodeOptions) -> Iterator[str]:
         if secure_url in node.served_client_urls and (socket_path(url) or urlsplit(url).port):
             yield f"clients cannot be served at both {url} and {secure_url}; give each its own address"
     if len(node.members) == 1:
-        return  # nobody needs to be referred to a lone member, so it may advertise anything, as in etcd
+        return  # nobody is ever redirected to a lone member, so it may advertise anything, as in etcd
     for flag, urls in (
         ("--advertise-client-urls", node.client_urls),
         ("--initial-advertise-peer-urls", node.peer_urls),

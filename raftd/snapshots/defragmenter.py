@@ -54,9 +54,15 @@ class Defragmenter:
         self._fetcher.is_ready.set()
 
     async def defragment(self, has_turn: Callable[[], Awaitable[bool]] | None = None) -> None:
-        """Return once the copy is staged, or at once if there is little to gain. The node then restarts,
-        which takes about two seconds, so this first waits until all other members are connected. With
-        `has_turn`, it is abandoned unless that returns True once the copy is written. Raises Status."""
+        """Write a compact copy of the tables, and stage it for the next start. Does nothing if that would
+        free little space. Raises Status.
+
+        The node then restarts, which takes about two seconds, so this first waits until all other members
+        are connected.
+
+        An automatic defragmentation passes `has_turn`, which asks the leader whether it is still this
+        member's turn. If it is not when the copy has been written, the copy is discarded.
+        """
         await self._until_compacted()
         space = await trio.to_thread.run_sync(self._store.space)
         if space.size_bytes - space.used_bytes < config.DEFRAGMENT_GAIN_BYTES:
@@ -77,11 +83,11 @@ class Defragmenter:
         self._is_done.set()
 
     async def _copy_and_stage(self, has_turn: Callable[[], Awaitable[bool]] | None) -> Copy:
-        """Raises Status, and then leaves no file behind."""
+        """Write the copy and stage it. On failure, delete the partial file and raise Status."""
         try:
             async with empty_change_buffer(self._node, self._store):
                 copy = await trio.to_thread.run_sync(self._write_copy)
-            # The copy may have taken minutes, in which a member failed or the leader changed.
+            # The copy may have taken minutes, during which a member may have failed or the leader changed.
             if has_turn and not (await has_turn() and all(self._links.connected().values())):
                 raise _AWAY.not_done()
             await trio.to_thread.run_sync(self._stage, copy)
@@ -115,9 +121,12 @@ class Defragmenter:
         return not (self._working.locked() or self._is_replacing() or self._node.is_leaving)
 
     async def _until_peers_are_stable(self) -> None:
-        """Wait until no other member is away or about to restart, so that defragmenting them one by one never
-        stops two at once. A member that does not say that it stays must remain connected for longer than a
-        restart takes to begin. Raises Status."""
+        """Wait until no other member is disconnected or about to restart, so that defragmenting members one
+        by one never stops two at once. Raises Status.
+
+        This returns as soon as all members confirm that they are not about to restart. Without that
+        confirmation, they must stay connected for `PEERS_STABLE_S`, by which time a restart would have begun.
+        """
         stable_since = current_time()
         with trio.move_on_after(PEERS_WAIT_S):
             while current_time() < stable_since + config.PEERS_STABLE_S:

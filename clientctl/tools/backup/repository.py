@@ -36,11 +36,12 @@ class Repository:
         self.storage = storage
         self.progress = progress
         self.stored_bytes = 0
-        """The size of all that it has stored."""
+        """The total size of the objects that this instance has stored."""
 
     def timelines(self) -> list[Timeline]:
         """Return all timelines, oldest first."""
-        marks = self.marks()  # first, so that none tells of an object that the listing has missed
+        # List the marks first, so that no mark refers to an object that is newer than the listing of entries.
+        marks = self.marks()
         return timelines_of(self.entries(), marks)
 
     def entries(self, folder: str = "", start: str = "") -> list[Entry]:
@@ -64,7 +65,7 @@ class Repository:
         return self._put(entry, io.BytesIO(packed))
 
     def put_file(self, entry: Entry, path: Path, *, deletes: bool = False) -> Entry:
-        """Like `put_record`, for a file of any size. With `deletes`, the file goes once it is compressed."""
+        """Like `put_record`, for a file of any size. With `deletes`, delete it after compressing it."""
         with tempfile.TemporaryFile(dir=path.parent) as packed:
             with (
                 path.open("rb") as source,
@@ -120,7 +121,7 @@ class Repository:
             with path.open("wb") as file:
                 self.check(entry, receive)
         except zlib.error as error:
-            self.check(entry)  # a wrong checksum says more
+            self.check(entry)  # if the checksum is wrong too, report that instead
             raise Damaged(entry.name, f"is damaged: {error}") from None
         if not unpacking.eof:
             raise Damaged(entry.name, "is damaged: it is truncated")

@@ -8,6 +8,10 @@ There are three certificate authorities, one per purpose: serving clients (`serv
     p1/      server.crt .key   client.crt .key   client-ca.crt client.crl   server-ca.crt
     alice/   client.crt .key                                                server-ca.crt
 
+Each such machine or person is a *holder*. The *register*, `register.json`, records the holders, the serial
+numbers issued to them, and the revoked ones. In the code, "authority" means a CA, and "list" means a
+certificate revocation list (CRL).
+
 Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
 """
 
@@ -39,15 +43,15 @@ from raftd.shared.tls.pem import REVOCATION_LIST, pem_blocks, plain_pem
 
 CERTIFICATE_DAYS: Final = 30
 RENEWED_DAYS_MIN: Final = 7
-"""So that the cluster outlives a daily renewal that fails for some days."""
+"""The minimum lifetime after a renewal, so that the cluster survives several failed daily renewals."""
 AUTHORITY_DAYS: Final = 5 * 365
 
 DESCRIPTION_FILE: Final = "cluster.toml"
 REGISTER_FILE: Final = "register.json"
 EDITION_FILE: Final = "edition.json"
 OPERATOR: Final = "root"
-"""The user that operators' certificates name, and the holder whose key stays with the authorities. That user
-exists, with all rights, whenever authentication is on."""
+"""The user name in operators' certificates. This user exists, with all permissions, whenever authentication
+is enabled. It is also the name of the holder whose key stays on the machine that has the CA keys."""
 OPERATOR_FOLDER: Final = "operator"
 """Within a server's folder: the certificate for `clientctl` on that machine."""
 
@@ -129,7 +133,7 @@ class CertificateDirectory:
         return sorted(serial for serials in self._load()["revoked"].values() for serial in serials)
 
     def fingerprint(self) -> str:
-        """Return what tells these authorities from all others."""
+        """Return an identifier that is unique to this directory's CAs."""
         certificate = _read_certificate(self._authority_path(CLIENT, "crt"), "restore it from a backup")
         return x509.SubjectKeyIdentifier.from_public_key(certificate.public_key()).digest.hex()
 
@@ -173,7 +177,7 @@ class CertificateDirectory:
             write_output(path, b"# This directory has private keys.\n*\n", 0o644)
         text = path.read_bytes() if is_present(path) else b"# These have private keys, or belong with them.\n"
         lines = set(text.decode(errors="replace").splitlines())
-        # Among the operator's other files, only ours are hidden.
+        # If the directory also contains the operator's own files, ignore only ours.
         missing = "".join(f"/{name}\n" for name in own if f"/{name}" not in lines)
         if missing and text.strip() and "*" not in lines:
             write_output(path, text.removesuffix(b"\n") + b"\n" + missing.encode(), 0o644)
@@ -223,8 +227,8 @@ class CertificateDirectory:
         self._distribute(f"{name}/{OPERATOR_FOLDER}", Role.ADMIN)
 
     def shared_operator_folders(self) -> list[Path]:
-        """Return the servers' copies of the certificate of `OPERATOR`, which checkouts before 0.1.0 gave
-        them."""
+        """Return the servers' operator folders that hold a copy of `OPERATOR`'s certificate instead of their
+        own. Checkouts before 0.1.0 created those."""
         copies = sorted(self.directory.glob(f"*/{OPERATOR_FOLDER}/{CLIENT}.crt"))
         return [copy.parent for copy in copies if not _has_own_operator(copy.parent.parent)]
 
@@ -253,11 +257,13 @@ class CertificateDirectory:
 
     def extend(self, folder: Path, days: float | None) -> bool:
         """Give the certificates in a holder's folder a new lifetime, keeping their keys. Returns False, and
-        changes nothing, if one is revoked. Needs only `authorities/`. Without `days`, the lifetime is
-        `default_days`, but at least `RENEWED_DAYS_MIN`, or what a valid certificate has left if that is more.
+        changes nothing, if one is revoked. Needs only `authorities/`.
 
-        A revocable certificate also keeps its serial number, so that a revocation covers all its extensions
-        without their being in the register.
+        If `days` is None, the lifetime is `default_days` or `RENEWED_DAYS_MIN`, whichever is longer, and a
+        valid certificate is never shortened.
+
+        A revocable certificate also keeps its serial number. Revoking it then revokes its extended versions
+        too, although the register does not record them.
         """
         paths = {kind: path for kind in AUTHORITIES if is_present(path := folder / f"{kind}.crt")}
         if not paths:
@@ -270,7 +276,7 @@ class CertificateDirectory:
                 return False
             serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
             authority = self.authority(kind)
-            # One that is not valid yet was issued by a wrong clock, so its end is wrong too.
+            # A certificate that is not valid yet was issued while a clock was wrong, so ignore its expiry.
             is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
             end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
             try:
@@ -286,8 +292,8 @@ class CertificateDirectory:
 
     @property
     def default_days(self) -> float:
-        """The lifetime that `setup` has recorded. The renewing machine has the register, but no
-        description."""
+        """The certificate lifetime that `setup` has recorded. It is kept in the register, because the machine
+        that renews certificates has no `cluster.toml`."""
         is_recorded = is_present(self._register)
         return float(self._load().get("days", CERTIFICATE_DAYS)) if is_recorded else CERTIFICATE_DAYS
 
@@ -295,7 +301,7 @@ class CertificateDirectory:
         self._save(self._load() | {"days": days})
 
     def folders(self) -> list[Path]:
-        """Return the folders of all holders, but for those that were revoked and then deleted."""
+        """Return the folders of all holders, except those that were revoked and then deleted."""
         return [
             self.directory / name
             for name, known in self._load()["holders"].items()
@@ -325,7 +331,8 @@ class CertificateDirectory:
         return changed
 
     def has_incomplete_lists(self) -> bool:
-        """True if an authority's or a valid server's list lacks a revocation, as after an interrupted one."""
+        """True if a revocation is missing from a CA's list or from a server's copy of it. That happens if
+        `revoke` is interrupted."""
         revoked = self._load()["revoked"]
         lists = [(kind, self._authority_path(kind, "crl")) for kind in REVOCABLE]
         for holder in self.holders():
@@ -366,8 +373,9 @@ class CertificateDirectory:
                 self._distribute(f"{folder.parent.name}/{OPERATOR_FOLDER}", Role.ADMIN)
 
     def recover_revocations(self, lists: str) -> bool:
-        """Add what these PEM lists revoke to the register and all lists, as an older copy of the directory
-        needs. Only lists that its authorities have signed count. Returns False if nothing was missing."""
+        """Add the revocations in these PEM lists to the register and to our own lists. This brings an older
+        copy of the directory up to date. Lists that our CAs have not signed are ignored. Returns False if
+        nothing was missing."""
         register = self._load()
         before = sum(map(len, register["revoked"].values()))
         for kind, serials in register["revoked"].items():
@@ -536,7 +544,7 @@ class CertificateDirectory:
 
     def _distribute_to_all(self) -> None:
         for name, holder in self._load()["holders"].items():
-            if (self.directory / name).is_dir():  # a deleted folder must not keep the lists from the others
+            if (self.directory / name).is_dir():  # skip a deleted folder, and still update the others
                 self._distribute(name, Role(holder["role"]))
 
     def _write_crl(self, name: str, authority: Authority, serials: Iterable[int]) -> Path:
@@ -601,7 +609,7 @@ def _state(certificate: x509.Certificate) -> str:
 
 
 def _read_pem(path: Path) -> bytes:
-    """Return a file's PEM blocks; none if it is cut off, which its reader then reports as damage."""
+    """Return a file's PEM blocks. If it is truncated, return none, so that the caller reports damage."""
     with suppress(ValueError):
         return plain_pem(path.read_bytes())
     return b""

@@ -1,7 +1,9 @@
 """Estimates the disk space that restoring a snapshot takes, for the node and for the plan of a restore.
 
-The file's size says little: a long key is also stored in up to three indexes, and in the temporary files in
-which `raftd.backup.snapshot_reader` sorts those.
+The snapshot's size is a poor guide, because each key is also stored in up to three indexes, and in the
+temporary files in which `raftd.backup.snapshot_reader` sorts them. The indexes hold the live keys, the keys
+with a lease, and the *anchors*: every deletion and every eighth version of a key. A long key is split into
+chunks, and each chunk but the last becomes a *link* in a trie (`raftd.kv.schema.key_encoding`).
 """
 
 from collections.abc import Iterable
@@ -12,7 +14,7 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 
 ANCHOR_INTERVAL: Final = 8
 CHUNK_BYTES: Final = 484
-"""Both as in `raftd.kv`, which clients cannot import."""
+"""These two constants are copied from `raftd.kv`, which clients cannot import."""
 GROWTH_MAX: Final = 24
 """No restore takes more than this many times the snapshot's size. Long keys of NUL bytes come closest."""
 _REVISION_KEY_BYTES: Final = 17
@@ -21,17 +23,19 @@ _VERSION_OVERHEAD_BYTES: Final = 52
 _INDEX_OVERHEAD_BYTES: Final = 56
 _LEASE_BYTES: Final = 96
 _INDEX_FACTOR: Final = 1.25
-"""For the branch pages and the unused ends of the leaves."""
+"""Allows for an index's branch pages, and for the unused space in its leaf pages."""
 _HEADER_BYTES: Final = 36
 """A version's pointer to its predecessor, in a temporary file."""
 _LINK_COPIES: Final = 6
-"""A link is in a temporary file, and in three tables whose pages it splits."""
+"""A link takes this many times its size: it is stored in a temporary file, and in three tables, where it
+leaves pages partly empty."""
 _LINKS_REMEMBERED: Final = 4096
 
 
 def restore_bytes(versions: Iterable[tuple[bytes, bytes]], compacted_revision: int, leases: int) -> int:
-    """Return the most space that is in use at once while these rows of a snapshot's bucket `key` are
-    restored. Raises DecodeError."""
+    """Return the peak disk usage of restoring these rows of a snapshot's `key` bucket. Raises DecodeError."""
+    # The bytes of: the table of versions (`stored`), two temporary files (`by_key`, `headers`), and the three
+    # indexes (`live`, `leased`, `anchors`). `links` is a count.
     stored = by_key = headers = live = leased = anchors = links = 0
     known_links: set[int] = set()
     for revision_key, row in versions:
@@ -52,8 +56,8 @@ def restore_bytes(versions: Iterable[tuple[bytes, bytes]], compacted_revision: i
     leased = min(leased, live)
     indexes = live + anchors + leased
     indexes += links * _LINK_COPIES * (CHUNK_BYTES + _INDEX_OVERHEAD_BYTES)
-    # The files that sort by key and by lease are gone before the versions are stored. The first is also gone
-    # before the second becomes a table.
+    # The temporary files for sorting by key and by lease are deleted before the versions are stored, so they
+    # do not add to the peak. The former is also deleted before the latter is loaded into its table.
     return max(by_key, stored) + headers + int(indexes * _INDEX_FACTOR) + leases * _LEASE_BYTES
 
 
@@ -64,7 +68,8 @@ def _share_of_pages(row_bytes: int) -> int:
 
 
 def _count_new_links(key: bytes, known: set[int]) -> int:
-    """Long keys share the links of their common prefix. One that has been forgotten is counted again."""
+    """Return how many of a key's links are not in `known`, and add them. Long keys share the links of their
+    common prefix. `known` is bounded, so a link may be counted more than once."""
     if len(known) > _LINKS_REMEMBERED:
         known.clear()
     before, link = len(known), 0
