@@ -292,9 +292,11 @@ def _restore(
     refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
         raise click.UsageError("--to and --rev are mutually exclusive")
-    if file.exists() or str(file) == "-":
+    if str(file) == "-":
+        raise click.UsageError("the snapshot cannot be written to standard output: name a file")
+    if file.exists():
         raise click.UsageError(
-            f"{file} is not a new file, and a restore never overwrites one: choose another name"
+            f"{file} already exists, and a restore never overwrites a file: choose another name"
         )
     if not file.parent.is_dir():
         raise click.UsageError(f"{file.parent} is not a directory: create it, or name another file")

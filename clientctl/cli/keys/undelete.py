@@ -184,7 +184,7 @@ def _show(settings: Settings, found: Sequence[Deletion], times_s: dict[int, int]
     for deletion in shown:
         when = utc_time(times_s.get(deletion.revision))
         first = printable(show(deletion.first_key))
-        what = first if deletion.count == 1 else f"{deletion.count} keys, from {first}"
+        what = first if deletion.count == 1 else f"{deletion.count} keys, including {first}"
         rest = "" if deletion.missing == deletion.count else f"; {deletion.missing} still missing"
         say(f"revision {deletion.revision}, {when}: deleted {what}{rest}")
     if hidden := sum(bool(deletion.missing) for deletion in found) - len(shown):

@@ -77,7 +77,10 @@ def _written_at(timelines: Sequence[Timeline], time_ms: int) -> Timeline:
         timeline for timeline in timelines if any(is_by(snapshot, time_ms) for snapshot in timeline.snapshots)
     ]
     if not begun:
-        raise BackupError(f"the backup begins after {format_time(time_ms)}; see backup list")
+        raise BackupError(
+            f"the backup does not reach back to {format_time(time_ms)}; "
+            "`backup list` shows which times can be restored"
+        )
     if all(timeline.last_ms < time_ms for timeline in begun):
         return _written_last(begun)
     current = [timeline for timeline in begun if timeline.last_ms >= time_ms or timeline.is_live]

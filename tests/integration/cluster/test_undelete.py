@@ -88,7 +88,7 @@ async def test_several_deletions_are_listed_and_none_is_guessed(session):
     rows = re.findall(r"^revision (\d+), (.+) UTC: deleted (.+)$", said, re.MULTILINE)
     assert [(int(at), what) for at, _, what in rows] == [
         (earlier, "a/00000"),
-        (later, "2 keys, from a/00001"),
+        (later, "2 keys, including a/00001"),
     ]
     assert began_s <= datetime.fromisoformat(rows[0][1]).replace(tzinfo=UTC).timestamp() <= time.time()
     assert (await session.undelete(f"--deletion={later}"))[0] == 0
