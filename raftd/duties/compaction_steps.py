@@ -30,6 +30,9 @@ compaction gains on the writes, but is spread among them instead of delaying a f
 IDLE_AFTER_S: Final = 0.05
 """After this long without a write, the steps have nothing to yield to. A busy cluster applies its writes in
 batches, which may be tens of milliseconds apart."""
+BEHIND_AFTER_S: Final = 600.0
+"""If a compaction begins while the steps have been running for this long, they have not kept up. That can
+happen if they remove fewer versions than expected, as they do when they prune the links of very long keys."""
 COLD_PAUSE_S_MAX: Final = 1.0
 """The longest pause between two steps while the page cache is cold."""
 
@@ -44,6 +47,8 @@ class CompactionSteps:
         self._unmatched_versions = 0
         """The versions written during this compaction, minus `WRITES_PER_STEP` for each step."""
         self._written_at = -math.inf
+        self._compacted_revision = 0
+        self._pending_since = math.inf
         self._is_urgent = False
         node.follow(self._on_applied)
 
@@ -58,8 +63,12 @@ class CompactionSteps:
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         versions = applied.new_versions
+        if applied.compacted_revision != self._compacted_revision:
+            self._compacted_revision = applied.compacted_revision
+            self._pending_since = min(self._pending_since, current_time())
+            self._is_urgent |= current_time() > self._pending_since + BEHIND_AFTER_S
         if not applied.compaction_pending:
-            self._unmatched_versions, self._is_urgent = 0, False
+            self._unmatched_versions, self._is_urgent, self._pending_since = 0, False, math.inf
         elif versions is None:  # too many to count, so the steps could fall behind unnoticed
             self._is_urgent = True
         elif count := sum(map(len, versions)):

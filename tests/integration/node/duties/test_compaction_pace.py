@@ -49,7 +49,10 @@ async def test_steps_take_half_of_the_time_while_the_cache_is_cold(
         (20_000, None, 26_700),
         (60_000, None, 80_000),
         (1000, "overtaken", 2560),
-        *((1000, trouble, 85_000) for trouble in ("alarm", "stall", "short of space", "huge entry")),
+        *(
+            (1000, trouble, 85_000)
+            for trouble in ("alarm", "stall", "short of space", "huge entry", "behind")
+        ),
     ],
 )
 async def test_steps_keep_up_with_the_writes_and_otherwise_yield_to_them(
@@ -72,7 +75,11 @@ async def test_steps_keep_up_with_the_writes_and_otherwise_yield_to_them(
     node.tables.compaction_pending = True
     monkeypatch.setattr(compaction_steps, "execute", execute)
     compaction = compaction_steps.CompactionSteps(node)
-    apply(None if trouble == "huge entry" else 0, compacted_revision=4 if trouble == "overtaken" else 5)
+    apply(
+        None if trouble == "huge entry" else 0,
+        compacted_revision=4 if trouble in ("overtaken", "behind") else 5,
+    )
+    await trio.sleep(compaction_steps.BEHIND_AFTER_S + 1 if trouble == "behind" else 1)
     gates.lacks_space = trouble == "alarm"
     gates.stall_writes(trouble == "stall")
     if trouble == "short of space":
