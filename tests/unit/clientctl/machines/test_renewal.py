@@ -175,5 +175,5 @@ def test_an_authority_warns_half_a_year_ahead(
     in_use = node_certificates(tmp_path / "n1")
     later = reloader.datetime.now(reloader.UTC) + reloader.timedelta(days=days_gone)
     monkeypatch.setattr(reloader, "datetime", type("Clock", (), {"now": lambda zone: later}))
-    assert in_use.warning.startswith("authority") is warns
+    assert in_use.warning.startswith("CA certificate") is warns
     assert (WarningKind.AUTHORITY_EXPIRES in in_use.warnings.values()) is warns
