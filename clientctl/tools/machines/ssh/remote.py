@@ -14,8 +14,12 @@ START_TIMEOUT_S: Final = 15 * 60
 """Longer than systemd waits for a node to start."""
 DATABASE_TIMEOUT_S: Final = 12 * 60 * 60
 """For a step that handles the whole database."""
-SHARED_MODULES: Final = ("bolt/layout", "bolt/reader", "bolt/writer", "bolt/restore_space")
-"""Those that `contents` imports."""
+SHARED_MODULES: Final = (
+    "encoding/compression",
+    *(f"bolt/{name}" for name in ("layout", "reader", "writer", "restore_space")),
+)
+"""Those that `contents` imports, directly or not. They travel with it, because the machine may have the
+previous release."""
 SENT: Final = (
     "certificates/revocation_lists",
     *(f"machines/system_python/{name}" for name in ("host", "systemd")),

@@ -6,6 +6,7 @@ import shlex
 import shutil
 import socket
 import subprocess
+import sys
 import threading
 from contextlib import closing
 from importlib import resources
@@ -13,11 +14,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from clientctl.tools.machines.ssh import logins
+from clientctl.tools.machines.ssh import logins, remote
 from clientctl.tools.machines.ssh.command import ssh_command
-from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
+from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection, loader_of
 from clientctl.tools.machines.system_python import claim, inspection, removal, session
 from clientctl.tools.machines.system_python.host import Refused
+from tests.support.programs import LAST, environment_of, unpack_release
 from tests.support.waiting import BOUND_S
 
 
@@ -123,6 +125,16 @@ def test_what_is_sent_to_the_systems_python_needs_only_what_was_sent_before(path
     own = {name for name in imported if name.startswith(("clientctl", "raftd"))}
     assert own <= {f"clientctl.tools.{it.replace('/', '.')}" for it in earlier}
     assert "__future__" in imported or " | None" not in source
+
+
+def test_what_is_sent_to_the_installed_python_loads_in_the_last_release(tmp_path):
+    """The laptop is upgraded before the machines, and stays so when they are rolled back."""
+    contents = loader_of(remote.SHARED_MODULES, "raftd.shared") + loader_of(
+        ["machines/raftd_python/contents"]
+    )
+    environment = os.environ | environment_of(unpack_release(LAST, tmp_path))
+    for program in (contents, loader_of(remote.SENT)):
+        subprocess.run([sys.executable, "-"], input=program, text=True, env=environment, check=True)
 
 
 @pytest.mark.processes
