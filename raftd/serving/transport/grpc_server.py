@@ -324,11 +324,15 @@ class GrpcServer:
         """Until cancelled: ping silent clients, and dismiss those with revoked certificates."""
         while True:
             await trio.sleep(PING_INTERVAL_S)
-            for connection in list(self.connections):
-                with Contained("connection", connection.close, peer=connection.peer):
-                    connection.ping_if_silent()
-                    if self._port.why_not(connection.certificate):
-                        connection.send_goaway()
+            # A loop variable here would keep the last connection and its buffers long after it has closed.
+            self._check_connections()
+
+    def _check_connections(self) -> None:
+        for connection in list(self.connections):
+            with Contained("connection", connection.close, peer=connection.peer):
+                connection.ping_if_silent()
+                if self._port.why_not(connection.certificate):
+                    connection.send_goaway()
 
     async def close_before_expiry(self) -> None:
         """Until cancelled: close connections gracefully before their clients' certificates expire, and once

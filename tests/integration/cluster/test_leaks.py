@@ -12,6 +12,7 @@ from collections import Counter, deque
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 from typing import NamedTuple
+from weakref import WeakSet
 
 import pytest
 import trio
@@ -25,7 +26,9 @@ from raftd.kv.limits import LIMITS
 from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.services.keepalive_forwarding import _Pending
 from raftd.serving.backlog import Backlog
+from raftd.serving.transport.connection import ServedConnection
 from raftd.serving.usage.registry import Clients
+from raftd.serving.usage.slow_log import SlowLog
 from raftd.shared.pb import lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.auth_pb2 import AuthenticateRequest
@@ -187,8 +190,9 @@ def with_containers(holders):
 
 
 def is_ignored(holder):
-    """A window of samples fills as time passes, whatever the calls do."""
-    return type(holder) in NOT_COUNTED or (type(holder) is deque and holder.maxlen is not None)
+    """A window of samples fills as time passes, and a slow log's as the machine gets busy, whatever the calls
+    do."""
+    return type(holder) in (*NOT_COUNTED, SlowLog) or (type(holder) is deque and holder.maxlen is not None)
 
 
 def census():
@@ -304,6 +308,23 @@ async def test_an_idle_node_keeps_no_answered_keepalive_or_ttl_query(tmp_path):
             await stream.send(rpc.LeaseKeepAliveRequest(ID=granted.ID))
             await stream.receive_all()
             assert count_requests() <= before
+
+
+async def test_a_server_keeps_no_closed_connection_that_it_has_pinged(tmp_path, monkeypatch):
+    """The census finds it only if a round of pings happens to run while clients come and go."""
+    monkeypatch.setattr("raftd.serving.transport.grpc_server.PING_INTERVAL_S", 0.01)
+    pinged = WeakSet()
+    monkeypatch.setattr(ServedConnection, "ping_if_silent", lambda connection: pinged.add(connection))
+
+    def is_forgotten():
+        gc.collect()
+        return not pinged
+
+    async with serving(tmp_path, 1) as members:
+        async with connect(members.all[0].address) as channel:
+            await channel.unary(KV["Range"], rpc.RangeRequest(key=b"k"))
+            await until(lambda: pinged)
+        await until(is_forgotten)
 
 
 @pytest.mark.slow
