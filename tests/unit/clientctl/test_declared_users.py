@@ -311,6 +311,25 @@ async def test_the_users_that_0_3_0_has_declared_stay_as_they_are(tmp_path):
             assert await access(client) == {"app": {"readwrite app/"}}
 
 
+async def test_the_changes_that_0_4_0_has_begun_are_finished(tmp_path):
+    """It was interrupted after enabling authentication, after granting `secret/` to `app`, before giving
+    `half` its role, and halfway through the first record of `legacy`."""
+    declared = [APP, user("half", half="read"), user("legacy", legacy="write")]
+    unpack(TESTS / "releases/6f72f750-users.tar.xz", tmp_path)
+    with Cluster(directory=tmp_path / "cluster") as cluster:
+        async with Client(cluster.endpoint, timeout=BOUND_S, user="root", password="secret") as client:
+            assert set((await read_accounts(client, declared)).pending) == {"root", "app", "half", "legacy"}
+            await declare(client, *declared)
+            assert await access(client) == {
+                "app": {"readwrite app/"},
+                "half": {"read half/"},
+                "legacy": {"read own/"},
+            }
+            assert await signs_in(client, "app", "old-app")
+            found = await read_accounts(client, declared)
+            assert (found.records, found.pending) == ({it.name: it.record for it in declared}, {})
+
+
 async def test_a_rollback_withdraws_the_role_root_of_an_interrupted_run(root, monkeypatch):
     async def interrupted(client, method, **fields):
         await change(client, method, **fields)

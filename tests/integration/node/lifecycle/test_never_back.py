@@ -1,7 +1,9 @@
 """A recovery happens or fails, takes no revision back, and deletes no last copy."""
 
+import lzma
 import shutil
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -9,10 +11,12 @@ from structlog.testing import capture_logs
 
 from clientctl.client import Client
 from clientctl.errors import NotDone
+from raftd.backup import revision_bump
 from raftd.backup.restore import fill_from
 from raftd.backup.restore import restore as restore_store
 from raftd.kv import TABLES
 from raftd.lifecycle import former_cluster, offline_snapshot
+from raftd.shared.first_revision import FALLBACK_BUMP
 from raftd.store import Store
 from raftd.store.errors import StoreRefused
 from tests.integration.node.lifecycle.member_changes import CLUSTER
@@ -66,6 +70,16 @@ def test_a_node_that_0_4_0_has_restored_still_knows_its_snapshot(tmp_path):
         assert "it was already applied when this node first started" in log[-1]["event"]
         with pytest.raises(StoreRefused, match="was not restored from"):
             restore_store(store, tmp_path / "absent.db")
+
+
+def test_a_snapshot_that_0_4_0_has_taken_from_a_backup_is_bumped_beyond_all_of_it(tmp_path, monkeypatch):
+    """The snapshot has revision 193, and the backup ends at 234. The clock is too early to count."""
+    snapshot = tmp_path / "earlier.db"
+    snapshot.write_bytes(lzma.decompress((TESTS / "releases/6f72f750-earlier.db.xz").read_bytes()))
+    monkeypatch.setattr(revision_bump, "time", SimpleNamespace(time=lambda: 0))
+    with Store.open(tmp_path / "restored", tables=TABLES) as store:
+        fill_from(store, snapshot, bump_revision=revision_bump.BUMP_REVISION_AUTO)
+        assert revision_bump.proposed_revision(store) == 234 + FALLBACK_BUMP
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -310,6 +310,16 @@ def test_the_restores_of_an_earlier_release_are_finished_and_undone(nodes, is_fi
     assert users_after("--undo") == ["ann", "root"]
 
 
+def test_an_undo_that_0_4_0_has_begun_is_finished(nodes):
+    """It restores a snapshot of the earlier data. n1 has switched, n2 is halfway, and n3 has only stopped."""
+    shutil.rmtree(nodes.root / "var")
+    unpack(TESTS / "releases/6f72f750-undo.tar.xz", nodes.root)
+    assert not planning.puts_back(nodes.seen().unfinished_restore)
+    nodes.restore("--undo")
+    replaced = nodes.data(*(f"{name}.before-2" for name in NODES))
+    assert (nodes.data(), replaced, nodes.seen().unfinished_restore) == ({"old"}, {"written"}, None)
+
+
 @pytest.mark.parametrize(("cluster_id", "expected"), [(0, "old"), (2, "first"), (None, "second")])
 def test_an_undo_passes_over_a_restore_only_if_that_has_certainly_not_served(nodes, cluster_id, expected):
     nodes.cluster_id = {"old": 1, "first": cluster_id, "second": 3}.get
