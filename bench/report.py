@@ -299,7 +299,7 @@ def _cluster_facts(document: _AnyDocument) -> dict[str, object]:
         "members": ", ".join(sorted(cluster["members"])) or None,
         "servers' releases": ", ".join(cluster["releases"]) or None,
         "proxies": cluster["proxies"],
-        "NGINX": cluster["nginx"],
+        "NGINX": cluster.get("nginx"),
         "bytes of data": None if is_temporary else cluster["used_bytes"],
         _SLOWEST_SYNC: cluster["sync_p99_ms"],
         _ROUND_TRIP: cluster["round_trip_ms"],

@@ -1,6 +1,6 @@
 """The running cluster that was measured."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class Server(TypedDict):
@@ -21,5 +21,6 @@ class Cluster(TypedDict):
     used_bytes: int | None
     sync_p99_ms: float | None
     round_trip_ms: float | None
-    nginx: bool
-    servers: list[Server]
+    nginx: NotRequired[bool]
+    servers: NotRequired[list[Server]]
+    """These two are absent from the results of checkouts before 0.1.0."""

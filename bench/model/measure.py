@@ -60,5 +60,5 @@ class MeasureDocument(Document[MeasureFlags]):
     """By operation. Absent from the results of 0.4.0 and earlier."""
     faults: dict[str, FaultFigures]
     problems: list[str]
-    machines: list[Machine]
-    """Empty if the loads were interrupted."""
+    machines: NotRequired[list[Machine]]
+    """Empty if the loads were interrupted, and absent from the results of checkouts before 0.1.0."""

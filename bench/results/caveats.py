@@ -31,7 +31,8 @@ def failure_of(errors: Counter[str]) -> str | None:
 def load_caveats(document: LoadDocument) -> list[str]:
     """Return a line for each way in which the load of `bench put`, `get`, `mixed` or `watch` fell short."""
     flags, lines = document["flags"], []
-    delayed, unsent = document["delayed"], document["unsent"]
+    # The results of checkouts before 0.1.0 have neither `delayed` nor `keys_not_found`.
+    delayed, unsent = document.get("delayed", 0), document["unsent"]
     if delayed + unsent > DELAYED_SHARE_MAX * document["operations"]:
         if flags["operation"] == "watch":
             remedy = f"the writer keeps at most {OPEN_LOOP_CLIENTS_MAX:,} puts in flight; lower --rate"
@@ -42,7 +43,7 @@ def load_caveats(document: LoadDocument) -> list[str]:
         lines.append(
             f"THE TARGET RATE WAS NOT REACHED: {delayed:,} sent late and {unsent:,} never sent: {remedy}"
         )
-    if not_found := document["keys_not_found"]:
+    if not_found := document.get("keys_not_found"):
         lines.append(
             f"{not_found:,} READS FOUND NO KEY: leave out --no-fill, and make sure that nothing deletes "
             "bench/"

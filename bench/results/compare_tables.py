@@ -51,7 +51,8 @@ def cpu_of(run: Run) -> float | None:
 
 
 def busiest_cpu_of(run: Run) -> float | None:
-    return run["busiest_cpu_s_per_1000"]
+    """None in the results of checkouts before 0.1.0."""
+    return run.get("busiest_cpu_s_per_1000")
 
 
 @dataclass(frozen=True, slots=True)

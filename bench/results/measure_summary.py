@@ -209,7 +209,7 @@ def caveats(document: MeasureDocument) -> list[str]:
             "The confirmation runs were so short that they may have missed a flush. Run again without "
             "--seconds."
         )
-    if busy := [it for it in document["machines"] if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
+    if busy := [it for it in document.get("machines", ()) if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
         shares = "; ".join(
             (f"{it['other_cpu_share']:.0%} on the machine of {_listed(it['programs'])}") for it in busy
         )
@@ -257,7 +257,7 @@ def _listed(names: Sequence[str]) -> str:
 def server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
     """Yield a row for each group of equal servers, and for each machine that several programs share."""
     groups: dict[str, list[str]] = {}
-    for server in document["cluster"]["servers"]:
+    for server in document["cluster"].get("servers", ()):
         build = "compiled" if server["compiled"] else "plain Python"
         text = f"{counted(server['cores'], 'core')}, {server['memory_bytes'] / (1 << 30):.1f} GiB, {build}"
         groups.setdefault(_UNREPORTED if server["compiled"] is None else text, []).append(server["name"])
@@ -286,7 +286,7 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
     )
     rows = [("endpoints", f"{subject(document)} ({', '.join(access)})")]
     if cluster["members"]:
-        proxy = "NGINX and a proxy" if cluster["nginx"] else "a proxy"
+        proxy = "NGINX and a proxy" if cluster.get("nginx") else "a proxy"
         route = f"through {proxy}" if cluster["proxies"] else "without a proxy"
         rows.append(
             ("cluster", f"{', '.join(cluster['members'])}, {route}; {', '.join(cluster['releases'])}")

@@ -326,6 +326,12 @@ def test_a_report_of_0_4_0_is_judged_by_its_peak(tmp_path):
     assert "not measured" in page(old)
 
 
+def test_a_report_from_before_0_1_0_is_still_read(tmp_path):
+    old = report()
+    del old["sustainable"], old["machines"], old["cluster"]["nginx"], old["cluster"]["servers"]
+    assert judged(tmp_path, old, report()) == (0, "")
+
+
 def test_what_a_run_chooses_at_random_is_no_difference(tmp_path):
     def run(port, prefix):
         flags = {
