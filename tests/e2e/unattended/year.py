@@ -18,8 +18,11 @@ from tests.e2e.unattended.machines import CERTIFICATE_S, DISK_BYTES, NODES, PROX
 
 VALUE = bytes(48 << 10)
 FAULTY_BYTES_PER_S, CALM_BYTES_PER_S = 2 * MIB, 14 * MIB
-"""At the higher rate the log and unflushed writes take so much of these small disks that a snapshot for a
-wiped node would not fit."""
+"""At the higher rate, the log and the unflushed writes take so much of these small disks that sending a
+snapshot can fill one."""
+LAG_WRITES = 24
+"""In the calm, no member gets more than twice this many writes behind. The log retains more than that, so no
+member needs a snapshot, however long it waits for a core."""
 LEDGER_EVERY = 50
 """Every nth write also creates a permanent key."""
 BULK_KEYS = 250
@@ -39,6 +42,8 @@ class Year:
         self._bytes_per_s = FAULTY_BYTES_PER_S
         self._turns = {name: trio.Lock() for name in PROXIES}
         """Held during a call of the client that has only this proxy, and while the proxy is down."""
+        self._pacing = trio.Lock()
+        self._paced_writes = 0
 
     @property
     def written_bytes(self) -> int:
@@ -85,6 +90,8 @@ class Year:
         while not self._is_over:
             due = trio.current_time() + writers * len(VALUE) / self._bytes_per_s
             number = self._acknowledged[name] + 1
+            if self._bytes_per_s == CALM_BYTES_PER_S:
+                await self._wait_for_slowest_member()
             async with turn:
                 await client.put(f"app/last/{name}", b"%d " % number + VALUE)
                 if number % LEDGER_EVERY == 0:
@@ -92,6 +99,19 @@ class Year:
                     assert (await client.get(f"app/last/{name}")).kvs[0].version == number
             self._acknowledged[name] = number
             await trio.sleep_until(due)
+
+    async def _wait_for_slowest_member(self) -> None:
+        """Return when the next write can leave no member too far behind."""
+
+        async def have_caught_up() -> bool:
+            leader = (await survey(self._operator)).leader
+            lags = list(leader.node.entries_behind.values()) if leader else []
+            return len(lags) == len(NODES) - 1 and max(lags) <= LAG_WRITES
+
+        async with self._pacing:
+            if self._paced_writes % LAG_WRITES == 0:
+                await self._until("the slowest member", have_caught_up)
+            self._paced_writes += 1
 
     async def _round(self) -> None:
         servers = self._site.servers
@@ -138,6 +158,7 @@ class Year:
     async def _large_deletion(self) -> None:
         """Delete most of the data, with a compaction in place of the retention's."""
         for number in range(BULK_KEYS):
+            await self._wait_for_slowest_member()
             await self._operator.put(f"bulk/{number}", VALUE)
         deleted = await self._operator.delete("bulk/", prefix=True)
         await self._operator.compact(deleted.header.revision)
