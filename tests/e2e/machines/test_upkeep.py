@@ -89,7 +89,7 @@ def test_moved_data_is_not_overlooked(site):
     n2 = site["n2"]
     n2.shell("systemctl stop raftd@n2 && mv /var/lib/raftd/n2 /srv/n2")
     n2.attempt("""echo 'data-dir = "/srv/n2"' >>/etc/raftd/n2.toml; systemctl start raftd@n2""")
-    site.laptop.wait_for("clientctl doctor", "names /srv/n2, which has data")
+    site.laptop.wait_for("clientctl doctor", "points to /srv/n2, which has data")
     n2.shell("echo '/srv/n2 /var/lib/raftd/n2 none bind 0 0' >>/etc/fstab")
     n2.shell("systemctl daemon-reload && systemctl start raftd@n2")
     site.check_that_all_is_well()
