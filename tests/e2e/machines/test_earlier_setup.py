@@ -24,6 +24,7 @@ def test_the_shared_operators_key_is_replaced(fleet, images):
     node.shell(shared)
 
     node.shell(f"systemctl stop raftd@n1 && {present.installer} && systemctl start raftd@n1")
+    node.shell("systemctl try-restart raftd-backup")
     before = node.shown("raftd@n1", "InvocationID")
     admin.shell(present.installer)
     admin.shell(f"clientctl setup {DIRECTORY} && clientctl deliver {DIRECTORY}")

@@ -45,7 +45,7 @@ def test_a_person_fails_the_leader(site):
     argv = site["app"].typing(step.command, as_user=True)
     with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as bench:
         line = next(line for line in bench.stderr if line.startswith("The leader is"))
-        name, command = re.search(r"is (\w+),.*there: (.+)\)", line).groups()
+        name, command = re.search(r"is (\w+),.*on that machine: (.+)\)", line).groups()
         site[name].shell(command, as_user=True)
         output = bench.stdout.read()
     print(output)
