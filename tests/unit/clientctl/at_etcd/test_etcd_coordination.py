@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -178,8 +179,10 @@ def test_a_command_that_fails_ends_the_watch(both: Both, level: int) -> None:
 def test_lock_and_elect(both: Both, level: int, write_out: str) -> None:
     """An interrupted command leaves the queue; otherwise the second one would wait for the first."""
     one = write_out == "json"
+    # Under its own name, clientctl describes the holder in the lock's value.
+    as_etcdctl = both[0], replace(both[1], tool=[*both[1].tool, "etcdctl"])
     for _ in range(2):
-        both_show(both, write_out, 1 if one else 2, "lock", "L")
+        both_show(as_etcdctl, write_out, 1 if one else 2, "lock", "L")
         both_show(both, write_out, 1 if one else 2, "elect", "E", "me")
     shell = 'test -n "$ETCD_LOCK_KEY" && echo "$ETCD_LOCK_REV"'
     both_say(both, "simple", "lock", "L", "--ttl", "5", "--", "sh", "-c", shell)

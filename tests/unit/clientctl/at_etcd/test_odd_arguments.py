@@ -63,8 +63,13 @@ SIGN_INS = [
     "auth disable --user root:root",
     *(f"user delete -- {user}" for user in ("u1", "u2", "u3", "u4", "u5", "u7", "@")),
 ]
-REFUSED = {("txn <\nput t @\n\n\n", "a b"), ("user add u5 --interactive=false <@\n", "")}
-"""An extra argument and an empty password, which docs/reference/etcd-api.md lists as differences."""
+REFUSED = {
+    ("txn <\nput t @\n\n\n", "a b"),
+    ("user add u5 --interactive=false <@\n", ""),
+    ("lock -- @ true", ""),
+}
+"""An extra argument, an empty password and an empty name, which docs/reference/etcd-api.md lists as
+differences."""
 
 
 async def contents(endpoint, user):
