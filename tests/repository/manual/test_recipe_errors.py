@@ -17,7 +17,6 @@ from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = pytest.mark.slow
 
-REGISTRATION = "recipes_7"
 RECIPES = [name for name in PROGRAMS if name.startswith("recipes_")]
 EVERYTHING = auth.Permission(permType=auth.Permission.READWRITE, key=b"\0", range_end=b"\0")
 SET_UP = [
@@ -115,11 +114,7 @@ def site(tmp_path):
 def test_a_short_recipe_exits_and_holds_nothing(site, name, trouble):
     site.revoke() if trouble == "revoked role" else site.add_bug()
     with site.running(name) as process:
-        block_until(lambda: TROUBLES[trouble] in site.errors or process.poll() is not None)
-        recovers = (name, trouble) == (REGISTRATION, "revoked role")
-        if recovers:
-            site.grant()
-        assert process.wait(BOUND_S) == (0 if recovers else 1), site.errors
+        assert process.wait(BOUND_S) == 1, site.errors
     assert TROUBLES[trouble] in site.errors
     assert [found.key for found in site.root.get("", from_key=True).kvs if found.lease] == []
 
