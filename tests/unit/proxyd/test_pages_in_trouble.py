@@ -364,7 +364,8 @@ async def test_a_save_that_is_committed_after_its_timeout(tmp_path):
         for member in members.all:
             member.kept_back.clear()
         save_again = "document.querySelector('dialog button.confirm')?.click()"
-        await browser.until_true(f"{save_again}; /^Saved[.:]/.test(document.querySelector('#say').innerText)")
+        # The next leader either commits the first write, or drops it, and then the second one succeeds.
+        await browser.until_true(f"{save_again}; {says(FOUND_DONE['Save'])} || {says('Saved.')}")
         await browser.until_true(says("Version\n3"))
 
 
