@@ -347,11 +347,10 @@ class Client(AsyncOnly):
     ) -> Self:
         """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
 
-        With a `path`, they come from that TOML file, and the environment variables that select a cluster or a
-        user are ignored. Otherwise they come from the `CLIENTCTL_…` and `ETCDCTL_…` variables, and then from
-        the file in `CLIENTCTL_CONFIG_FILE`, or else from `/etc/raftd/clientctl.toml` if it exists (except on
-        Windows). The other arguments override all of these. An invalid setting raises a ValueError that names
-        the file or variable.
+        They come from the TOML file at `path`, then from the `CLIENTCTL_…` and `ETCDCTL_…` variables, the
+        file in `CLIENTCTL_CONFIG_FILE`, and `/etc/raftd/clientctl.toml` (except on Windows). If the file at
+        `path` has endpoints, the variables that select a cluster or a user are ignored. The other arguments
+        override all of these. An invalid setting raises a ValueError that names the file or variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 

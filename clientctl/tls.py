@@ -4,7 +4,6 @@ The files are reloaded when they change, so a client can outlive its certificate
 connects to loopback addresses only, and to the plaintext networks that it is given.
 """
 
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,7 +13,6 @@ lazy import trio
 
 from clientctl.arguments.endpoints import host_of, scheme_of
 from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, may_dial, parse_networks
-lazy from clientctl.arguments import flags_and_toml
 lazy from raftd.shared.settings.loopback import is_loopback
 lazy from raftd.shared.tls.credentials import TlsCredentials
 lazy from raftd.shared.tls.files import CertificateRefused, stamps_of
@@ -47,11 +45,7 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Network
         if tls and scheme == "http":
             raise ValueError(f"endpoint {endpoint!r} is plaintext, but certificates are given: use https://")
         if not tls and scheme == "https":
-            installed = flags_and_toml.INSTALLED_FILE
-            # Not --config-file, which would replace endpoints that have come from the environment.
-            advice = f"to use this machine's, set CLIENTCTL_CONFIG_FILE={installed}; or "
-            own = advice if os.path.exists(installed) else ""
-            raise ValueError(f"endpoint {endpoint!r} needs certificates: {own}{_TLS_HINT}")
+            raise ValueError(f"endpoint {endpoint!r} needs certificates: {_TLS_HINT}")
         if tls or is_loopback(host_of(endpoint)) or may_dial(networks, host_of(endpoint)):
             continue
         if networks:

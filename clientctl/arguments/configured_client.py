@@ -7,16 +7,12 @@ from typing import Any, Final, TypedDict
 
 from clientctl.arguments.default_timeouts import TIMEOUT_S
 from clientctl.arguments.durations import Duration
-from clientctl.arguments.flags_and_toml import (
-    DEFAULT_ENDPOINTS,
-    effective_settings,
-    name_and_password,
-    read_config_file,
-)
+from clientctl.arguments.flags_and_toml import DEFAULT_ENDPOINTS, name_and_password, read_config_file
+from clientctl.arguments.precedence import choose_settings, find_sources
 from clientctl.tls import Tls
 
 _USED: Final = (
-    *("config_file", "endpoints", "timeout", "dial_timeout", "user", "password"),
+    *("endpoints", "timeout", "dial_timeout", "user", "password"),
     *("cacert", "cert", "key", "insecure_transport", "discovery_srv", "plaintext_networks"),
 )
 
@@ -64,4 +60,4 @@ def command_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     ValueError."""
     if "config_file" in given:
         given = {**given, "config_file": read_config_file(given["config_file"])}
-    return effective_settings(given, _USED)
+    return choose_settings(find_sources(given, _USED))

@@ -4,7 +4,7 @@ TOML file. This module avoids slow imports.
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
@@ -24,12 +24,6 @@ WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
 _FORMATS = ("simple", "json", "fields", "protobuf", "table")
 HERE: Final = "%(here)s"
 """In a path in a file of settings: the directory of that file."""
-_SELECT_CLUSTER: Final = frozenset(
-    {
-        *("endpoints", "config_file", "discovery_srv", "user"),
-        *("cacert", "cert", "key", "insecure_transport", "insecure_skip_tls_verify"),
-    }
-)
 _NEVER_EMPTY: Final = ("CLIENTCTL_ENDPOINTS", "CLIENTCTL_CONFIG_FILE")
 
 
@@ -42,63 +36,6 @@ def name_and_password(user: str, password: str) -> tuple[str, str | None]:
     if password:
         return name if attached in ("", password) else user, password
     return name, attached if separator else None
-
-
-def merged(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge flag values from two sources; `higher` takes precedence. A password is dropped if the other
-    source has a user to whom it does not belong."""
-    values = {**lower, **higher}
-    if values.get("user") and values.get("password") and ("user" in higher) != ("password" in higher):
-        owner = lower.get("user", "") if "password" in lower else ""
-        if not _belongs_to(values["user"], values["password"], owner):
-            del values["password"]
-    return values
-
-
-def _belongs_to(user: str, password: str, owner: str) -> bool:
-    """`owner` is the user that was named together with a password, if any."""
-    if owner:
-        return name_and_password(owner, password)[0] == name_and_password(user, password)[0]
-    # To etcdctl, its variables and its flags are one source.
-    is_one_source = user == os.environ.get("ETCDCTL_USER") or password == os.environ.get("ETCDCTL_PASSWORD")
-    return is_one_source or not user.partition(":")[2]
-
-
-def effective_settings(
-    given: Mapping[str, Any], names: Iterable[str], base: Mapping[str, Any] = frozendict()
-) -> dict[str, Any]:
-    """Combine what was typed or passed with the environment and the files. Raises ValueError.
-
-    `given` holds parsed flag values, and always wins. Only the variables of the flags in `names` are read.
-    `base` holds the settings of a cluster that was named in another way, as by --dir.
-
-    If a file or a `base` names the cluster, the variables that select a cluster or an identity are ignored,
-    because they are about another one. Otherwise the variables take precedence over the file in
-    CLIENTCTL_CONFIG_FILE, or over the machine's own, which is read only if nothing gives endpoints.
-    """
-    # An overridden user is still read, to tell whose password is in the environment.
-    wanted = {name for name in names if name not in given or name == "user"}
-    if base or "config_file" in given:
-        # A password on its own selects nobody: it is how a script supplies that of the user it has named.
-        has_other_owner = variable_of("endpoints") or variable_of("user")
-        wanted -= _SELECT_CLUSTER | ({"password"} if has_other_owner else set())
-        named = merged(base, given.get("config_file", {}))
-        return merged(merged(_from_variables(wanted), named), given)
-    values = merged(_from_variables(wanted), given)
-    if "config_file" in values:
-        return merged(values["config_file"], values)
-    return merged({} if "endpoints" in values else installed_settings(), values)
-
-
-def _from_variables(names: Iterable[str]) -> dict[str, Any]:
-    values = {}
-    for name in sorted(names):
-        if variable := variable_of(name):
-            try:
-                values[name] = FLAGS[name].parse(os.environ[variable])
-            except ValueError as error:
-                raise ValueError(f"{variable}: {error}") from None
-    return values
 
 
 def variable_of(name: str) -> str:

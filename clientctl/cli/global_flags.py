@@ -2,20 +2,17 @@
 
 import os
 from functools import cache, partial
-from typing import Any
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
 
-from clientctl.arguments.flags_and_toml import (
-    FLAGS,
-    INSTALLED_FILE,
-    effective_settings,
-    read_config_file,
-    variable_of,
-)
+from clientctl.arguments.flags_and_toml import FLAGS, INSTALLED_FILE, read_config_file
+from clientctl.arguments.precedence import choose_settings, find_sources
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 lazy from clientctl.cli.over_ssh import operator_values
+
+_NAME_A_CLUSTER: Final = frozenset({"endpoints", "cacert", "cert"})
 
 
 class _Sources:
@@ -114,17 +111,23 @@ def settings_of(context: click.Context, default_file: str = "", *, only_nodes: b
     try:
         if default_file and not names_cluster(context):
             base = read_config_file(default_file)
-        values = effective_settings(sources.typed, FLAGS, base)
+        values = choose_settings(find_sources(sources.typed, FLAGS, base))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     return settings_from(values, as_etcdctl=context.find_root().info_name == ETCDCTL)
 
 
 def names_cluster(context: click.Context) -> bool:
-    """True if a flag or a variable gives endpoints, certificates or another file than the machine's own."""
-    sources = _sources(context)
-    names = set(filter(variable_of, FLAGS))
+    """True if --dir is given, or if any source except the machine's file has endpoints or certificates."""
+    typed = _sources(context)
+    sources = find_sources(typed.typed, FLAGS)
+    if typed.directory or not _NAME_A_CLUSTER.isdisjoint(
+        [*sources.flags, *sources.config_file, *sources.variables]
+    ):
+        return True
     if os.environ.get("CLIENTCTL_CONFIG_FILE") == INSTALLED_FILE:  # a delivery sets it for all login shells
-        names.discard("config_file")
-    names.update(sources.typed)
-    return bool(sources.directory) or not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))
+        return False
+    try:
+        return not _NAME_A_CLUSTER.isdisjoint(sources.read_variable_file())
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None

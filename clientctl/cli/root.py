@@ -68,8 +68,8 @@ def root() -> None:
 
     The flags below may also follow the command, or come from the environment (CLIENTCTL_ENDPOINTS, …, or
     ETCDCTL_ENDPOINTS, …) or from a TOML file. The order of precedence is: flags, the file named by
-    --config-file, variables, and the file in CLIENTCTL_CONFIG_FILE. With --config-file or --dir, the
-    variables that select a cluster or a user are ignored.
+    --config-file, variables, the file in CLIENTCTL_CONFIG_FILE, and /etc/raftd/clientctl.toml. With --dir, or
+    a --config-file that has endpoints, the variables that select a cluster or a user are ignored.
 
     Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it uses etcdctl's exit
     statuses.

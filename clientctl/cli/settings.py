@@ -1,5 +1,5 @@
-"""The values of the global flags. `clientctl.arguments.flags_and_toml` declares the flags, and combines
-them with the environment and the configuration files.
+"""The values of the global flags. `clientctl.arguments.flags_and_toml` declares the flags, and `precedence`
+combines them with the environment and the configuration files.
 
 As in etcdctl, they may appear before or after the command. This module avoids slow imports.
 """

@@ -12,7 +12,6 @@ import trio
 
 from clientctl import aio, election, lock, sync, watch
 from clientctl.arguments import configured_client, flags_and_toml
-from clientctl.client import Client as TrioClient
 from clientctl.errors import WaitTimeout
 from clientctl.job_queue import Queue
 from clientctl.requests import put_request
@@ -278,10 +277,25 @@ async def test_a_client_from_the_machines_file(client, cluster, installed):
         assert await done(configured.get_value("k")) is None
 
 
-def test_an_endpoint_that_lacks_certificates_names_the_machines_file(installed):
-    installed.touch()
-    with pytest.raises(ValueError, match=f"CLIENTCTL_CONFIG_FILE={installed}"):
-        TrioClient("https://127.0.0.1:1")
+def test_endpoints_that_need_certificates_get_the_machines_in_any_shell(installed, monkeypatch):
+    installed.write_text('endpoints = "https://a:1"\ncacert = "ca"\n')
+    monkeypatch.setenv("CLIENTCTL_ENDPOINTS", "https://b:1")
+    arguments = configured_client.arguments_of(None, None, "", "")
+    assert (arguments["endpoints"], arguments["tls"]) == (("https://b:1",), Tls("ca"))
+
+
+def test_a_file_without_endpoints_hides_no_other_source(installed, tmp_path, monkeypatch):
+    (common := tmp_path / "common.toml").write_text('timeout = "30s"\n')
+    (other := tmp_path / "other.toml").write_text('endpoints = "other:1"\n')
+    installed.write_text('endpoints = "machine:1"\n')
+    for variable, value, expected in (
+        ("CLIENTCTL_CONFIG_FILE", common, "machine:1"),
+        ("CLIENTCTL_CONFIG_FILE", other, "other:1"),
+        ("CLIENTCTL_ENDPOINTS", "variable:1", "variable:1"),
+    ):
+        monkeypatch.setenv(variable, str(value))
+        arguments = configured_client.arguments_of(common, None, "", "")
+        assert (arguments["endpoints"], arguments["timeout"]) == ((expected,), 30)
 
 
 def test_the_precedence_of_settings(installed, tmp_path, monkeypatch):

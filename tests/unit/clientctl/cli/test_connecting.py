@@ -8,7 +8,8 @@ import click
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
 
-from clientctl.arguments.flags_and_toml import merged, name_and_password
+from clientctl.arguments.flags_and_toml import name_and_password
+from clientctl.arguments.precedence import merged
 from clientctl.cli import passwords
 from clientctl.cli.connecting import CommandClient, _dial_with_system_cas, dialling
 from clientctl.cli.settings import Settings
