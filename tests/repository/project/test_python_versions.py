@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.tools.machines.ssh.connection import SESSION_MODULES
+from clientctl.tools.machines import system_python
+from clientctl.tools.machines.ssh.modules import modules_in, sources_of
 from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[3]
@@ -36,7 +37,8 @@ def test_ruff_knows_each_module_that_runs_in_another_python():
     def target_of(path):
         return next((it for pattern, it in targets.items() if Path(f"{path}.py").full_match(pattern)), None)
 
-    assert {target_of(f"clientctl/tools/{it}") for it in SESSION_MODULES} == {"py39"}
+    sent = sources_of(*modules_in(system_python.__name__))
+    assert {target_of(module.replace(".", "/")) for module in sent} == {"py39"}
 
 
 def without_lmdb(program, *arguments):

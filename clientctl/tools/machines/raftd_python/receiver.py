@@ -5,7 +5,6 @@
     python -m clientctl.tools.machines.raftd_python.receiver ROOT [FOLDER]
 """
 
-import json
 import math
 import os
 import shutil
@@ -535,15 +534,14 @@ def _hand_over(directory: Path) -> None:
         raise Refused(f"the user raftd cannot write to {directory}; give it write access") from None
 
 
-def serve(action: str, identity: str, files: Mapping[str, str], root: str = "") -> None:
-    """Print the reply to one request as JSON. It has `changes`, and `error` if the request failed."""
+def serve(action: str, identity: str, files: Mapping[str, str]) -> dict[str, Any]:
+    """Return the reply to one request. It has `changes`, and `error` if the request failed."""
     os.umask(0o022)
-    receiver = Receiver(files, root)
+    receiver = Receiver(files, root="".join(sys.argv[1:]))  # only tests give a root
     try:
-        reply = receiver.answer(action, identity)
+        return receiver.answer(action, identity)
     except (Refused, OSError) as error:
-        reply = {"changes": receiver.changes, "error": str(error)}
-    print(json.dumps(reply))
+        return {"changes": receiver.changes, "error": str(error)}
 
 
 def main(root: str, folder: str = "") -> int:

@@ -8,13 +8,14 @@ import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
-from importlib import resources
 from itertools import count
 from typing import IO, Any, Final
 
+from clientctl.tools.machines import system_python
 from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain
+from clientctl.tools.machines.ssh.modules import loader_of, modules_in
 from clientctl.tools.machines.system_python import session
 from clientctl.tools.machines.system_python.host import Refused
 
@@ -30,34 +31,9 @@ STILL_RUNNING_S: Final = 30.0
 """A call that has reported progress, and then is silent for this long, reports it again."""
 HEARTBEAT_S: Final = 5.0
 PRINTED_LINES: Final = 50
-SESSION_MODULES: Final = tuple(
-    f"machines/system_python/{name}"
-    for name in (
-        *("host", "systemd", "session", "releases", "transfer", "inspection", "installer", "renewer"),
-        *("claim", "removal", "faults", "uploader", "restorer"),
-    )
-)
-"""The modules whose functions can be called on a machine, in the order of their imports."""
 _BOOTSTRAP: Final = "import sys; exec(bytes.fromhex(sys.stdin.buffer.readline()[1:].decode()))"
 _SCRIPT: Final = f'{AS_ROOT} python3 -I -c "{_BOOTSTRAP}" "$(id -un)" "$SSH_CONNECTION"'
-_LOADER: Final = """
-import sys, types
-for name, source in {modules!a}:
-    module = sys.modules[name] = types.ModuleType(name)
-    exec(compile(source, name, "exec"), vars(module))
-"""
 _Message = dict[str, Any]
-
-
-def loader_of(paths: Iterable[str], package: str = "clientctl.tools") -> str:
-    """Return a program that loads these modules of a package, whichever release a machine has. Its
-    variable `module` is the last of them."""
-    files = resources.files(package)
-    modules = [
-        (f"{package}.{path.replace('/', '.')}", files.joinpath(f"{path}.py").read_text("utf-8"))
-        for path in paths
-    ]
-    return _LOADER.format(modules=modules)
 
 
 class Connection:
@@ -98,7 +74,8 @@ class Connection:
 
     def log_in(self, progress: Callable[[str], None] = lambda _: None) -> None:
         """Wait until the machine takes requests. If that takes long, `progress` gets the likely cause."""
-        program = f"{loader_of(SESSION_MODULES)}sys.modules[{session.__name__!r}].serve()\n"
+        program = loader_of(*modules_in(system_python.__name__))
+        program += f"from {session.__name__} import serve\nserve()\n"
         # In a thread, because ssh reads nothing until it has logged in. As a comment, because a login script
         # may have started a shell that reads it in Python's place.
         _start(lambda: self._write(f"#{program.encode().hex()}\n".encode()))
@@ -130,7 +107,7 @@ class Connection:
         content: bytes | None = None,
         **arguments: object,
     ) -> Any:
-        """Call a function of `SESSION_MODULES` on the machine, as root, and return its result."""
+        """Call a function of `system_python` on the machine, as root, and return its result."""
         request: _Message = {"call": f"{function.__module__}:{function.__name__}", "arguments": arguments}
         if content is not None:
             request["bytes"] = content

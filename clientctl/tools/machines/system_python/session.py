@@ -17,6 +17,7 @@ Replies begin with `MARK`, which distinguishes them from whatever else a login p
 from __future__ import annotations
 
 import base64
+import importlib
 import io
 import json
 import os
@@ -153,8 +154,8 @@ def _requests() -> Iterator[dict[str, Any]]:
 def _call(request: dict[str, Any]) -> None:
     _request.id = request["id"]
     module, _, name = request["call"].partition(":")
-    function: Callable[..., object] = getattr(sys.modules[module], name)
     try:
+        function: Callable[..., object] = getattr(importlib.import_module(module), name)
         content = {"content": request["bytes"]} if "bytes" in request else {}
         result = function(**request["arguments"], **content)
         _send(request["id"], **{"bytes" if isinstance(result, bytes) else "result": result})

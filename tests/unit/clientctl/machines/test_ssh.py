@@ -9,16 +9,17 @@ import subprocess
 import sys
 import threading
 from contextlib import closing
-from importlib import resources
 from unittest.mock import Mock
 
 import pytest
 
-from clientctl.tools.machines.ssh import logins, remote
+from clientctl.tools.machines import system_python
+from clientctl.tools.machines.raftd_python import contents, receiver
+from clientctl.tools.machines.ssh import logins, modules
 from clientctl.tools.machines.ssh.command import ssh_command
-from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection, loader_of
+from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import claim, inspection, removal, session
-from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.host import Refused, write_text
 from tests.support.programs import LAST, environment_of, unpack_release
 from tests.support.waiting import BOUND_S
 
@@ -93,10 +94,10 @@ def test_a_tunnel_carries_both_directions_and_its_end(connection):
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = server.getsockname()
         with connection.tunnel(*address) as near, server.accept()[0] as far:
-            for sender, receiver in ((near, far), (far, near)):
-                receiver.settimeout(BOUND_S)
+            for sender, reader in ((near, far), (far, near)):
+                reader.settimeout(BOUND_S)
                 sender.sendall(b"\0\n")
-                assert receiver.recv(2, socket.MSG_WAITALL) == b"\0\n"
+                assert reader.recv(2, socket.MSG_WAITALL) == b"\0\n"
             far.close()
             assert near.recv(1) == b""
     with socket.socket() as bound:
@@ -115,26 +116,55 @@ def test_a_taken_port_is_told_from_a_free_one(connection):
         ]
 
 
-@pytest.mark.parametrize("path", SESSION_MODULES)
-def test_what_is_sent_to_the_systems_python_needs_only_what_was_sent_before(path):
+def test_what_is_sent_to_the_systems_python_needs_only_its_standard_library():
     """Amazon Linux 2023 has Python 3.9."""
-    source = resources.files("clientctl.tools").joinpath(f"{path}.py").read_text("utf-8")
-    tree = ast.parse(source, feature_version=(3, 9))
-    imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
-    earlier = SESSION_MODULES[: SESSION_MODULES.index(path)]
-    own = {name for name in imported if name.startswith(("clientctl", "raftd"))}
-    assert own <= {f"clientctl.tools.{it.replace('/', '.')}" for it in earlier}
-    assert "__future__" in imported or " | None" not in source
+    names = modules.modules_in(system_python.__name__)
+    sources = modules.sources_of(*names)
+    assert sorted(sources) == names
+    for source in sources.values():
+        ast.parse(source, feature_version=(3, 9))
+        assert "from __future__" in source or " | None" not in source
+    program = f"{modules.loader_of(*names)}import {', '.join(names)}"
+    subprocess.run([sys.executable, "-I", "-S", "-"], input=program, text=True, check=True)
 
 
-def test_what_is_sent_to_the_installed_python_loads_in_the_last_release(tmp_path):
+@pytest.mark.parametrize("module", [contents.__name__, receiver.__name__])
+def test_what_is_sent_to_the_installed_python_takes_no_module_from_the_last_release(tmp_path, module):
     """The laptop is upgraded before the machines, and stays so when they are rolled back."""
-    contents = loader_of(remote.SHARED_MODULES, "raftd.shared") + loader_of(
-        ["machines/raftd_python/contents"]
-    )
-    environment = os.environ | environment_of(unpack_release(LAST, tmp_path))
-    for program in (contents, loader_of(remote.SENT)):
-        subprocess.run([sys.executable, "-"], input=program, text=True, env=environment, check=True)
+    environment = os.environ | environment_of(last := unpack_release(LAST, tmp_path))
+    program = f"{modules.loader_of(module)}import {module}\nprint(sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-"], input=program, text=True, env=environment)
+    assert (module in loaded, str(last) in loaded) == (True, False)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "from sample.inner.second import VALUE",
+        "from sample.inner import second; VALUE = second.VALUE",
+        "import sample.inner.second; VALUE = sample.inner.second.VALUE",
+        "lazy from sample.inner.second import VALUE",
+        "from sample.other import VALUE",
+    ],
+)
+def test_each_form_of_import_is_followed(tmp_path, monkeypatch, statement):
+    files = {
+        "__init__": "",
+        "first": statement,
+        "inner/__init__": "",
+        "inner/second": "from sample.inner.third import VALUE",
+        "inner/third": "VALUE = 7",
+        "other/__init__": "VALUE = 7",
+        "unused": "",
+    }
+    for name, text in files.items():
+        write_text(tmp_path / f"sample/{name}.py", text)
+    monkeypatch.setattr(modules, "_PACKAGES", ("sample",))
+    monkeypatch.setattr(modules.resources, "files", lambda package: tmp_path / package)
+    monkeypatch.setattr(modules, "sources_of", modules.sources_of.__wrapped__)
+    program = f"{modules.loader_of('sample.first')}from sample.first import VALUE\nprint(VALUE)"
+    assert "unused" not in program
+    assert subprocess.check_output([sys.executable, "-I", "-"], input=program, text=True) == "7\n"
 
 
 @pytest.mark.processes
