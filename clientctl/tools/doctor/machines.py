@@ -210,8 +210,8 @@ def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
                     name, f"a standalone proxyd {doing}, although NGINX should be using its port", _DELIVER
                 )
             continue
-        if found["last_words"]:
-            yield Problem(name, f"{unit} has failed: {found['last_words']}", "fix that, and start it")
+        if found["failure"]:
+            yield Problem(name, f"{unit} has failed: {found['failure']}", "fix that, and start it")
         elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT, BACKUP_UNIT)):
             # NGINX hides a proxy from the survey, and a backup takes minutes to look old.
             yield Problem(name, f"{unit} is not running", _DELIVER)

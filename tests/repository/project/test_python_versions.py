@@ -37,7 +37,7 @@ def test_ruff_knows_each_module_that_runs_in_another_python():
     def target_of(path):
         return next((it for pattern, it in targets.items() if Path(f"{path}.py").full_match(pattern)), None)
 
-    sent = sources_of(*modules_in(system_python.__name__))
+    sent = sources_of(*modules_in(system_python.__name__)).keys() - {system_python.__name__}
     assert {target_of(module.replace(".", "/")) for module in sent} == {"py39"}
 
 

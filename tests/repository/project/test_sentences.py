@@ -36,8 +36,8 @@ READERS = {
     "clientctl/tools/machines/ssh/logins.py": "ssh",
     "clientctl/tools/machines/system_python/inspection.py": "etcd",
     "clientctl/tools/machines/system_python/installer.py": "apt and dnf; install.sh, to show its progress",
+    "clientctl/tools/machines/system_python/journal.py": "Python",
     "clientctl/tools/machines/system_python/renewer.py": "a command in authorized_keys",
-    "clientctl/tools/machines/system_python/systemd.py": "systemd",
     "bench/results/plots_compare.py": "the names of rows in stored results",
 }
 """The modules that must search for words, and where those words come from."""

@@ -49,6 +49,7 @@ from clientctl.tools.machines.raftd_python.settings_files import (
     merged,
     without_bootstrap,
 )
+from clientctl.tools.machines.system_python import journal
 from clientctl.tools.machines.system_python.host import (
     NEW_CLUSTER,
     Refused,
@@ -517,8 +518,7 @@ class Receiver:
             self._systemd.control(verb, *units)
         except Refused as refused:
             unit = min(units, key=self._systemd.is_running)
-            said = self._systemd.last_words(unit)
-            raise Refused(f"{unit} failed to start: {said or refused}") from None
+            raise Refused(f"{unit} failed to start: {journal.failure(unit) or refused}") from None
         if self._systemd.is_present:
             self.changes += [f"{verb}ed {unit}" for unit in units]
 

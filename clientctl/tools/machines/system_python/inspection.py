@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
+from clientctl.tools.machines.system_python import journal
 from clientctl.tools.machines.system_python.host import (
     STREAM_MODULES,
     Refused,
@@ -59,8 +60,8 @@ class Unit(TypedDict):
     invocation: str
     """Its InvocationID, which each start changes."""
     is_enabled: bool
-    last_words: str
-    """The last line of its log, if it has failed."""
+    failure: str
+    """How it has failed; empty if it has not."""
     release: str
     """The release that it runs; empty if it is stopped, or is NGINX."""
 
@@ -212,12 +213,13 @@ def state_of(unit: str) -> Unit:
             break
         time.sleep(SETTLING_POLL_S)  # systemctl cannot wait for a job that another call has started
     state = systemd.show(unit, "ActiveState")
-    has_failed = state != "active" and systemd.show(unit, "Result") not in ("", "success")
+    result = systemd.show(unit, "Result")
+    has_failed = state != "active" and result not in ("", "success")
     return Unit(
         state=state,
         invocation=systemd.show(unit, "InvocationID"),
         is_enabled=systemd.is_enabled(unit),
-        last_words=systemd.last_words(unit) if has_failed else "",
+        failure=(journal.failure(unit) or result) if has_failed else "",
         release=release_of_process(systemd.show(unit, "MainPID")) if state == "active" else "",
     )
 
@@ -238,8 +240,8 @@ def renewal() -> Renewal:
     variables = systemd.show(RENEWAL_UNIT, "Environment")
     directories = [quoted or plain for quoted, plain in re.findall(r'"CERTS=([^"]*)"|CERTS=(\S*)', variables)]
     result = (read_text(RENEWAL_RESULT) or systemd.show(RENEWAL_UNIT, "Result")).strip()
-    failure = "" if result == "success" else systemd.last_words(RENEWAL_UNIT) or result
-    found = (_UNDELIVERED.search(line) for line in systemd.last_run(RENEWAL_UNIT)) if failure else ()
+    failure = "" if result == "success" else journal.failure(RENEWAL_UNIT) or result
+    found = (_UNDELIVERED.search(line) for line in journal.last_run(RENEWAL_UNIT).lines) if failure else ()
     undelivered = {match[1]: match.string for match in found if match}
     return Renewal(directory=["", *directories][-1], failure=failure, undelivered=undelivered)
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
+from clientctl.tools.machines.system_python import journal
 from clientctl.tools.machines.system_python.host import Refused, read_text, run, write_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_RESULT, RENEWAL_UNIT, renewal
 from clientctl.tools.machines.system_python.session import login_user
@@ -168,7 +169,7 @@ def take_over(files: dict[str, str]) -> dict[str, str] | None:
     except Refused:
         if undelivered := renewal()["undelivered"]:
             return undelivered
-        raise Refused(f"its first renewal failed: {systemd.last_words(RENEWAL_UNIT)}") from None
+        raise Refused(f"its first renewal failed: {journal.failure(RENEWAL_UNIT)}") from None
     write_text(_TRIED, digest)
     return {}
 

@@ -1,6 +1,5 @@
 """Controls a machine's services, and remembers which of them run with outdated settings."""
 
-import json
 import os
 import re
 from contextlib import suppress
@@ -11,13 +10,6 @@ from clientctl.tools.machines.system_python.host import Refused, read_text, run,
 
 BACKUP_UNIT: Final = "raftd-backup"
 NGINX_UNIT: Final = "raftd-nginx"
-JOURNAL_LINES: Final = 30
-RUN_LINES: Final = 500
-_OF_SYSTEMD: Final = re.compile(
-    r"\S+\.service: |(Starting|Started|Stopping|Stopped|Finished|Failed to start) |-- "
-)
-_FAREWELL: Final = re.compile(r'"event": ?"stopped"')
-"""A server logs this after the line that says why."""
 
 
 class Systemd:
@@ -55,25 +47,6 @@ class Systemd:
         lines = self.control("list-units", "--plain", "--no-legend", f"--state={state}", *patterns)
         return re.findall(r"^\W*(\S+)\.service ", lines, re.MULTILINE)
 
-    def last_words(self, unit: str, ignoring: str = "") -> str:
-        """Return the last line that a service itself has logged, or else systemd's; nothing if the journal
-        cannot be read. Lines that match the pattern `ignoring` do not count."""
-        lines = _journal(unit, JOURNAL_LINES)
-        own = [line for line in lines if not (_OF_SYSTEMD.match(line) or _FAREWELL.search(line))]
-        own = [line for line in own if not re.fullmatch(ignoring, line)]
-        last = ["", *(own or lines[:-1])][-1]
-        with suppress(ValueError, TypeError, KeyError):
-            event = json.loads(last)
-            return ": ".join(
-                str(event[field]) for field in ("event", "reason", "error", "remedy") if field in event
-            )
-        return last
-
-    def last_run(self, unit: str) -> list[str]:
-        """Return what has been logged since a service last started, as far as the journal can be read."""
-        lines = _journal(unit, RUN_LINES)
-        return lines[max((at for at, line in enumerate(lines) if line.startswith("Starting ")), default=0) :]
-
     def mark_stale(self, unit: str) -> None:
         """Record that a running service needs a restart."""
         write_text(self._restarts / unit, self.show(unit, "InvocationID"))
@@ -93,12 +66,3 @@ class Systemd:
         """True if a service is running, and has not been restarted since `mark_stale`."""
         marked = read_text(self._restarts / unit)
         return bool(marked) and self.is_running(unit) and marked == self.show(unit, "InvocationID")
-
-
-def _journal(unit: str, lines: int) -> list[str]:
-    with suppress(Refused, OSError):  # only root may
-        run("journalctl", "--sync")
-    try:
-        return run("journalctl", "--quiet", "--output=cat", f"--lines={lines}", f"--unit={unit}").splitlines()
-    except (Refused, OSError):
-        return []

@@ -9,10 +9,13 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final, TypedDict
 
+from clientctl.tools.machines.system_python import journal
 from clientctl.tools.machines.system_python.host import read_text
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, Systemd
 
 METRICS_TIMEOUT_S: Final = 5.0
+_URL: Final = r"/\S*|s3://\S*"
+"""Each start logs it."""
 
 
 class State(TypedDict):
@@ -46,5 +49,7 @@ def state() -> State:
     )
 
 
-def last_words() -> str:
-    return Systemd("").last_words(BACKUP_UNIT, ignoring=r"/\S*|s3://\S*")  # each start logs the URL
+def last_words(is_failing: bool) -> str:
+    """Say how the uploader has failed, or else what it is doing."""
+    failure = journal.failure(BACKUP_UNIT, _URL) if is_failing else ""
+    return failure or journal.last_words(BACKUP_UNIT, _URL)

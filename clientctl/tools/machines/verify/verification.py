@@ -93,7 +93,7 @@ def check_backup(
             progress("waiting for the backup")
         time.sleep(POLL_S)
         found = connection.call(uploader.state)
-    said = connection.call(uploader.last_words)
+    said = connection.call(uploader.last_words, is_failing=is_failing)
     if "--new-timeline" in said:
         raise Refused(
             "the backup does not work, because its URL contains the backup of another cluster; choose "

@@ -17,7 +17,9 @@ STARTING = {"age_s": None, "has_own_interval": False, "restarts": 0, "has_stoppe
 
 def check(*states, said="", wait_s=BOUND_S, cluster_age_s=10**6):
     replies = (STARTING | state for state in states)
-    machine = SimpleNamespace(call=lambda function: next(replies) if function is uploader.state else said)
+    machine = SimpleNamespace(
+        call=lambda function, **_: next(replies) if function is uploader.state else said
+    )
     verification.check_backup(Path("certs/p1"), machine, time.monotonic() - cluster_age_s, wait_s, print)
 
 

@@ -94,7 +94,7 @@ def test_a_remedy_works_where_it_is_printed(tmp_path, monkeypatch, directory, co
 )
 def test_a_lone_proxyd_beside_nginx_is_noticed(monkeypatch, state, doing):
     def state_of(unit):
-        return {"state": state if unit == "proxyd" else "active", "is_enabled": True, "last_words": ""}
+        return {"state": state if unit == "proxyd" else "active", "is_enabled": True, "failure": ""}
 
     monkeypatch.setattr(inspection, "state_of", state_of)
     problems = _of_units("p1", inspection.states_of(["raftd-nginx", "proxyd@5401"]))
@@ -145,5 +145,5 @@ def test_only_the_packages_own_site_is_reported(tmp_path, monkeypatch, site, ser
 
 @pytest.mark.parametrize("unit", ["raftd-backup", "raftd-nginx", "proxyd@5401"])
 def test_a_stopped_service_that_no_survey_shows_is_reported(unit):
-    (problem,) = _of_units("p1", {unit: {"state": "inactive", "is_enabled": True, "last_words": ""}})
+    (problem,) = _of_units("p1", {unit: {"state": "inactive", "is_enabled": True, "failure": ""}})
     assert problem.problem == f"{unit} is not running"

@@ -269,7 +269,7 @@ def test_all_that_served_returns_if_turning_nginx_on_or_off_fails(
     monkeypatch.setattr(receiver.Systemd, "control", control)
     monkeypatch.setattr(receiver.Systemd, "is_running", lambda _self, unit: unit in running)
     monkeypatch.setattr(receiver.Systemd, "is_enabled", lambda _self, unit: unit in enabled)
-    monkeypatch.setattr(receiver.Systemd, "last_words", lambda _self, _unit: "")
+    monkeypatch.setattr(receiver.journal, "failure", lambda _unit: "")
     deliver(before)
     serving = set(running)
     with pytest.raises(receiver.Refused, match=f"{failing} failed to start"):

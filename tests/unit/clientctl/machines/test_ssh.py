@@ -120,7 +120,7 @@ def test_what_is_sent_to_the_systems_python_needs_only_its_standard_library():
     """Amazon Linux 2023 has Python 3.9."""
     names = modules.modules_in(system_python.__name__)
     sources = modules.sources_of(*names)
-    assert sorted(sources) == names
+    assert sources.keys() <= {system_python.__name__, *names}
     for source in sources.values():
         ast.parse(source, feature_version=(3, 9))
         assert "from __future__" in source or " | None" not in source
