@@ -43,7 +43,7 @@ locate() {
 # Runs systemctl, unless --root is given or systemd does not run.
 systemd() { [[ $root || ! -d /run/systemd/system ]] || systemctl "$@"; }
 
-# Makes release $1 the current one, atomically. Running programs keep their release (release/sitecustomize.py).
+# Makes release $1 the current one, atomically. Running programs keep their release (release/raftd_release.py).
 switch_to() {
     [[ $(readlink "$base/venv" || true) == "releases/$1" ]] && return
     ln -sfn "releases/$1" "$base/venv.new"

@@ -7,7 +7,8 @@ ARM64.
     compilation   mypyc, and zig as the C compiler
     hot_modules   the list of modules to compile
     licences      the licence notices for everything in the archive
-    sitecustomize goes into the release, where it keeps a running program on that release
+    raftd_release goes into the release, where it keeps a running program on that release
+    sitecustomize goes there too, and calls it in virtual environments
 
 Every tool comes from PyPI, so building needs neither a system compiler nor root, and does not depend on the
 build machine's operating system or processor.

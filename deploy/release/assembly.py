@@ -43,6 +43,16 @@ SHARED: Final = (
 """The files of `deploy` that a machine gets."""
 LAUNCHER: Final = "#!{home}/bin/python -s\nfrom {module} import {function}\n\n{function}()\n"
 """It names its own release: /opt/raftd/venv may link to another one before the program has imported all."""
+SPAWN_ON_THIS_RELEASE: Final = """
+# Added by raftd.
+import raftd_release
+set_executable(raftd_release.own_executable())
+"""
+EXTERNALLY_MANAGED: Final = """[externally-managed]
+Error=These are the libraries of raftd's servers, and the next upgrade replaces them.
+ To add your own, create a virtual environment:
+ /opt/raftd/venv/bin/python -m venv --system-site-packages DIRECTORY
+"""
 MODIFIED_AT: Final = 315532800
 """The time of all files, which the bytecode records. Equal sources then give equal archives."""
 
@@ -55,7 +65,7 @@ def assemble(tree: Path, name: str, processor: str, archive: Path, level: str) -
     _add_libraries(tree, site, processor)
     _add_programs(site, release / "bin", home)
     _add_shared_files(tree, release / "share/raftd")
-    shutil.copy(tree / "deploy/release/sitecustomize.py", release / LIBRARY)
+    _prepare_for_applications(tree, release / LIBRARY)
     (release / "copyright").write_text(copyright_of(downloads, site))
     (release / "release").write_text(f"{name} {processor}\n")
     if level:
@@ -85,6 +95,19 @@ def _add_programs(site: Path, programs: Path, home: Path) -> None:
         launcher = programs / entry.name
         launcher.write_text(LAUNCHER.format(home=home, module=entry.module, function=entry.attr))
         launcher.chmod(0o755)
+
+
+def _prepare_for_applications(tree: Path, library: Path) -> None:
+    """Keep each program that runs on this Python on its release, and keep pip away from the servers."""
+    for name in ("raftd_release.py", "sitecustomize.py"):
+        shutil.copy(tree / "deploy/release" / name, library)
+    # This also works if PYTHONPATH has another sitecustomize.
+    (library / "site-packages/raftd_release.start").write_text("raftd_release:keep\n")
+    spawn = library / "multiprocessing/spawn.py"
+    source = spawn.read_text()
+    spawn.unlink()  # it may be a hard link into the cache of packages
+    spawn.write_text(source + SPAWN_ON_THIS_RELEASE)
+    (library / "EXTERNALLY-MANAGED").write_text(EXTERNALLY_MANAGED)
 
 
 def _add_shared_files(tree: Path, share: Path) -> None:

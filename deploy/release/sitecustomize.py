@@ -1,26 +1,24 @@
-"""Keeps a running program on the release with which it started. A release's Python imports this at startup.
+"""Calls `raftd_release` in the virtual environments that do not read the release's site-packages.
 
-Python does not resolve links to directories, so a program started as /opt/raftd/venv/bin/python would
-otherwise take its later imports from whichever release that link points to by then.
+Python imports only the first module of this name, so this one passes on to the next.
 """
 
 import os
 import sys
+from importlib.machinery import PathFinder
+from itertools import dropwhile
+lazy from importlib.util import module_from_spec
+
+import raftd_release  # type: ignore[import-not-found]  # it is beside this file in the release
 
 
-def _resolve_the_link() -> None:
-    link, release = sys.base_prefix, os.path.realpath(sys.base_prefix)
-
-    def resolved(path: str) -> str:
-        return release + path.removeprefix(link) if f"{path}/".startswith(f"{link}/") else path
-
-    sys.path[:] = map(resolved, sys.path)
-    for module in list(sys.modules.values()):
-        if isinstance(folders := getattr(module, "__path__", None), list):
-            folders[:] = map(resolved, folders)
-    # `sys._base_executable` keeps the link, so that a virtual environment follows upgrades.
-    for name in ("executable", "prefix", "exec_prefix", "base_prefix", "base_exec_prefix"):
-        setattr(sys, name, resolved(getattr(sys, name)))
+def _import_the_next() -> None:
+    here = os.path.dirname(os.path.realpath(__file__))
+    later = list(dropwhile(lambda folder: os.path.realpath(folder) != here, sys.path))[1:]
+    if (found := PathFinder.find_spec(__name__, later)) and found.loader:
+        module = sys.modules[__name__] = module_from_spec(found)
+        found.loader.exec_module(module)
 
 
-_resolve_the_link()
+raftd_release.keep()
+_import_the_next()

@@ -7,6 +7,7 @@ import platform
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -102,6 +103,67 @@ def run(*arguments: str) -> str:
     return done.stdout
 
 
+PATHS = """
+import sys, encodings, json, multiprocessing.spawn as spawn
+print(sys.base_prefix, json.__file__, *encodings.__path__, *(it for it in sys.path if "/opt/raftd/" in it))
+if sys.prefix == sys.base_prefix:
+    print(spawn.get_executable().decode())
+"""
+CREATORS = {
+    "venv": "{python} -m venv --without-pip {env}",
+    "venv with the library": "{python} -m venv --without-pip --system-site-packages {env}",
+    "virtualenv": f"{sys.executable} -m virtualenv --no-seed --app-data {{env}}.cache -p {{python}} {{env}}",
+}
+
+
+@pytest.fixture(scope="module")
+def python(tmp_path_factory) -> Path:
+    root = tmp_path_factory.mktemp("root")
+    run("--root", str(root), "--pure")
+    return root / "opt/raftd/venv/bin/python"
+
+
+def check_that_it_keeps_its_release(python: Path, **variables: str) -> None:
+    printed = subprocess.check_output([python, "-P", "-c", PATHS], text=True, env=variables)
+    assert [path for path in printed.split() if "/releases/" not in path] == [], "an upgrade changes these"
+
+
+@pytest.mark.processes
+@pytest.mark.xdist_group("release")
+@pytest.mark.parametrize("creator", CREATORS)
+def test_a_virtual_environment_outlives_its_first_release(python: Path, tmp_path: Path, creator) -> None:
+    def create() -> None:
+        subprocess.run(CREATORS[creator].format(python=python, env=tmp_path / "env").split(), check=True)
+
+    create()
+    link = python.parents[1]
+    following = link.resolve().rename(f"{link.resolve()}0")
+    link.unlink()
+    link.symlink_to(f"releases/{following.name}")
+    check_that_it_keeps_its_release(tmp_path / "env/bin/python")
+    shutil.rmtree(tmp_path / "env")
+    create()
+    (site,) = tmp_path.glob("env/lib/python3.*/site-packages")
+    (site / "sitecustomize.py").write_text("print('its own')")
+    assert subprocess.check_output([tmp_path / "env/bin/python", "-c", ""], text=True) == "its own\n"
+
+
+@pytest.mark.processes
+@pytest.mark.xdist_group("release")
+def test_a_program_keeps_its_release_beside_another_sitecustomize(python: Path, tmp_path: Path) -> None:
+    check_that_it_keeps_its_release(python)
+    (tmp_path / "sitecustomize.py").touch()
+    check_that_it_keeps_its_release(python, PYTHONPATH=str(tmp_path))
+
+
+@pytest.mark.processes
+@pytest.mark.xdist_group("release")
+def test_pip_leaves_the_servers_libraries_alone(python: Path) -> None:
+    pip = (sys.executable, "-m", "pip", "--python", python, "uninstall", "--yes", "lmdb")
+    done = subprocess.run(pip, capture_output=True, text=True, check=False)
+    assert (done.returncode, "--system-site-packages" in done.stderr) == (1, True), done
+
+
 @pytest.mark.processes
 def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> None:
     """Packages come from the registry. Nothing outside of the directory changes, and root is not needed."""
@@ -117,11 +179,6 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
         f"raftd {SETTINGS['metadata']['version']}",
         f"Python {pins['python']}, OpenSSL {pins['openssl']}",
     ]
-    prefixes = "import sys, encodings; print(sys.prefix, sys.executable, *sys.path, *encodings.__path__)"
-    paths = subprocess.check_output([program.with_name("python"), "-I", "-c", prefixes], text=True).split()
-    assert [path for path in paths if f"/releases/{release}" not in path] == [], (
-        "an upgrade would change these"
-    )
     assert "Version 3, 29 June 2007" in (root / "opt/raftd/venv/copyright").read_text(), "for libgcc"
     (root / "etc/raftd/n1.toml").write_text("# mine")
     made_at = program.stat().st_mtime_ns
