@@ -182,7 +182,8 @@ def test_a_reader_outlasts_a_transient_fault(server, monkeypatch, fault, outage_
 
 
 @pytest.mark.parametrize("place", ["SSL_CERT_FILE", "SSL_CERT_DIR", "AWS_CA_BUNDLE", "nowhere"])
-def test_the_machines_authorities_apply(server, tmp_path, monkeypatch, place):
+@pytest.mark.parametrize("other_file", ["absent", "store/peer-ca.crt"])
+def test_the_machines_authorities_apply(server, tmp_path, monkeypatch, place, other_file):
     certs = tmp_path / "certs"
     assert run(["certs", "init", f"--dir={certs}", "--node=store=127.0.0.1"]) == 0
     (context := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(
@@ -192,9 +193,7 @@ def test_the_machines_authorities_apply(server, tmp_path, monkeypatch, place):
     bundle = (certs / "authorities/server-ca.crt").copy(tmp_path / "ca-certificates.crt")
     monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
     # boto3's own variable takes precedence over another list of the machine's.
-    monkeypatch.setenv(
-        "SSL_CERT_FILE", str(certs / ("absent" if place == "SSL_CERT_DIR" else "store/peer-ca.crt"))
-    )
+    monkeypatch.setenv("SSL_CERT_FILE", str(certs / other_file))
     if place != "nowhere":
         monkeypatch.setenv(place, str(tmp_path if place == "SSL_CERT_DIR" else bundle))
     bucket = open_storage("s3://bucket", server.url.replace("http", "https"))

@@ -6,7 +6,10 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import cache
 from http import HTTPStatus
+from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO, Any, Final
 from urllib.parse import urlsplit
 
@@ -32,6 +35,7 @@ from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
 _AMAZON: Final = re.compile(r"\.amazonaws\.com(\.cn)?$")
 _REGION: Final = re.compile(r"[a-z-]+\d+")
 """How the name of a zone begins. That of a Local Zone has more parts than its region's."""
+_OPEN_FILES: Final = "/proc/self/fd"
 _DEBIAN_BUNDLE: Final = "ca-certificates.crt"
 _NETWORK_ERRORS: Final = (NotConnected, HTTPClientError, IncompleteReadError, HTTPError)
 _CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")
@@ -180,11 +184,23 @@ def _open_session(endpoint: str | None) -> Any:
 
 
 def _machines_authorities() -> str | None:
-    """Return the file of the authorities that this machine trusts; None to use botocore's own list. botocore
-    cannot read a directory, but Debian also keeps a bundle in OpenSSL's."""
+    """Return a file of the authorities that this machine trusts; None to use botocore's own list. OpenSSL
+    reads a file and a directory. botocore cannot read a directory, but Debian also keeps a bundle there."""
     paths = ssl.get_default_verify_paths()
     candidates = (paths.cafile, paths.capath and os.path.join(paths.capath, _DEBIAN_BUNDLE))
-    return next((path for path in candidates if path and os.path.isfile(path)), None)
+    files = {os.path.realpath(path): path for path in candidates if path and os.path.isfile(path)}
+    if len(files) > 1 and os.path.isdir(_OPEN_FILES):
+        return f"{_OPEN_FILES}/{_joined(*files).fileno()}"
+    return next(iter(files.values()), None)
+
+
+@cache
+def _joined(*paths: str) -> IO[bytes]:
+    """The file has no name, so that nothing can delete it under an uploader that runs for months."""
+    file = TemporaryFile()  # noqa: SIM115
+    file.write(b"\n".join(Path(path).read_bytes() for path in paths))
+    file.flush()
+    return file
 
 
 def _connect(session: Any, endpoint: str | None, **options: object) -> Any:
