@@ -185,7 +185,10 @@ Resources:
 
             # A new encrypted volume reads as random bytes, so data is known by a signature, or by a copy of ext4's superblock.
             head --bytes=1M "$volume" | wc --bytes | grep -qx 1048576 || fail "cannot read $volume"
-            has_data=$(blkid --probe --output value "$volume" || true)
+            # Only status 2 means that there is no signature.
+            has_data=yes
+            blkid --probe "$volume" >/dev/null || [ $? != 2 ] || has_data=
+            dumpe2fs -V 2>/dev/null || fail "dumpe2fs does not run, so $volume was not formatted"
             for block in 32768 98304 163840 229376; do
                 ! dumpe2fs -h -o superblock=$block -o blocksize=4096 "$volume" >/dev/null 2>&1 || has_data=yes
             done
@@ -258,7 +261,7 @@ Resources:
       IamInstanceProfile: !Ref Profile
       Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-app"}]
 
-  # The stack is complete only when all three volumes are mounted.
+  # The stack is created only when all three volumes are mounted. Its updates do not wait.
   Signal:
     Type: AWS::CloudFormation::WaitConditionHandle
   Mounted:

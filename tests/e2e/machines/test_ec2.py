@@ -24,6 +24,8 @@ VOLUME_BYTES = 1 << 30
 NOISE = random.Random(0).randbytes(1 << 20)
 """How a new encrypted volume begins."""
 BY_ID = "/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_"
+CHECKERS = ("blkid", "dumpe2fs")
+"""Each fails on the kind of data that only it would find."""
 CURL = "#!/bin/sh\ncat >/root/signal\n"
 
 
@@ -60,15 +62,17 @@ def with_data(device, tmp_path):
     call("mkfs.ext4", "-q", "-b", "4096", "-L", "raftd", "-d", tmp_path, device)
 
 
-@pytest.mark.parametrize("content", ["intact", "no superblock", "swap", "another ext4"])
+@pytest.mark.parametrize("content", ["intact", "no superblock", "swap", "another ext4", *CHECKERS])
 def test_a_volume_with_data_is_never_formatted(fleet, stack, tmp_path, content):
     file, device = fleet.disk(NOISE, VOLUME_BYTES)
-    call("mkswap", device) if content == "swap" else with_data(device, tmp_path)
-    if content == "no superblock":
+    call("mkswap", device) if content in ("swap", "blkid") else with_data(device, tmp_path)
+    if content in ("no superblock", "dumpe2fs"):
         call("dd", f"of={file}", "conv=notrunc", stdin=NOISE[:4096])
     elif content == "another ext4":
         call("e2label", device, "other")
     (machine := fleet.create("replacement", "10.0.1.99")).boot()
+    if content in CHECKERS:
+        machine.write(f"/usr/local/sbin/{content}", "#!/bin/sh\nexit 4", 0o755)
     before = call("sha256sum", file)
     signal = first_boot(machine, stack[1], device)
     if content == "intact":
