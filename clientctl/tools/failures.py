@@ -9,7 +9,12 @@ lazy from clientctl.errors import KeyValueError
 def describe(error: KeyValueError) -> str:
     """Return an error's message. A connection error is shorter than in the library, which words it for the
     case of many addresses."""
-    return _short_text(error.as_status()) + error.outcome_note
+    return reason_of(error) + error.outcome_note
+
+
+def reason_of(error: KeyValueError) -> str:
+    """Like `describe`, for a call that writes nothing, and so has no outcome to report."""
+    return _short_text(error.as_status())
 
 
 def _short_text(failure: Status) -> str:

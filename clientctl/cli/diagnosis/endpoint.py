@@ -17,7 +17,7 @@ from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.tools.failures import describe
+from clientctl.tools.failures import reason_of
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.cli.output import replies
 lazy from clientctl.cli.output.fields_format import hash_lines, health_lines, status_lines
@@ -227,7 +227,7 @@ def _query_each(
         try:
             await query(client, response)
         except KeyValueError as error:
-            response.error = describe(error)
+            response.error = reason_of(error)
         response.took_s = time.monotonic() - start
 
     async def query_all(client: FastStartClient) -> Sequence[_Response]:

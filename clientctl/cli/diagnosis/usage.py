@@ -16,7 +16,7 @@ from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import columns, printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
-from clientctl.tools.failures import describe
+from clientctl.tools.failures import reason_of
 from raftd.shared.settings.units import format_size
 lazy from clientctl.cli.output.replies import json_line
 lazy from clientctl.client import Client
@@ -80,7 +80,7 @@ async def _ask(client: Client, endpoints: Sequence[str], rows: int, *, must_succ
         try:
             answers[endpoint] = await client.top(endpoint, rows=rows)
         except KeyValueError as error:
-            answers[endpoint] = describe(error)
+            answers[endpoint] = reason_of(error)
             failures.append(error)
 
     async with trio.open_nursery() as nursery:

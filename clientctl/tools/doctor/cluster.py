@@ -8,7 +8,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup.times import format_time, now_ms
 from clientctl.tools.doctor.broken_paths import ailment_in, broken_paths, has_broken_path
-from clientctl.tools.failures import describe
+from clientctl.tools.failures import reason_of
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import Problem, Survey
 from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
@@ -168,7 +168,7 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
         if ailment := ailment_in(failure):
             yield Problem(endpoint, f"{ailment}, so it is not serving clients", _CURE)
         else:
-            problem = f"does not answer ({describe(failure)})"
+            problem = f"does not answer ({reason_of(failure)})"
             remedy = _RENEW_EXPIRED if _is_expiry(failure) else "start it, or correct the endpoints"
             yield Problem(endpoint, problem, remedy)
 

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from clientctl.cli.remedies import place_beside
-from clientctl.errors import NotDone
+from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.doctor.machines import _of_renewal, _of_units, examine
 from clientctl.tools.machines.ssh.command import explain
@@ -107,6 +107,12 @@ def test_the_only_remedy_for_expired_certificates_is_their_renewal():
     failure.details = details_of(error)
     (problem,) = diagnose(Survey(failures={"https://n1:2379": failure})).problems
     assert problem.remedy.startswith("renew")
+
+
+def test_a_check_that_timed_out_is_no_write():
+    failure = OutcomeUnknown(errors.DEADLINE_EXCEEDED, "context deadline exceeded")
+    problem, _ = diagnose(Survey(failures={"https://n1:2379": failure})).problems
+    assert problem.problem == "does not answer (context deadline exceeded)"
 
 
 def test_a_compiled_release_is_recognized(tmp_path):
