@@ -1,6 +1,7 @@
 """Follows the `console` blocks of the manual on machines."""
 
 import re
+import shlex
 
 from tests.support.waiting import block_until
 
@@ -18,22 +19,28 @@ WAITS = (
 """A reader repeats these until a server that has just started is ready, or the backup has caught up."""
 
 
-def follow(fleet, steps, nodes=NODES):
+def follow(fleet, steps, nodes=NODES, *, by_sudo=False):
     """Type each step on the machine that its prompt names, and check its output. Returns what the steps have
-    printed."""
+    printed. With `by_sudo`, root's shell is that of `sudo -s`, which reads no profile."""
     groups = {"nodes": nodes}
     return "".join(
-        _type(fleet.machines[name], step)
+        _type(fleet.machines[name], step, by_sudo)
         for step in steps
         for name in groups.get(step.machine, [step.machine])
     )
 
 
-def _type(machine, step):
+def after_sudo(machine, line):
+    """Return what the image's user types to run a line as after `sudo -s`."""
+    return f"sudo bash -c {shlex.quote(f'NODE={machine.name}; {line}')}"
+
+
+def _type(machine, step, by_sudo):
     attempts = []
+    line = after_sudo(machine, step.command) if by_sudo and step.is_root else step.command
 
     def goes_as_printed():
-        attempts.append(done := machine.attempt(step.command, as_user=not step.is_root))
+        attempts.append(done := machine.attempt(line, as_user=by_sudo or not step.is_root))
         is_report = step.command.startswith(REPORTS) and done.stdout and not HEALTHY.search(step.output)
         return (done.returncode == 0 or is_report or "FAILED" in step.output) and step.accepts(done.stdout)
 

@@ -12,9 +12,9 @@ import pytest
 from docs.generators.console import DOCS
 from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.load import Load
-from tests.e2e.machines.manual import follow
+from tests.e2e.machines.manual import after_sudo, follow
 from tests.e2e.machines.site import SERVERS, Site
-from tests.e2e.machines.troubles import BY_HAND, PAGES, RUNBOOK, TROUBLES
+from tests.e2e.machines.troubles import BACKUP, BY_HAND, PAGES, RUNBOOK, TROUBLES
 from tests.support.programs import RELEASES
 from tests.support.waiting import block_until
 
@@ -24,6 +24,7 @@ FIRST_TURN = len(RELEASES)
 """With each release, the troubles swap their paces."""
 PAUSE_S = 6
 """Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
+SEPARATE = "Restore into a separate node"
 NOTHING_LEFT = "clientctl undelete"
 """When this is repeated, it fails because there is nothing left to do."""
 
@@ -62,18 +63,18 @@ def site(fleet, images, tmp_path_factory):
 
 
 def quickly(site, block):
-    follow(site.fleet, block)
+    follow(site.fleet, block, by_sudo=True)
 
 
 def slowly_and_twice(site, block):
     for step in block:
-        follow(site.fleet, [step])
+        follow(site.fleet, [step], by_sudo=True)
         time.sleep(PAUSE_S)  # the pause is the subject of this test, and no verdict depends on its length
     for step in block:
         if step.command.startswith(NOTHING_LEFT):
             assert site[step.machine].attempt(step.command).returncode == 1
         else:
-            follow(site.fleet, [step])
+            follow(site.fleet, [step], by_sudo=True)
 
 
 def check_advice(site, diagnosis):
@@ -99,7 +100,27 @@ def check_advice(site, diagnosis):
 def test_each_section_has_its_trouble():
     """The restore by hand is followed as the cause of "restore-waits"."""
     remedies = {heading for trouble in TROUBLES.values() for heading in trouble.headings}
-    assert remedies | {BY_HAND} == RUNBOOK.keys()
+    assert remedies | {BY_HAND, SEPARATE} == RUNBOOK.keys()
+
+
+@pytest.mark.parametrize("by_sudo", [False, True])
+def test_an_operator_without_a_password_looks_into_the_backup(site, by_sudo):
+    site.load.wait_for_the_backup(site["p1"], BACKUP)
+    (steps,) = RUNBOOK[SEPARATE]
+    lines = "\n".join(("set -e", *(step.command for step in steps)))
+    said = site["p1"].shell(after_sudo(site["p1"], lines) if by_sudo else lines, as_user=by_sudo)
+    assert said.endswith("hello\n")
+    site.check()
+
+
+def test_a_healthy_node_is_not_forced_even_if_it_cannot_be_asked(site):
+    ((force, _),) = RUNBOOK["Restore without a dead machine"]
+    n1, settings = site["n1"], "/etc/raftd/clientctl.toml"
+    before = n1.shown("raftd@n1", "InvocationID")
+    n1.shell(f"mv {settings} /root")
+    follow(site.fleet, [force], by_sudo=True)
+    n1.shell(f"mv /root/clientctl.toml {settings}")
+    assert n1.shown("raftd@n1", "InvocationID") == before
 
 
 @pytest.mark.parametrize(
