@@ -7,8 +7,10 @@ from pathlib import Path
 import click
 
 from clientctl.cli.command import subcommand
+from clientctl.cli.global_flags import directory_of
 from clientctl.cli.machines import plans
-from clientctl.cli.output.streams import NOT_DONE, say, say_error
+from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error
+from clientctl.cli.parsing import Command
 from clientctl.cli.root import root
 from clientctl.cli.security.certs import run_in_directory
 from clientctl.cli.settings import Settings
@@ -17,6 +19,7 @@ lazy from clientctl.tools.certificates.issuing import CertificateDirectory
 lazy from clientctl.tools.machines.delivery import Delivery
 lazy from clientctl.tools.machines.describe.configuration import PROXY_METRICS_PORT
 lazy from clientctl.tools.machines.describe.description import Description
+lazy from clientctl.tools.machines.observe import attempts
 lazy from clientctl.tools.machines.observe.offers import Choice
 lazy from clientctl.tools.machines.plan.planning import Options
 lazy from clientctl.tools.machines.ssh.command import SshCommand
@@ -24,7 +27,31 @@ lazy from clientctl.tools.machines.ssh.logins import logins
 lazy from raftd.shared.tls.identity import Role
 
 
-@subcommand(root, "deliver")
+class _Deliver(Command):
+    """An upgrade counts as attempted even if its arguments are wrong, such as a path that does not exist."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        typed = list(args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError:
+            if not ctx.resilient_parsing:
+                lenient = self.make_context(
+                    ctx.info_name, typed, ctx.parent, resilient_parsing=True, ignore_unknown_options=True
+                )
+                if lenient.params.get("upgrade") and not lenient.params.get("dry_run"):
+                    _record_attempt(directory_of(lenient) or lenient.params.get("given"))
+            raise
+
+
+def _record_attempt(given: Path | str | None) -> int:
+    """Return the exit status."""
+    if not (directory := plans.find_directory(Path(given) if given else None)).is_dir():
+        return DONE
+    return run_in_directory(directory, lambda _: attempts.record(directory), changes=False)
+
+
+@subcommand(root, "deliver", cls=_Deliver)
 @plans.directory_option
 @plans.dry_run_option
 @plans.yes_option
@@ -38,14 +65,17 @@ lazy from raftd.shared.tls.identity import Role
 @click.option(
     "--upgrade",
     is_flag=True,
-    help="Install the software chosen by --software on all machines, and restart the servers one at a time.",
+    help=(
+        "Install the software chosen by --software on all machines, and restart the servers one at a time. "
+        "The first server that fails ends the upgrade, and returns to its former release."
+    ),
 )
 @click.option(
     "--rollback",
     is_flag=True,
     help=(
-        "Roll back to the release that was installed before the last upgrade, and restart the servers one "
-        "at a time."
+        "Undo the last --upgrade, and restart the servers one at a time. If that upgrade changed no server, "
+        "do nothing."
     ),
 )
 @plans.pure_option
@@ -92,6 +122,9 @@ def _deliver(
     3 if one failed, if a client machine cannot reach the cluster, or if the backup does not work. Run it
     again to resume. Set RAFTD_SSH to use a command other than ssh.
     """
+    records_attempt = upgrade and not (rollback or dry_run)
+    if records_attempt and (status := _record_attempt(given)):
+        return status
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
     if rollback and (upgrade or software or pure is not None):
         raise click.UsageError(
@@ -104,6 +137,7 @@ def _deliver(
         enables_auth=enable_auth,
         takes_over=take_over,
         accepts_open=without_auth,
+        records_attempt=records_attempt,
         place=Place(directory=given),
     )
     failed: list[str] = []
@@ -116,6 +150,8 @@ def _deliver(
             if plans.approve(delivery.plan, dry_run=dry_run, asks=not yes):
                 delivery.apply()
         failed.extend(plans.report(delivery.outcomes, only_failures=dry_run))
+        if records_attempt and not failed:
+            attempts.forget(certificates.directory)
         if is_first and not (failed or dry_run):
             has_users = bool(folders.last_seen(()).requires_auth)
             say("\n".join(_next_commands(folders.description, made.ssh, given, has_users=has_users)))

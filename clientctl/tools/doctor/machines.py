@@ -29,7 +29,7 @@ from clientctl.tools.machines.raftd_python.folder import units_of
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.ssh.command import SWITCH_ON
 from clientctl.tools.machines.ssh.logins import logins
-from clientctl.tools.machines.system_python import inspection, renewer
+from clientctl.tools.machines.system_python import inspection, releases, renewer
 from clientctl.tools.machines.system_python.claim import EDITION_FILE, LAST_SEEN_PATH
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
@@ -87,7 +87,9 @@ def examine_this_machine() -> Iterator[Problem]:
         files[COUNT_FILE] = read_text(_DELIVERED / COUNT_FILE) or "0"
         units = inspection.states_of(list(units_of(files).values()))
         yield from _of_units("this machine", units)
-        if problem := unfinished_upgrade("this machine", inspection.CURRENT_RELEASE.resolve().name, units):
+        link = inspection.CURRENT_RELEASE
+        record = releases.upgrade_recorded_in(link.parent)
+        if problem := unfinished_upgrade("this machine", link.resolve().name, units, record):
             yield problem
         yield from _of_renewal("this machine", inspection.renewal())
 

@@ -23,14 +23,18 @@ def summary_of_releases(facts: Mapping[str, Facts]) -> str:
 def problems_of_releases(
     description: Description, facts: Mapping[str, Facts], survey: Survey
 ) -> Iterator[Problem]:
-    found = (unfinished_upgrade(name, own["release"], own["units"]) for name, own in sorted(facts.items()))
+    found = (
+        unfinished_upgrade(name, own["release"], own["units"], own["last_upgrade"])
+        for name, own in sorted(facts.items())
+    )
     yield from (unfinished := list(filter(None, found)))
     servers = Servers(description.machines, facts)
     installed = {name: [own["release"]] for name, own in servers.facts.items() if own["release"]}
     # The servers' reports tell releases apart only by their code, and not by their Python or libraries.
     is_reported = len({report.release for _, report in survey.servers()}) > 1
     if len({release for (release,) in installed.values()}) > 1 and not (unfinished or is_reported):
-        remedy = ("run ", Command("deliver", "--upgrade"), " or ", Command("deliver", "--rollback"))
+        upgrade, rollback = (Command("deliver", flag) for flag in ("--upgrade", "--rollback"))
+        remedy = ("run ", upgrade, " or ", rollback) if servers.last_upgrade else ("run ", upgrade)
         yield Problem("cluster", f"has different releases ({_listed(installed)})", remedy)
     for client in description.of(Role.CLIENT):
         if client.name in facts and servers.was_missed_by(facts[client.name]):

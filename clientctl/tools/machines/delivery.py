@@ -15,6 +15,7 @@ import trio
 
 from clientctl.connection.administration import Administration
 from clientctl.tools.machines.apply import renewal
+from clientctl.tools.machines.apply.fallback import Fallback
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, Installation, remove_remains
 from clientctl.tools.machines.describe import editions
 from clientctl.tools.machines.describe.configuration import peer_url
@@ -23,7 +24,7 @@ from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.describe.renewal_files import files_to_renew
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
-from clientctl.tools.machines.observe import claims, observation
+from clientctl.tools.machines.observe import attempts, claims, observation
 from clientctl.tools.machines.observe.operator_client import operator_client
 from clientctl.tools.machines.observe.software import PURE_FILE
 from clientctl.tools.machines.plan.outcomes import CLUSTER
@@ -42,18 +43,19 @@ from clientctl.tools.machines.raftd_python.receiver import LEFT_ALONE, Request
 from clientctl.tools.machines.raftd_python.retention import BACKUP
 from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
-from clientctl.tools.machines.system_python import claim, inspection, installer
+from clientctl.tools.machines.system_python import claim, installer
 from clientctl.tools.machines.system_python.host import Refused, read_text
-from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.machines.verify import verification
 from clientctl.tools.members.reconciliation import expel, observe, reconcile, until_healthy
-from clientctl.tools.members.steps import Action, Blocked, Step
+from clientctl.tools.members.steps import Action, Blocked, ClusterState, Step
 from clientctl.tools.members.survey import survey
 from clientctl.tools.users import changes as users
 from clientctl.tools.users.reconciliation import reconcile_users
 from raftd.shared.tls.identity import Role
 
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
+_ENDED_BY: Final = "nothing else was restarted, because {} has failed"
 _BY_HAND: Final = "not delivered: copy its folder, and run /opt/raftd/venv/share/raftd/configure.sh FOLDER"
 
 Phases = dict[Phase, Callable[[Sequence[Machine]], None]]
@@ -91,34 +93,53 @@ class Delivery:
         logins.open(machines)
         claims.lock(machines, logins, self._directory, wait_s, progress)
         self._seen = replace(observation.observe(folders, logins, options.software), place=options.place)
-        self._stale = {name: preview.stale for name, preview in self._seen.previews.items()}
-        """Each machine's services with outdated settings, as of its last reply."""
+        self._record_attempt()
         self.plan = self._make_plan()
         self.outcomes = self.plan.begin([machine.name for machine in machines])
+        self._stale: dict[str, Sequence[str]] = {
+            machine.name: list(dict.fromkeys((*self._preview(machine).stale, *self._outdated(machine))))
+            for machine in machines
+        }
+        """Each machine's services that need a restart, as of its last reply."""
+        self._fallback = Fallback(self._seen, options.software, logins, self.outcomes, self._start_again)
+        self._is_unproven = self._has_fallen_back = False
+        """The first is true from a server's restart until it is seen to serve."""
 
     def apply(self) -> None:
         """Run each phase of the plan for the machines that it names, except those that have failed."""
-        phases = self._phases()
+        phases, choice = self._phases(), self._options.software
         self._remember()
         remove_remains(self._remaining(self._seen.in_service), self._logins, self.outcomes)
         for phase in sorted(phases):
-            names = self.plan.names_in(phase)
-            if not names or (phase.needs_cluster and CLUSTER in self.outcomes.dropped):
-                continue
-            try:
-                phases[phase](
-                    [
-                        machine
-                        for machine in (*self._seen.in_service, *self._seen.revoked)
-                        if machine.name in names
-                    ]
-                )
-            except Blocked as blocked:
-                self.outcomes.drop(CLUSTER, self._logins.loss() or str(blocked))
-                if phase is Phase.INSTALL_SOFTWARE:
+            if (names := self.plan.names_in(phase)) and not self._skips(phase):
+                known = (*self._seen.in_service, *self._seen.revoked)
+                try:
+                    phases[phase]([machine for machine in known if machine.name in names])
+                except Blocked as blocked:
+                    self.outcomes.drop(CLUSTER, self._logins.loss() or str(blocked))
+                self._fall_back_if_failed(phase)
+                if phase is Phase.INSTALL_SOFTWARE and self._has_fallen_back:
                     return
+        if choice.replaces and not (self._has_fallen_back or CLUSTER in self.outcomes.dropped):
+            self._remember_whether_pure()
         self._record_last_seen()
         self._conclude()
+
+    def _skips(self, phase: Phase) -> bool:
+        if self._has_fallen_back:
+            return phase.needs_cluster or phase is Phase.RESTART_OTHERS
+        return self._options.needs_cluster(phase) and CLUSTER in self.outcomes.dropped
+
+    def _fall_back_if_failed(self, phase: Phase) -> None:
+        """A cluster that was unhealthy by itself is no reason: the installed release may be its remedy."""
+        if self._has_fallen_back:
+            return
+        has_exited = bool(self._fallback.failed())
+        is_switching = self._options.software.replaces and phase <= Phase.RESTART_OTHERS
+        if has_exited or self._is_unproven or (is_switching and self._servers() & self.outcomes.dropped):
+            self._has_fallen_back = True
+            self._progress("going back to what worked")
+            self._fallback.run()
 
     def _make_plan(self) -> Plan:
         return plan_delivery(self._seen, self._options)
@@ -171,15 +192,28 @@ class Delivery:
         if self.plan.names_in(Phase.BOOTSTRAP):  # so that the next delivery finishes an interrupted one alike
             seen = seen._replace(requires_auth=bool(self.plan.names_in(Phase.CHANGE_USERS)))
         self._folders.note_last_seen(seen)
-        if self._options.software.is_pure:
-            (self._directory / PURE_FILE).touch()
-        else:
-            (self._directory / PURE_FILE).unlink(missing_ok=True)
+        if not self._options.software.replaces:
+            self._remember_whether_pure()
         if self._seen.cluster.members:
             self._folders.mark_bootstrapped()
         for name, facts in self._seen.inspection.facts.items():
             if name not in self.plan.excluded:
                 self._folders.remember_host_keys(name, facts["host_keys"])
+
+    def _remember_whether_pure(self) -> None:
+        if self._options.software.is_pure:
+            (self._directory / PURE_FILE).touch()
+        else:
+            (self._directory / PURE_FILE).unlink(missing_ok=True)
+
+    def _record_attempt(self) -> None:
+        """Complete the caller's record. An upgrade that is resumed has one on the servers."""
+        servers, offered = self._seen.servers, self._seen.software.release
+        if self._options.records_attempt and offered:
+            if servers.is_upgrading_to(offered["name"]):
+                attempts.forget(self._directory)
+            elif self._seen.inspection.unreachable.keys().isdisjoint(self._servers()):
+                attempts.record(self._directory, servers.number)
 
     def _record_last_seen(self) -> None:
         """Tell the directory and the machines what the cluster is like now, if it serves."""
@@ -215,9 +249,6 @@ class Delivery:
         Installation(self._seen, choice, self._logins, self.outcomes, self._progress).run(
             self._remaining(machines)
         )
-        servers = [machine for machine in machines if machine.role is not Role.CLIENT]
-        if choice.replaces and self._remaining(servers) != servers:
-            raise Blocked("nothing was restarted; fix the problems, and run the same command again")
 
     def _install_folders(self, machines: Sequence[Machine]) -> None:
         editions.save(self._directory, edition := self._folders.edition())
@@ -299,9 +330,7 @@ class Delivery:
         nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
         machines = [machine for machine in machines if machine.name not in self._returning()]
         # A proxy that gets or loses NGINX closes its port for a moment, so the others must serve then.
-        switching = [
-            machine for machine in machines if self._seen.previews.get(machine.name, remote.Reply()).surplus
-        ]
+        switching = [machine for machine in machines if self._preview(machine).surplus]
         self._ask(Request.START, [machine for machine in machines if machine not in switching])
         for machine in switching:
             self._ask(Request.START, [machine])
@@ -375,18 +404,43 @@ class Delivery:
             raise Blocked(
                 f"{names} must be restarted, which has to wait until {', '.join(failed)} can be reached"
             )
-        leader = trio.run(until_healthy, self._client(), self._wait_s).leader
-        for node in sorted(stale, key=lambda machine: machine.name == leader):
-            self._progress(f"restarting {node.name}")
-            self._ask(Request.RESTART, [node])
-            if node.name in self.outcomes.dropped:
-                raise Blocked(f"no other node will be restarted until {node.name} is running again")
-            trio.run(until_healthy, self._client(), self._wait_s)
+        state = self._until_one_may_restart(stale)
+        for node in sorted(stale, key=lambda it: (it.name not in state.ailing, it.name == state.leader)):
+            self._restart(node, self._until_healthy)
+
+    def _until_one_may_restart(self, nodes: Sequence[Machine]) -> ClusterState:
+        """If only one of these nodes stays unhealthy, the restart may be its remedy, and harms no other."""
+        try:
+            return self._until_healthy()
+        except Blocked:
+            self._check_restarted()
+            with suppress(Blocked):
+                state = trio.run(observe, self._client())
+                if any(state.ailing == [node.name] for node in nodes):
+                    return state
+            raise
+
+    def _restart(self, machine: Machine, until_serving: Callable[[], object]) -> None:
+        self._check_restarted()
+        self._progress(f"restarting {machine.name}")
+        self._is_unproven = True
+        self._ask(Request.RESTART, [machine])
+        if machine.name in self.outcomes.dropped:
+            raise Blocked(_ENDED_BY.format(machine.name))
+        until_serving()
+        self._is_unproven = False
+
+    def _until_healthy(self) -> ClusterState:
+        return trio.run(until_healthy, self._client(), self._wait_s, self._check_restarted)
+
+    def _check_restarted(self) -> None:
+        if failed := self._fallback.failed():
+            raise Blocked(_ENDED_BY.format(", ".join(failed)))
 
     def _check_servers(self) -> None:
         """Proxies lose the cluster when all nodes have moved, for example."""
         if not self._failed_nodes():
-            trio.run(until_healthy, self._client(), self._wait_s)
+            self._until_healthy()
         lost = trio.run(verification.lost_proxies, self._client(), self._description.of(Role.PROXY))
         for proxy in lost:
             self._ask(Request.RECONNECT, [proxy])
@@ -438,18 +492,28 @@ class Delivery:
         for machine in self._still_stale(machines):
             if machine.role is Role.NODE and list(self._stale[machine.name]) != [BACKUP_UNIT]:
                 continue  # a node restarts only in its own phase
-            self._ask(Request.RESTART, [machine])
-            if machine.name in self.outcomes.dropped:
-                return
+            self._restart(machine, partial(self._until_proxy_serves, machine))
+
+    def _until_proxy_serves(self, machine: Machine) -> None:
+        """Without a working cluster, it cannot."""
+        if machine.role is Role.PROXY and CLUSTER not in self.outcomes.dropped:
+            client = self._client()
+            trio.run(verification.until_proxy_serves, client, machine, self._wait_s, self._check_restarted)
 
     def _check_client(self, client: Machine) -> None:
-        verification.check_client(client.name, self._logins.to(client), self._wait_s, self._progress)
+        verification.check_client(
+            client.name, self._logins.to(client), self._wait_s, self._progress, self._check_restarted
+        )
 
     def _check_backup(self, machine: Machine) -> None:
         connection, since = self._logins.to(machine), self._lineage_began_at
-        verification.check_backup(
-            self._directory / machine.name, connection, since, self._wait_s, self._progress
-        )
+        try:
+            verification.check_backup(
+                self._directory / machine.name, connection, since, self._wait_s, self._progress
+            )
+        except verification.UploaderFails:
+            self._fallback.note_failing_uploader(machine)
+            raise
         with suppress(Blocked):  # the backup itself works
             trio.run(verification.until_backup_is_reported, self._client())
 
@@ -460,7 +524,7 @@ class Delivery:
             self.outcomes.by_name[machine.name].summary = "up to date"
             if not machine.ssh:
                 self.outcomes.note(machine.name, _BY_HAND)
-            elif stale := self._stale.get(machine.name):
+            elif not self._has_fallen_back and (stale := self._stale.get(machine.name)):
                 text = f"{', '.join(stale)} must still be restarted"
                 if self.outcomes.dropped:
                     self.outcomes.note(machine.name, text)
@@ -479,16 +543,23 @@ class Delivery:
 
     def _still_stale(self, machines: Sequence[Machine]) -> list[Machine]:
         """Return those of the machines that no earlier phase has restarted."""
-        self._each(self._outdate, machines)
         return [machine for machine in self._remaining(machines) if self._stale.get(machine.name)]
 
-    def _outdate(self, machine: Machine) -> None:
-        """A machine knows only of the restarts that its settings call for, and the plan may have more."""
-        planned = [unit for step in self.plan.steps if step.name == machine.name for unit in step.units]
-        seen = self._seen.inspection.facts[machine.name]["units"] if planned else {}
-        if invocations := {unit: found["invocation"] for unit, found in seen.items() if unit in planned}:
-            stale = self._logins.to(machine).call(inspection.outdate, invocations=invocations)
-            self._stale[machine.name] = list(dict.fromkeys((*self._stale.get(machine.name, ()), *stale)))
+    def _outdated(self, machine: Machine) -> dict[str, str]:
+        """Return the invocations that the plan restarts. A machine knows only of those that its settings call
+        for, which include every reload of NGINX."""
+        planned = {unit for step in self.plan.steps if step.name == machine.name for unit in step.units}
+        facts = self._seen.inspection.facts.get(machine.name)
+        if facts is None:
+            return {}
+        running = (unit for unit in facts["running"] if unit in planned - {NGINX_UNIT})
+        return {unit: facts["units"][unit]["invocation"] for unit in running}
+
+    def _preview(self, machine: Machine) -> remote.Reply:
+        return self._seen.previews.get(machine.name, remote.Reply())
+
+    def _servers(self) -> set[str]:
+        return {machine.name for machine in self._description.machines if machine.role is not Role.CLIENT}
 
     def _progress_of(self, machine: Machine) -> Callable[[str], None]:
         return lambda text: self._progress(f"{machine.name}: {text}")
@@ -515,11 +586,18 @@ class Delivery:
     def _ask(self, request: Request, machines: Iterable[Machine]) -> None:
         self._each(lambda machine: self._send(request, machine), machines)
 
+    def _start_again(self, machine: Machine) -> None:
+        self._send(Request.START, machine)
+
     def _send(self, request: Request, machine: Machine) -> remote.Reply:
         """Raises Refused."""
         files = read_folder(self._directory / machine.name)
-        reply = remote.ask(self._logins.to(machine), request, self._description.identity_of(machine), files)
+        identity = self._description.identity_of(machine)
+        reply = remote.ask(self._logins.to(machine), request, identity, files, self._outdated(machine))
         self.outcomes.note(machine.name, *reply.changes)
+        is_watched = self._options.software.replaces or request in (Request.RESTART, Request.RECONNECT)
+        if is_watched and not self._has_fallen_back:
+            self._fallback.watch(machine, reply.started)
         self._stale[machine.name] = reply.stale
         if reply.error:
             raise Refused(reply.error)

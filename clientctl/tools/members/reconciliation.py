@@ -66,7 +66,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     try:
         listed = await client.call_once(CLUSTER["MemberList"], request, endpoint=endpoint)
     except KeyValueError as error:
-        raise Blocked(f"cannot list the members: {error}") from None
+        raise Blocked(f"cannot list the members: {error.text}") from None
     behind = {**leader.node.entries_behind, leader_id: 0}
     following = {member for member, report in found.nodes.items() if report.table.leader == leader_id}
     working = {member for member in following if not found.has_hung_disk(member)}
@@ -90,21 +90,18 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     return ClusterState(members, found.name_of(leader_id), endpoint, declaration)
 
 
-async def until_healthy(client: Administration, timeout_s: float) -> ClusterState:
+async def until_healthy(
+    client: Administration, timeout_s: float, check: Callable[[], None] = lambda: None
+) -> ClusterState:
     """Wait until all members vote and are healthy, so that one may restart. An alarm does not count, because
-    a restart with other settings may be its remedy. Raises Blocked."""
+    a restart with other settings may be its remedy. Raises Blocked, as `check` may to end the wait."""
     deadline = trio.current_time() + timeout_s
     while True:
+        await trio.to_thread.run_sync(check)
         try:
-            state = await observe(client)
-            ailing = [
-                member.name_among({})
-                for member in state.members
-                if not (member.is_voter and member.is_healthy)
-            ]
-            if not ailing:
+            if not (state := await observe(client)).ailing:
                 return state
-            reason = f"{', '.join(ailing)} did not catch up; run `clientctl doctor`"
+            reason = f"{', '.join(state.ailing)} did not catch up; run `clientctl doctor`"
         except Blocked as blocked:
             reason = str(blocked)
         if trio.current_time() >= deadline:

@@ -54,6 +54,13 @@ class ClusterState:
     declaration: MemberDeclaration | None = None
     """None if the leader's release records none."""
 
+    @property
+    def ailing(self) -> list[str]:
+        """The names of the members that are not healthy voters."""
+        return [
+            member.name_among({}) for member in self.members if not (member.is_voter and member.is_healthy)
+        ]
+
 
 class Action(Enum):
     ADD = "adding {}"

@@ -50,6 +50,15 @@ class Load:
             lambda: len(self.acknowledged()) > before, lambda: f"the last writes: {self._results()[-3:]}"
         )
 
+    def wait_for_writes_in_a_row(self, count):
+        before = len(self._results())
+
+        def have_succeeded():
+            last = self._results()[before:][-count:]
+            return sum(result.isdecimal() for _, result in last) == count
+
+        block_until(have_succeeded, lambda: f"the last writes: {self._results()[-3:]}")
+
     def wait_for_the_backup(self, machine, url):
         """Wait until the backup has all acknowledged writes. Returns the last one's revision."""
         last = max(self.acknowledged().values())

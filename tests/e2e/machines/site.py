@@ -5,6 +5,7 @@ outside the machine drops whatever is not allowed. The laptop reaches the machin
 which no interface has.
 """
 
+import json
 import os
 import pty
 import re
@@ -169,6 +170,11 @@ class Site:
         self.follow(
             [Step("laptop", "clientctl doctor", f"All is well. {voters} of {voters} voters are healthy…")]
         )
+
+    def leader(self):
+        (first, *_) = json.loads(self["n1"].shell("clientctl endpoint status -w json"))
+        members = json.loads(self["n1"].shell("clientctl member list -w json"))["members"]
+        return next(it["name"] for it in members if it["ID"] == first["Status"]["leader"])
 
     def reboot(self, names):
         each(lambda name: self[name].halt(), names)

@@ -1,8 +1,6 @@
 """Five machines go from the last release's Debian package to this one's and back, by apt and without
 `deliver`, while a client writes."""
 
-import json
-
 import pytest
 
 from tests.e2e.machines import ON_MACHINES
@@ -33,12 +31,6 @@ def site(fleet, images, tmp_path_factory):
     made.load.stop()
 
 
-def is_leader(machine):
-    (first, *_) = json.loads(machine.shell("clientctl endpoint status -w json"))
-    members = json.loads(machine.shell("clientctl member list -w json"))["members"]
-    return any((it["name"], it["ID"]) == (machine.name, first["Status"]["leader"]) for it in members)
-
-
 def installed(site):
     (release,) = {site[name].shell("readlink -f /opt/raftd/venv").strip() for name in FIVE}
     return release
@@ -46,7 +38,7 @@ def installed(site):
 
 def restart_in_turn(site):
     """Yield each server's name once it runs the installed release, the leader's last."""
-    for name in ["p1", *sorted(NODES, key=lambda it: is_leader(site[it]))]:
+    for name in ["p1", *sorted(NODES, key=site.leader().__eq__)]:
         site[name].shell(RESTART)
         pid = site[name].shown(f"raftd@{name}" if name in NODES else "proxyd", "MainPID")
         assert site[name].run("cat", f"/proc/{pid}/cmdline").startswith(f"{installed(site)}/")

@@ -26,8 +26,8 @@ APPLICATION = """
 import sys, clientctl.client
 print("started", flush=True)
 input()
-import clientctl.sync, encodings.cp437
-print(clientctl.sync.__file__, encodings.cp437.__file__, sys.executable)
+import clientctl.sync, encodings.cp437, multiprocessing.spawn
+print(clientctl.sync.__file__, encodings.cp437.__file__, multiprocessing.spawn.get_executable().decode())
 """
 
 
@@ -93,7 +93,7 @@ def test_two_lost_nodes_get_the_release_of_the_survivor(site):
 
 def test_without_an_upgrade_there_is_nothing_to_roll_back(site):
     done = site.laptop.attempt(f"{DELIVER} --rollback")
-    assert (done.returncode, "no server has a previous release" in done.stdout) == (3, True), done
+    assert (done.returncode, "nothing to roll back to" in done.stdout) == (3, True), done
 
 
 def test_an_interrupted_upgrade_is_a_problem_until_it_is_rolled_back(site):
@@ -161,7 +161,7 @@ def test_a_rollback_sends_the_release_only_to_the_replaced_machine(site):
     assert site.laptop.shell(f"{DELIVER} --rollback") == UP_TO_DATE
 
 
-def test_a_release_that_does_not_start_is_rolled_back(site):
+def test_a_release_that_does_not_start_gives_way_to_the_last_one(site):
     launcher = f"/opt/raftd/releases/{site.new}/bin/raftd"
     each(
         lambda name: site[name].shell(
@@ -171,8 +171,8 @@ def test_a_release_that_does_not_start_is_rolled_back(site):
     )
     done = site.laptop.attempt(UPGRADE)
     assert (done.returncode, "failed to start" in done.stdout) == (3, True), done
-    site.follow(ROLL_BACK)
     check_that_all_run(site, site.old)
+    assert site.laptop.shell(f"{DELIVER} --rollback") == UP_TO_DATE
 
 
 def test_a_teardown_removes_what_an_interrupted_installation_has_left(site):

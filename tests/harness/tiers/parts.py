@@ -45,6 +45,7 @@ RECOVERIES = (
 )
 UPGRADES = (
     "e2e/machines/test_cluster_life.py",
+    "e2e/machines/test_failed_changes.py",
     "e2e/machines/test_later_deliveries.py",
     "e2e/machines/test_package_upgrade.py",
     "e2e/machines/test_upgrade_behind_nginx.py",

@@ -28,6 +28,7 @@ from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.releases import Release
 from clientctl.tools.machines.system_python.renewer import digest_of
 from clientctl.tools.members.survey import Survey, survey
 from clientctl.tools.remedies import Command, Place
@@ -168,19 +169,23 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         ),
     )
     has_new_machines = not all(facts["is_installed"] for facts in found.facts.values())
-    seen = replace(seen, software=offer_for(choice, seen.servers, has_new_machines=has_new_machines))
-    return replace(seen, format_level=_format_level(seen, logins))
+    seen = replace(
+        seen, software=offer_for(choice, seen.servers, directory, has_new_machines=has_new_machines)
+    )
+    offered = seen.software.release
+    return replace(seen, format_level=format_level_for(offered, seen, logins)) if offered else seen
 
 
-def _format_level(seen: Observation, logins: Logins) -> int:
-    """Ask only the nodes whose installed or running release has a newer format than the offered one."""
-    if (offered := seen.software.release) is None:
-        return 0
+def format_level_for(
+    wanted: Release, seen: Observation, logins: Logins, beside: Release | None = None
+) -> int:
+    """Return the format level of the nodes' data, or 0 if it cannot be too high for the `wanted` release.
+    `beside` is a release that they may have run since they were seen."""
 
     def read(node: Machine) -> int:
         facts = seen.inspection.facts[node.name]
-        in_use = filter(None, map(facts["releases"].get, (facts["release"], *running_on(facts))))
-        if any(release["format_level"] > offered["format_level"] for release in in_use):
+        in_use = filter(None, (beside, *map(facts["releases"].get, (facts["release"], *running_on(facts)))))
+        if any(release["format_level"] > wanted["format_level"] for release in in_use):
             # A broken installation must not block the rollback. A node refuses newer data by itself.
             with suppress(Refused):
                 path = restorer.present_data(node.name)

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe import attempts
 from clientctl.tools.machines.observe.software import Software, read_software
-from clientctl.tools.machines.observe.versions import regressions
 from clientctl.tools.machines.system_python.inspection import Facts, Unit
 from clientctl.tools.machines.system_python.releases import Release, Upgrade
 from clientctl.tools.members.survey import Problem
@@ -16,6 +16,10 @@ from clientctl.tools.remedies import Command
 from raftd.shared.tls.identity import Role
 
 _NAME_IT: Final = "run `clientctl deliver --upgrade --software PATH` with the release that you want"
+_FINISH_BY_HAND: Final = (
+    "run `sudo /opt/raftd/venv/share/raftd/rolling-restart.sh && sudo systemctl try-restart raftd-backup` "
+    "there, or install the running release again"
+)
 
 
 class Choice(NamedTuple):
@@ -64,11 +68,25 @@ class Servers:
     def find(self, name: str) -> Release | None:
         return next((own["releases"][name] for own in self.facts.values() if name in own["releases"]), None)
 
+    def in_use(self) -> set[str]:
+        """Return the releases that any server runs or has installed."""
+        return {name for own in self.facts.values() for name in (own["release"], *running_on(own))} - {""}
+
+    @property
+    def number(self) -> int:
+        """Of the last upgrade or rollback; 0 if there has been none."""
+        return max((record["number"] for record in self._records()), default=0)
+
     @property
     def last_upgrade(self) -> Upgrade | None:
         """None if there has been none, or if a release was installed by other means since."""
         last = max(self._records(), key=lambda record: record["number"], default=None)
-        return last if last and self._in_use() <= {last["before"], last["after"]} else None
+        return last if last and self.in_use() <= releases_in(last) else None
+
+    def is_upgrading_to(self, name: str) -> bool:
+        """True if the last upgrade was to this release, and not all servers run it."""
+        last = self.last_upgrade
+        return last is not None and last["after"] == name and self.in_use() != {name}
 
     def was_missed_by(self, client: Facts) -> bool:
         """True if a client machine has another release because it was off for an upgrade or a rollback."""
@@ -77,33 +95,21 @@ class Servers:
         return is_different and last is not None and (own["number"] if own else 0) < last["number"]
 
     def upgrade_to(self, name: str) -> Upgrade:
-        """Return the record of an upgrade. One that is resumed keeps the release from which it began."""
-        last = self.last_upgrade
-        before = last["before"] if last and last["after"] == name else self.prevailing(but=name)
-        return self._next_record(before, name)
-
-    def rollback(self) -> Upgrade:
-        """Return the record of a rollback, whose `before` is empty if no previous release is known."""
-        if (last := self.last_upgrade) and last["before"]:
-            return self._next_record(last["before"], last["after"])
-        # The upgrade was made by apt, install.sh or an earlier `deliver`, which all keep one more release.
-        moves = Counter(filter(None, map(_last_upgrade_of, self.facts.values())))
-        in_use = self._in_use()
-        for (before, after), _ in moves.most_common():
-            # If the servers differ, the upgrade to undo is the one that only some of them have had.
-            if len(in_use) == 1 or before in in_use:
-                return self._next_record(before, after)
-        return self._next_record("", "")
-
-    def _in_use(self) -> set[str]:
-        return {name for own in self.facts.values() for name in (own["release"], *running_on(own))} - {""}
+        """Return the record of an upgrade. After an unfinished one, it keeps the release from which that
+        began, because no later one has worked on all servers."""
+        last, in_use = self.last_upgrade, self.in_use()
+        is_continued = last and (last["after"] == name or last["before"] in in_use - {name})
+        before = last["before"] if last and is_continued else self.prevailing(but=name)
+        return Upgrade(
+            before=before, after=name, number=self.number + 1, others=sorted(in_use - {before, name})
+        )
 
     def _records(self) -> list[Upgrade]:
         return [own["last_upgrade"] for own in self.facts.values() if own["last_upgrade"]]
 
-    def _next_record(self, before: str, after: str) -> Upgrade:
-        number = 1 + max((record["number"] for record in self._records()), default=0)
-        return Upgrade(before=before, after=after, number=number)
+
+def releases_in(record: Upgrade) -> set[str]:
+    return {record["before"], record["after"], *record["others"]}
 
 
 def running_on(facts: Facts) -> list[str]:
@@ -111,8 +117,11 @@ def running_on(facts: Facts) -> list[str]:
     return list(dict.fromkeys(unit["release"] for unit in facts["units"].values() if unit["release"]))
 
 
-def unfinished_upgrade(machine: str, installed: str, units: Mapping[str, Unit]) -> Problem | None:
-    """Return the problem of a machine whose services run another release than the installed one."""
+def unfinished_upgrade(
+    machine: str, installed: str, units: Mapping[str, Unit], record: Upgrade | None
+) -> Problem | None:
+    """Return the problem of a machine whose services run another release than the installed one. `record` is
+    the machine's own."""
     running = sorted({unit["release"] for unit in units.values()} - {"", installed})
     if not (installed and running):
         return None
@@ -120,43 +129,46 @@ def unfinished_upgrade(machine: str, installed: str, units: Mapping[str, Unit]) 
         f"an upgrade or rollback is unfinished: it is running release {', '.join(running)}, but {installed} "
         "is installed, and the next restart will switch to it"
     )
+    if not (record and installed in releases_in(record)):  # `deliver` has not installed it
+        return Problem(machine, problem, _FINISH_BY_HAND)
     upgrade, rollback = (Command("deliver", flag) for flag in ("--upgrade", "--rollback"))
     return Problem(machine, problem, ("repeat the interrupted ", upgrade, ", or run ", rollback))
 
 
-def offer_for(choice: Choice, servers: Servers, *, has_new_machines: bool) -> Offer:
+def offer_for(choice: Choice, servers: Servers, directory: Path, *, has_new_machines: bool) -> Offer:
     """Unless the operator has chosen a release, offer the one that most servers run. Raises
     CertificatesRefused or OSError if the chosen software cannot be read."""
     if choice.rolls_back:
-        return _previous_release(servers)
+        return _previous_release(servers, directory)
     is_chosen = choice.upgrades or choice.source is not None
     if not is_chosen and ((release := servers.find(servers.prevailing())) or not has_new_machines):
         return Offer(release, upgrade=servers.last_upgrade)
     try:
-        software = read_software(choice.source, is_pure=bool(choice.is_pure))
+        processor = _commonest(own["processor"] for own in servers.facts.values())
+        software = read_software(choice.source, is_pure=bool(choice.is_pure), processor=processor)
     except CertificatesRefused as refused:
         if is_chosen:
             raise
         return Offer(obstacle=str(refused))
-    upgrade = servers.upgrade_to(software.release["name"]) if choice.upgrades else servers.last_upgrade
+    name = software.release["name"]
+    changes_servers = choice.upgrades and servers.in_use() != {name}
+    upgrade = servers.upgrade_to(name) if changes_servers else servers.last_upgrade
     return Offer(software.release, software, upgrade)
 
 
-def _previous_release(servers: Servers) -> Offer:
-    record = servers.rollback()
-    if release := servers.find(record["before"]):
-        return Offer(release, upgrade=record)
-    previous = f"the previous release, {record['before']}" if record["before"] else "a previous release"
-    return Offer(obstacle=f"no server has {previous}; {_NAME_IT}")
-
-
-def _last_upgrade_of(facts: Facts) -> tuple[str, str] | None:
-    """Return a machine's previous and installed release, unless it has none, or went to an older one."""
-    releases, after = facts["releases"], facts["release"]
-    before = next((name for name in (*running_on(facts), *releases) if name != after), "")
-    if before not in releases or after not in releases or regressions(releases[before], releases[after]):
-        return None
-    return before, after
+def _previous_release(servers: Servers, directory: Path) -> Offer:
+    last = servers.last_upgrade
+    if not (last and last["before"]):
+        reason = "the servers did not get their release from `clientctl deliver --upgrade`"
+        return Offer(obstacle=f"there is nothing to roll back to: {reason}; {_NAME_IT}")
+    if attempts.changed_no_server(directory, servers.number):
+        return Offer(
+            obstacle="there is nothing to roll back: the last attempt to upgrade changed no server; to undo "
+            f"the upgrade before it, delete {directory / attempts.FILE}, and run this again"
+        )
+    if not (release := servers.find(last["before"])):
+        return Offer(obstacle=f"no server has the previous release, {last['before']}; {_NAME_IT}")
+    return Offer(release, upgrade={**last, "number": servers.number + 1})
 
 
 def _commonest(names: Iterable[str]) -> str:

@@ -45,13 +45,13 @@ class Software(NamedTuple):
     """Empty for a checkout, which can be built for any."""
 
 
-def read_software(path: Path | None, *, is_pure: bool = False) -> Software:
-    """Read the software at `path`, by default the checkout from which this program was installed. Raises
-    CertificatesRefused or OSError."""
+def read_software(path: Path | None, *, is_pure: bool = False, processor: str = "") -> Software:
+    """Read the software at `path`, by default the checkout from which this program was installed. A checkout
+    is described by its pins for `processor`, or else for x86-64. Raises CertificatesRefused or OSError."""
     if not (path := path or own_checkout()):
         raise InvalidSetup(f"give --software, with {_KINDS}")
     if (path / _INSTALLER).is_file():
-        return _read_checkout(path, is_pure=is_pure)
+        return _read_checkout(path, processor or "x86_64", is_pure=is_pure)
     content = b"" if path.is_dir() or path.stat().st_size > BYTES_MAX else path.read_bytes()
     if content.startswith(releases.PACKAGE_SIGNATURE):
         kind, files, top = Kind.PACKAGE, _files_of_package(content), r"\./usr/lib/raftd"
@@ -77,14 +77,16 @@ def own_checkout() -> Path | None:
     return next((candidate for candidate in candidates if (candidate / _INSTALLER).is_file()), None)
 
 
-def _read_checkout(path: Path, *, is_pure: bool) -> Software:
+def _read_checkout(path: Path, processor: str, *, is_pure: bool) -> Software:
     if sum(file.stat().st_size for file in source.files_of(path)) > BYTES_MAX:
         raise InvalidSetup(
             f"{path} has more than {BYTES_MAX >> 20} MiB of source; remove unneeded files from it"
         )
     packed = source.pack(path)
     name = source.release_name(packed, source.optimization_level(is_pure=is_pure))
-    pins, module = source.texts_in(packed.archive, ["deploy/release/python-x86_64.txt", LOG_ENTRY_MODULE])
+    pins, module = source.texts_in(
+        packed.archive, [f"deploy/release/python-{processor}.txt", LOG_ENTRY_MODULE]
+    )
     return Software(path, Kind.CHECKOUT, packed.archive, releases.describe(name, pins, module))
 
 

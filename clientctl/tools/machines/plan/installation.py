@@ -184,7 +184,7 @@ class Rollout:
 
     def _needs_release(self, machine: Machine) -> bool:
         name = machine.name
-        if name not in self._facts or name in self.unsupported:
+        if name not in self._facts or name in self.unsupported or (self._choice.rolls_back and not self.name):
             return False
         facts, preview = self._facts[name], self._seen.previews.get(name)
         if not facts["release"]:

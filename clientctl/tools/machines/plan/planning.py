@@ -84,8 +84,14 @@ class Options(NamedTuple):
     """The caller adds steps that stop all nodes and give them data."""
     accepts_open: bool = False
     """The cluster may be without authentication although it is new, or has had it."""
+    records_attempt: bool = False
+    """The caller has begun the directory's record of this upgrade."""
     place: Place = Place()
     """Where the commands that messages suggest will be typed."""
+
+    def needs_cluster(self, phase: Phase) -> bool:
+        """Like `Phase.needs_cluster`. A proxy gets another release only after all nodes have."""
+        return phase.needs_cluster or (phase is Phase.RESTART_OTHERS and self.software.replaces)
 
 
 UNSEEN_USERS: Final = "enable authentication, with users for"
@@ -160,7 +166,7 @@ class _Planner:
                 steps += self._services(machine, is_new=is_new)
         steps += () if is_new or restores else self._arrivals()
         if CLUSTER in self._excluded:
-            steps = [step for step in steps if not Phase(step.phase.value).needs_cluster]
+            steps = [step for step in steps if not self._options.needs_cluster(Phase(step.phase.value))]
         leader = seen.cluster.name_of(seen.cluster.leader.table.member_id) if seen.cluster.leader else ""
         steps.sort(
             key=lambda step: (step.phase.value, step.phase is Phase.RESTART_NODES and step.name == leader)
@@ -330,7 +336,9 @@ class _Planner:
         for name, facts in self._facts.items():
             restarted = {unit for step in steps if step.name == name for unit in step.units}
             is_left = name not in self._excluded and not restarted.issuperset(self._rollout.outdated(name))
-            if is_left and (problem := unfinished_upgrade(name, facts["release"], facts["units"])):
+            if is_left and (
+                problem := unfinished_upgrade(name, facts["release"], facts["units"], facts["last_upgrade"])
+            ):
                 yield problem
 
     # Steps

@@ -14,6 +14,7 @@ import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -49,7 +50,7 @@ from clientctl.tools.machines.raftd_python.settings_files import (
     merged,
     without_bootstrap,
 )
-from clientctl.tools.machines.system_python import journal
+from clientctl.tools.machines.system_python import journal, undoing
 from clientctl.tools.machines.system_python.host import (
     NEW_CLUSTER,
     Refused,
@@ -69,7 +70,7 @@ FOUNDED_FILE: Final = "founded"
 cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
 RESTART_ROUNDS_MAX: Final = 4
-"""The proxyd behind NGINX restart in this many groups at most, so that it takes well under a minute."""
+"""The proxyd behind NGINX restart in this many groups after the first, so that it takes under a minute."""
 _SERVICE_CHECK: Final = "clientctl.tools.backup.service_check"
 
 
@@ -100,12 +101,18 @@ class _Edit(NamedTuple):
 
 class Receiver:
     """This machine. Below a `root` other than "", only files change. `changes` says what has been done.
+    `outdated` has the invocations of the services that need a restart for another reason than their settings.
 
     Methods may raise Refused or OSError.
     """
 
-    def __init__(self, files: Mapping[str, str], root: str = "") -> None:
+    def __init__(
+        self, files: Mapping[str, str], root: str = "", outdated: Mapping[str, str] = frozendict()
+    ) -> None:
         self.changes: list[str] = []
+        self.started: dict[str, str] = {}
+        """The invocation of each service that was started or restarted; empty for one that has failed to."""
+        self._outdated = outdated
         self._files = files
         self._root = root
         self._systemd = Systemd(root)
@@ -275,7 +282,8 @@ class Receiver:
         for name in self._files:
             path = self._certificates.path(name) if name in NAMES else self._configuration / name
             path.unlink(missing_ok=True)
-        shutil.rmtree(self._delivered, ignore_errors=True)
+        for directory in (self._delivered, self._systemd.records):
+            shutil.rmtree(directory, ignore_errors=True)
         self.changes.append("deleted its keys and settings")
 
     def prepare_backup(self) -> None:
@@ -284,7 +292,6 @@ class Receiver:
         file.chmod(file.stat().st_mode & 0o700)
         url = run(sys.executable, "-I", "-m", _SERVICE_CHECK, str(file))
         drop_in = Path(f"{self._root}/etc/systemd/system/{BACKUP_UNIT}.service.d/directory.conf")
-        drop_in.unlink(missing_ok=True)
         if url.startswith("/") and not f"{url}/".startswith("/var/lib/raftd-backup/"):
             directory = Path(self._root + url)
             if not directory.parent.is_dir():
@@ -294,6 +301,8 @@ class Receiver:
                 _hand_over(directory)
             path = url.replace("%", "%%")
             write_text(drop_in, f'[Unit]\nRequiresMountsFor="{path}"\n\n[Service]\nReadWritePaths="{path}"\n')
+        else:
+            drop_in.unlink(missing_ok=True)
         self._systemd.control("daemon-reload")
 
     # Files
@@ -379,6 +388,7 @@ class Receiver:
 
     def _apply(self, edit: _Edit) -> None:
         for unit in edit.outdates:
+            undoing.keep_settings(self._systemd, unit, (edit.path, self._delivered / edit.path.name))
             self._systemd.mark_stale(unit)
         write_text(edit.path, edit.text, edit.mode)
         if edit.path in (self._nginx_unit, self._drop_in):
@@ -445,10 +455,11 @@ class Receiver:
             self._run_unit("start", unit)
 
     def _restart_instances(self) -> None:
+        """The first restarts alone, because it may fail."""
         stale = list(filter(self._systemd.is_stale, self._instances))
         size = math.ceil(len(self._instances) / RESTART_ROUNDS_MAX)
-        for first in range(0, len(stale), size):
-            self._run_unit("restart", *stale[first : first + size])
+        for group in filter(None, (stale[:1], *batched(stale[1:], size, strict=False))):
+            self._run_unit("restart", *group)
 
     def _stand_in_for_proxyd(self) -> None:
         """Let `systemctl start proxyd` start NGINX and its proxyd. Disabling them undoes this."""
@@ -501,7 +512,12 @@ class Receiver:
             self.changes.append(f"stopped {unit}")
 
     def _stale(self) -> list[str]:
-        return list(filter(self._systemd.is_stale, self._units.values()))
+        systemd = self._systemd
+        return [
+            unit
+            for unit in self._units.values()
+            if systemd.is_stale(unit) or systemd.still_runs(unit, self._outdated.get(unit, ""))
+        ]
 
     def _node_state(self) -> str:
         if not self._node or not has_data(self._data):
@@ -514,12 +530,15 @@ class Receiver:
     def _run_unit(self, verb: str, *units: str) -> None:
         if BACKUP_UNIT in units:
             self.prepare_backup()
+        systemd = self._systemd
         try:
-            self._systemd.control(verb, *units)
+            systemd.control(verb, *units)
         except Refused as refused:
-            unit = min(units, key=self._systemd.is_running)
+            self.started |= {it: systemd.invocation(it) if systemd.is_running(it) else "" for it in units}
+            unit = min(units, key=self.started.__getitem__)
             raise Refused(f"{unit} failed to start: {journal.failure(unit) or refused}") from None
-        if self._systemd.is_present:
+        if systemd.is_present:
+            self.started |= {unit: systemd.invocation(unit) for unit in units}
             self.changes += [f"{verb}ed {unit}" for unit in units]
 
 
@@ -534,14 +553,17 @@ def _hand_over(directory: Path) -> None:
         raise Refused(f"the user raftd cannot write to {directory}; give it write access") from None
 
 
-def serve(action: str, identity: str, files: Mapping[str, str]) -> dict[str, Any]:
-    """Return the reply to one request. It has `changes`, and `error` if the request failed."""
+def serve(
+    action: str, identity: str, files: Mapping[str, str], outdated: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return the reply to one request, as the fields of `remote.Reply`."""
     os.umask(0o022)
-    receiver = Receiver(files, root="".join(sys.argv[1:]))  # only tests give a root
+    receiver = Receiver(files, "".join(sys.argv[1:]), outdated)  # only tests give a root
     try:
-        return receiver.answer(action, identity)
+        reply = receiver.answer(action, identity)
     except (Refused, OSError) as error:
-        return {"changes": receiver.changes, "error": str(error)}
+        reply = {"changes": receiver.changes, "error": str(error)}
+    return reply | {"started": receiver.started}
 
 
 def main(root: str, folder: str = "") -> int:

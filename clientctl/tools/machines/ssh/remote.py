@@ -21,13 +21,15 @@ PYTHON: Final = "/opt/raftd/venv/bin/python"
 
 class Reply(NamedTuple):
     """What a machine did, its node's state, and its services that run with outdated settings. If there is an
-    `error`, only `changes` is known. A preview does nothing: it tells what an installation would make
-    `stale`, and has the fields from `lists` on."""
+    `error`, only `changes` and `started` are known. A preview does nothing: it tells what an installation
+    would make `stale`, and has the fields from `lists` on."""
 
     changes: Sequence[str] = ()
     node: str = ""
     stale: Sequence[str] = ()
     error: str = ""
+    started: Mapping[str, str] = {}
+    """As in `Receiver`."""
     lists: Sequence[str] = ()
     """Its revocation lists with entries that the folder lacks."""
     files: Sequence[str] = ()
@@ -46,11 +48,19 @@ class _NoResult(Refused):
     """The machine's Python has ended without a result. The text is the last line of its errors."""
 
 
-def ask(connection: Connection, action: Request, identity: str, files: Mapping[str, str]) -> Reply:
-    """Have a machine carry out a request with its folder's files."""
+def ask(
+    connection: Connection,
+    action: Request,
+    identity: str,
+    files: Mapping[str, str],
+    outdated: Mapping[str, str] = frozendict(),
+) -> Reply:
+    """Have a machine carry out a request with its folder's files. `outdated` is as in `Receiver`."""
     timeout_s = START_TIMEOUT_S if action in _STARTING else REQUEST_TIMEOUT_S
     try:
-        return Reply(**_call(connection, serve, (str(action), identity, dict(files)), timeout_s))
+        return Reply(
+            **_call(connection, serve, (str(action), identity, dict(files), dict(outdated)), timeout_s)
+        )
     except _NoResult as last:
         return Reply(
             error=f"its installation of raftd does not work: {last}; run `clientctl deliver --upgrade`"

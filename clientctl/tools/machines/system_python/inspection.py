@@ -33,7 +33,7 @@ from clientctl.tools.machines.system_python.releases import (
     release_of_process,
     stored_releases,
 )
-from clientctl.tools.machines.system_python.session import login_user, root, ssh_port
+from clientctl.tools.machines.system_python.session import login_user, ssh_port
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
@@ -217,20 +217,11 @@ def state_of(unit: str) -> Unit:
     has_failed = state != "active" and result not in ("", "success")
     return Unit(
         state=state,
-        invocation=systemd.show(unit, "InvocationID"),
+        invocation=systemd.invocation(unit),
         is_enabled=systemd.is_enabled(unit),
         failure=(journal.failure(unit) or result) if has_failed else "",
         release=release_of_process(systemd.show(unit, "MainPID")) if state == "active" else "",
     )
-
-
-def outdate(invocations: dict[str, str]) -> list[str]:
-    """Mark these services for a restart, and return those that have had none since these invocations."""
-    systemd = Systemd(root())
-    for unit, invocation in invocations.items():
-        if systemd.show(unit, "InvocationID") == invocation:
-            systemd.mark_stale(unit)
-    return [unit for unit in invocations if systemd.is_stale(unit)]
 
 
 def renewal() -> Renewal:

@@ -29,6 +29,7 @@ from clientctl.tools.machines.system_python.releases import (
     directory_of,
     installed_release,
     record_upgrade,
+    stored_releases,
 )
 from clientctl.tools.machines.system_python.session import hung_up, progress, root
 from clientctl.tools.machines.system_python.transfer import CACHE, save_file, take_file
@@ -53,6 +54,7 @@ _APT_INSTALL: Final = (
     *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
     *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
 )
+_SWITCH_LINK: Final = 'program=deliver; source "$0"; locate "$1"; switch_to "$2"'
 _CAN_RUN: Final = "import ssl, lmdb, raftd.main"
 
 
@@ -95,24 +97,22 @@ def can_run(name: str) -> bool:
 
 
 def switch(name: str, upgrade: Upgrade | None) -> None:
-    """Make a release that this machine already has the installed one, with its own systemd units."""
+    """Make a release that this machine already has the installed one, with its own systemd units. If it was
+    installed from a package that the machine has not kept, only the programs change."""
     directory = directory_of(name)
     with _installing(name, upgrade) as workspace:
-        if (base_directory() / "packaged").exists():
+        if not (base_directory() / "packaged").exists():
+            # For a release that the machine has, install.sh reads nothing from the archive but its name.
+            label = str(workspace / "label.tar.gz")
+            flags = ("--create", "--gzip", f"--file={label}", f"--directory={directory.parent}")
+            _run("tar", *flags, f"{name}/release")
+            _run_installer(directory / "share/raftd", label)
+        elif stored_releases()[name]["kept"] == PACKAGE:
             shutil.copyfile(directory / KEPT_FILE, workspace / PACKAGE)
             _install_package(workspace / PACKAGE)
         else:
-            # For a release that the machine has, install.sh reads nothing from the archive but its name.
-            label = str(workspace / "label.tar.gz")
-            _run(
-                "tar",
-                "--create",
-                "--gzip",
-                f"--file={label}",
-                f"--directory={directory.parent}",
-                f"{name}/release",
-            )
-            _run_installer(directory / "share/raftd", label)
+            _run("bash", "-ec", _SWITCH_LINK, str(directory / "share/raftd/machine.sh"), root(), name)
+            directory.touch()  # the newest, which the next installation keeps
 
 
 def remove_remains() -> bool:

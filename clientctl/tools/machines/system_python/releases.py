@@ -48,6 +48,8 @@ class Upgrade(TypedDict):
     after: str
     number: int
     """Each upgrade and rollback increases it, so a machine with a lower number has missed one."""
+    others: list[str]
+    """Any further releases that servers had when it began, because an earlier upgrade had failed."""
 
 
 def describe(name: str, packages: str, log_entry_module: str) -> Release:
@@ -97,9 +99,14 @@ def is_compiled(directory: Path) -> bool:
 
 
 def last_upgrade() -> Upgrade | None:
+    return upgrade_recorded_in(base_directory())
+
+
+def upgrade_recorded_in(base: Path) -> Upgrade | None:
     with suppress(ValueError, TypeError, KeyError):  # the next upgrade replaces a damaged record
-        record = json.loads(read_text(base_directory() / _UPGRADE_FILE) or "")
-        return Upgrade(before=str(record["before"]), after=str(record["after"]), number=int(record["number"]))
+        record = json.loads(read_text(base / _UPGRADE_FILE) or "")
+        before, after, number = str(record["before"]), str(record["after"]), int(record["number"])
+        return Upgrade(before=before, after=after, number=number, others=list(record.get("others", ())))
     return None
 
 

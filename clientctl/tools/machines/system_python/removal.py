@@ -14,7 +14,7 @@ from clientctl.tools.machines.system_python.host import entries_of, read_text, r
 from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, NGINX
 from clientctl.tools.machines.system_python.installer import remove_package
 from clientctl.tools.machines.system_python.renewer import DIRECTORY, accepted_keys, authorize, resign
-from clientctl.tools.machines.system_python.systemd import Systemd
+from clientctl.tools.machines.system_python.systemd import RECORDS, Systemd
 
 _CONFIGURATION: Final = Path("/etc/raftd")
 _DATA: Final = Path("/var/lib/raftd")
@@ -37,6 +37,7 @@ _OF_PROGRAMS: Final = (
     *(_UNITS / "raftd-nginx.service", _UNITS / "raftd-backup.service.d/directory.conf"),
     _UNITS / "proxyd@.service.d/siblings.conf",
     *("/etc/needrestart/conf.d/raftd.conf", "/var/lib/raftd-renewal", "/var/cache/raftd-delivery.lock"),
+    RECORDS,
 )
 
 

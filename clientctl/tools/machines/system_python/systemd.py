@@ -10,6 +10,9 @@ from clientctl.tools.machines.system_python.host import Refused, read_text, run,
 
 BACKUP_UNIT: Final = "raftd-backup"
 NGINX_UNIT: Final = "raftd-nginx"
+RECORDS: Final = "/run/raftd-delivery"
+"""For each unit whose settings have changed, it has the id of its invocation at that time, and its former
+settings."""
 
 
 class Systemd:
@@ -20,8 +23,7 @@ class Systemd:
 
     def __init__(self, root: str) -> None:
         self.is_present = not root and os.path.isdir("/run/systemd/system")
-        self._restarts = Path(f"{root}/run/raftd-delivery")
-        """For each unit whose settings have changed, the id of its invocation at that time."""
+        self.records = Path(root + RECORDS)
 
     def control(self, *arguments: str) -> str:
         """Run systemctl, and return its output."""
@@ -33,6 +35,13 @@ class Systemd:
 
     def is_running(self, unit: str) -> bool:
         return self.show(unit, "ActiveState") == "active"
+
+    def invocation(self, unit: str) -> str:
+        """Return an id that each start of the service changes."""
+        return self.show(unit, "InvocationID")
+
+    def still_runs(self, unit: str, invocation: str) -> bool:
+        return bool(invocation) and self.is_running(unit) and invocation == self.invocation(unit)
 
     def is_starting(self, unit: str) -> bool:
         """True also between the attempts of a service that keeps failing."""
@@ -49,12 +58,15 @@ class Systemd:
 
     def mark_stale(self, unit: str) -> None:
         """Record that a running service needs a restart."""
-        write_text(self._restarts / unit, self.show(unit, "InvocationID"))
+        write_text(self.records / unit, self.invocation(unit))
+
+    def mark_fresh(self, unit: str) -> None:
+        (self.records / unit).unlink(missing_ok=True)
 
     def reload(self, unit: str) -> None:
         """Have a service read its settings again, after which it is not stale."""
         self.control("reload", unit)
-        (self._restarts / unit).unlink(missing_ok=True)
+        self.mark_fresh(unit)
 
     def raise_file_limit(self, unit: str) -> None:
         """Give a running service its unit's limit of open files, which it would only get by a restart."""
@@ -64,5 +76,4 @@ class Systemd:
 
     def is_stale(self, unit: str) -> bool:
         """True if a service is running, and has not been restarted since `mark_stale`."""
-        marked = read_text(self._restarts / unit)
-        return bool(marked) and self.is_running(unit) and marked == self.show(unit, "InvocationID")
+        return self.still_runs(unit, read_text(self.records / unit) or "")

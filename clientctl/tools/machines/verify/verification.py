@@ -16,6 +16,7 @@ from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import inspection, uploader
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.reconciliation import POLL_S
+from clientctl.tools.members.steps import Blocked
 from clientctl.tools.members.survey import Survey, survey
 from raftd.shared.lineage import differ
 from raftd.shared.tls.identity import Role
@@ -32,6 +33,30 @@ BACKUP_AGE_MAX_S: Final = 300
 BACKUP_REPORTED_S: Final = 3 * AGE_REPORT_S_MAX
 UPLOADER_RESTARTS_MAX: Final = 2
 """An uploader may fail once because it has started before the cluster."""
+
+
+class UploaderFails(Refused):
+    """The uploader has stopped, or keeps exiting."""
+
+
+async def until_proxy_serves(
+    client: Administration, proxy: Machine, wait_s: float, check: Callable[[], None]
+) -> None:
+    """Wait until each proxyd of a machine answers and follows a leader. Raises Blocked, as `check` may to end
+    the wait."""
+    deadline = trio.current_time() + wait_s
+    while True:
+        report = (await survey(client)).proxies.get(proxy_url(proxy))
+        await trio.to_thread.run_sync(check)
+        if (
+            report
+            and not report.silent_siblings
+            and all(it.table.leader for it in (report, *report.siblings))
+        ):
+            return
+        if trio.current_time() >= deadline:
+            raise Blocked(f"after {wait_s:g} s, {proxy.name} does not serve; run `clientctl doctor`")
+        await trio.sleep(POLL_S)
 
 
 async def lost_proxies(
@@ -59,10 +84,18 @@ async def lost_proxies(
     return []
 
 
-def check_client(name: str, connection: Connection, wait_s: float, progress: Callable[[str], None]) -> None:
-    """Wait until a client machine reaches the cluster with its own settings. Raises Refused."""
+def check_client(
+    name: str,
+    connection: Connection,
+    wait_s: float,
+    progress: Callable[[str], None],
+    check: Callable[[], None] = lambda: None,
+) -> None:
+    """Wait until a client machine reaches the cluster with its own settings. Raises Refused, or whatever
+    `check` raises to end the wait."""
     began_at, timeout_s, is_told = time.monotonic(), CALL_TIMEOUT_MIN_S, False
     while reason := connection.call(inspection.call_cluster, key=f"{name}/", wait_s=timeout_s):
+        check()
         if (elapsed_s := time.monotonic() - began_at) >= wait_s:
             raise Refused(
                 f"it cannot reach the cluster with its /etc/raftd/clientctl.toml ({reason}); run `clientctl "
@@ -94,15 +127,16 @@ def check_backup(
         time.sleep(POLL_S)
         found = connection.call(uploader.state)
     said = connection.call(uploader.last_words, is_failing=is_failing)
+    error = UploaderFails if is_failing else Refused
     if "--new-timeline" in said:
-        raise Refused(
+        raise error(
             "the backup does not work, because its URL contains the backup of another cluster; choose "
             "another with `clientctl setup --backup URL`, or add the line BACKUP_FLAGS=--new-timeline to "
             f"{folder}/backup.env to keep both there; then run `clientctl deliver`"
         )
     problem = "does not work" if is_failing else f"is not up to date after {wait_s:g} s"
     patience = "" if is_failing else "a large database may need a longer --wait; otherwise "
-    raise Refused(f"the backup {problem} ({said}); {patience}see `sudo journalctl -u raftd-backup` there")
+    raise error(f"the backup {problem} ({said}); {patience}see `sudo journalctl -u raftd-backup` there")
 
 
 async def until_backup_is_reported(client: Administration, wait_s: float = BACKUP_REPORTED_S) -> None:

@@ -11,9 +11,10 @@ from clientctl.tools.machines import delivery
 from clientctl.tools.machines.describe import renewal_files
 from clientctl.tools.machines.describe.description import DescriptionFile
 from clientctl.tools.machines.describe.last_seen import LastSeen
-from clientctl.tools.machines.observe import software
+from clientctl.tools.machines.observe import attempts, software
 from clientctl.tools.machines.raftd_python import receiver
 from clientctl.tools.machines.system_python.host import write_text
+from clientctl.tools.members.steps import Blocked
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.loader import version_of
@@ -203,6 +204,38 @@ def test_the_choice_not_to_compile_is_remembered(deliver, monkeypatch):
     for flags in "--pure", "--no-pure --dry-run", "", "--no-pure", "":
         deliver(*flags.split())
     assert chosen == [True, False, True, False, False]
+
+
+@pytest.mark.parametrize("fails", [True, False])
+@pytest.mark.slow
+def test_only_an_upgrade_that_succeeds_changes_that_choice(made, deliver, monkeypatch, fails):
+    def check_servers(_):
+        if fails:
+            raise Blocked("no leader is responding")
+
+    monkeypatch.setattr(delivery.Delivery, "_check_servers", check_servers)
+    assert deliver("--upgrade", "--pure")[0] == 3 * fails
+    assert ((made / software.PURE_FILE).exists(), (made / attempts.FILE).exists()) == (not fails, fails)
+
+
+@pytest.mark.parametrize(
+    ("flags", "counts"),
+    [
+        ("--upgrade --software /nowhere", True),
+        ("--software {made} {made} --upgrade", True),
+        ("--sofware {made} --upgrade", True),
+        ("--upgrade --wait soon", True),
+        ("--upgrade --enable-auth --without-auth", True),
+        ("--upgrade --software {made}/cluster.toml", True),
+        ("--upgrade --software /nowhere --dry-run", False),
+        ("--upgrade --software {made}/cluster.toml --dry-run", False),
+        ("--software /nowhere", False),
+    ],
+)
+def test_an_upgrade_counts_as_attempted_however_early_it_fails(made, monkeypatch, flags, counts):
+    monkeypatch.setenv("RAFTD_SSH", "false")
+    assert run(["deliver", *flags.format(made=made).split(), f"--dir={made}"]) != 0
+    assert attempts.changed_no_server(made, number=7) == counts
 
 
 @pytest.mark.parametrize("has_auth", [True, False])

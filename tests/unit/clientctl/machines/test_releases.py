@@ -6,17 +6,20 @@ from pathlib import Path
 import pytest
 
 from clientctl.tools.doctor.releases import problems_of_releases, summary_of_releases
-from clientctl.tools.machines.observe import offers
+from clientctl.tools.machines.observe import attempts, offers
 from clientctl.tools.machines.observe.offers import Choice
 from clientctl.tools.machines.observe.software import Kind, Software
 from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
+from clientctl.tools.machines.system_python import releases
 from clientctl.tools.members.survey import Survey
+from tests.support.programs import TESTS
 from tests.unit.clientctl.machines.observations import (
     DESCRIPTION,
     MACHINES,
     NEW,
+    NEWER,
     NODES,
     OLD,
     observed,
@@ -27,19 +30,20 @@ from tests.unit.clientctl.machines.observations import (
 
 SERVERS = [*NODES, "p1"]
 ROLLBACK, UPGRADE = Choice(rolls_back=True), Choice(upgrades=True)
-RECORD = {"before": OLD["name"], "after": NEW["name"], "number": 1}
+RECORD = {"before": OLD["name"], "after": NEW["name"], "number": 1, "others": []}
+THIRD = OLD | {"name": "1.2.1-third"}
 NO_FLAGS = Choice()
 
 
 @pytest.fixture
-def deliver(monkeypatch):
+def deliver(monkeypatch, tmp_path):
     """Returns the plan of a delivery from a checkout of `release`."""
 
     def deliver(seen, choice=NO_FLAGS, release=NEW, **options):
         monkeypatch.setattr(
             offers, "read_software", lambda *_, **__: Software(Path("checkout"), Kind.CHECKOUT, b"", release)
         )
-        offer = offers.offer_for(choice, seen.servers, has_new_machines=True)
+        offer = offers.offer_for(choice, seen.servers, tmp_path, has_new_machines=True)
         return plan(replace(seen, software=offer), software=choice, **options)
 
     return deliver
@@ -114,11 +118,9 @@ def test_an_archive_for_another_processor_is_refused():
     )
 
 
-@pytest.mark.parametrize("record", [RECORD, None, RECORD | {"after": "1.0.0-other", "before": "0.9.0-other"}])
 @pytest.mark.parametrize("restarted", [[], ["n2"], SERVERS])
-def test_a_rollback_switches_each_machine_and_restarts_what_ran_the_new_release(deliver, restarted, record):
-    """Without a fitting record, the upgrade was made by other means."""
-    made = deliver(switch(observed(), NEW, restarts=restarted, record=record), ROLLBACK)
+def test_a_rollback_switches_each_machine_and_restarts_what_ran_the_new_release(deliver, restarted):
+    made = deliver(switch(observed(), NEW, restarts=restarted), ROLLBACK)
     text = "! switch to its copy of release 1.1.0-old, replacing 1.2.0-new"
     text += " (this downgrades raftd from 1.2.0 to 1.1.0)"
     assert lines(made) == dict.fromkeys(MACHINES, text)
@@ -134,22 +136,52 @@ def test_a_repeated_rollback_resumes_and_never_goes_forward(deliver):
     assert (lines(made), made.names_in(Phase.RESTART_NODES), made.refusal) == ({}, [], "")
 
 
-@pytest.mark.parametrize("spares", [{}, stored(OLD | {"name": "1.0.0-older"})])
-@pytest.mark.parametrize("is_restarted", [False, True])
-@pytest.mark.parametrize("upgraded", [["n2"], ["n1", "n2"], NODES])
-def test_a_rollback_undoes_a_partial_upgrade_by_other_means(deliver, upgraded, is_restarted, spares):
-    seen = observed()
-    for facts in seen.inspection.facts.values():
-        facts["releases"] |= spares
-    made = deliver(switch(seen, NEW, upgraded, restarts=upgraded * is_restarted, record=None), ROLLBACK)
-    assert sorted(lines(made)) == upgraded
-    assert all(line.startswith("! switch to its copy of release 1.1.0-old") for line in lines(made).values())
+@pytest.mark.parametrize("record", [None, RECORD | {"after": OLD["name"], "before": "1.0.0-older"}])
+@pytest.mark.parametrize("upgraded", [["n2"], MACHINES])
+def test_an_upgrade_by_other_means_is_not_rolled_back(deliver, upgraded, record):
+    seen = switch(observed(), NEW, upgraded, restarts=[], record=record)
+    made = deliver(seen, ROLLBACK)
+    assert ("nothing to roll back to" in made.refusal, made.problems) == (True, [])
+    remedies = [str(it) for it in problems_of_releases(DESCRIPTION, seen.inspection.facts, Survey())]
+    assert {("rolling-restart.sh" in text, "--rollback" in text) for text in remedies} == {(True, False)}
 
 
-def test_a_rollback_does_not_undo_one_by_other_means(deliver):
-    seen = switch(switch(observed(), NEW, record=None), OLD, ["n1", "n2", "p1"], record=None)
-    assert list(lines(deliver(seen, ROLLBACK))) == ["n3", "app"]
-    assert "no server has a previous release" in deliver(switch(seen, OLD, record=None), ROLLBACK).refusal
+@pytest.mark.parametrize(("number", "rolls_back"), [(None, False), (1, False), (0, True)])
+def test_a_rollback_does_not_skip_an_upgrade_that_changed_no_server(deliver, tmp_path, number, rolls_back):
+    attempts.record(tmp_path, number)
+    made = deliver(switch(observed(), NEW), ROLLBACK)
+    assert (bool(made.steps), "changed no server" in made.refusal) == (rolls_back, not rolls_back)
+
+
+def test_an_upgrade_to_the_running_release_gets_no_record_of_its_own(monkeypatch, tmp_path):
+    """A new machine would take it, and a rollback would then undo the real upgrade."""
+    monkeypatch.setattr(offers, "read_software", lambda *_, **__: NEWER.software)
+    servers = switch(observed(), NEW).servers
+    assert offers.offer_for(UPGRADE, servers, tmp_path, has_new_machines=True).upgrade == RECORD
+
+
+def test_two_unfinished_upgrades_are_rolled_back_to_what_all_servers_ran(deliver):
+    seen = switch(observed(), NEW, NODES)
+    switch(seen, THIRD, ["n1"], record=seen.servers.upgrade_to(THIRD["name"]))
+    made = deliver(seen, ROLLBACK)
+    assert list(lines(made)) == NODES
+    assert all("copy of release 1.1.0-old" in line for line in lines(made).values())
+
+
+@pytest.mark.parametrize(("file", "others"), [("43c3d62c-last-upgrade", []), ("last-upgrade", ["0.6.0-b"])])
+def test_the_stored_records_of_upgrades(tmp_path, file, others):
+    (TESTS / f"releases/{file}.json").copy(tmp_path / "last-upgrade.json")
+    (TESTS / "releases/attempted-upgrade.json").copy(tmp_path / attempts.FILE)
+    assert releases.upgrade_recorded_in(tmp_path)["others"] == others
+    assert [attempts.changed_no_server(tmp_path, number) for number in (1, 2)] == [True, False]
+
+
+@pytest.mark.parametrize(("choice", "restarts"), [(NO_FLAGS, True), (UPGRADE, False)])
+def test_no_proxy_is_upgraded_while_the_cluster_is_left_alone(deliver, choice, restarts):
+    record = {"id": 1, "stage": 2, "command": ""}
+    seen = observed(volumes={"n1": {"records": [record]}})
+    seen.previews["p1"] = Reply(node=MEMBER, stale=["proxyd"])
+    assert bool(deliver(seen, choice).names_in(Phase.RESTART_OTHERS)) == restarts
 
 
 def test_a_resumed_upgrade_remembers_where_it_began():
@@ -158,7 +190,10 @@ def test_a_resumed_upgrade_remembers_where_it_began():
 
 
 def test_a_rollback_needs_a_previous_release_that_reads_the_data(deliver):
-    assert "no server has a previous release" in deliver(observed(), ROLLBACK).refusal
+    seen = switch(observed(), NEW)
+    for facts in seen.inspection.facts.values():
+        facts["releases"] = stored(NEW)
+    assert "no server has the previous release, 1.1.0-old" in deliver(seen, ROLLBACK).refusal
     seen = switch(observed(format_level=11), NEW | {"format_level": 11})
     for made in (deliver(seen, ROLLBACK), deliver(seen, UPGRADE, OLD)):
         assert "has format level 11, and release 1.1.0-old can only read up to 10" in made.refusal

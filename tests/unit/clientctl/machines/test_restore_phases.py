@@ -73,7 +73,7 @@ class LocalLogins:
             raise Refused("it has failed")
         return function(**arguments) if is_restorers else []
 
-    def ask(self, connection, request, identity, files):
+    def ask(self, connection, request, identity, files, outdated):
         self.steps.append(str(request))
         return Reply()
 
@@ -96,7 +96,9 @@ def apply(nodes, monkeypatch, failing=None, seen=None, command=""):
             "observation": Mock(observe=lambda *_: seen, survey_cluster=lambda *_: Survey()),
             "remote": Mock(ask=logins.ask, Reply=Reply),
             "verification": Mock(
-                lost_proxies=AsyncMock(return_value=[]), until_backup_is_reported=AsyncMock()
+                lost_proxies=AsyncMock(return_value=[]),
+                until_backup_is_reported=AsyncMock(),
+                until_proxy_serves=AsyncMock(),
             ),
             "operator_client": Mock(),
             **dict.fromkeys(("reconcile", "until_healthy", "reconcile_users"), AsyncMock(return_value=[])),

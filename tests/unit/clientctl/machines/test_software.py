@@ -43,6 +43,14 @@ def test_a_checkout_with_crlf_is_the_same_software(tmp_path):
     assert read_software(unix.path).release != unix.release
 
 
+@pytest.mark.parametrize(("processor", "openssl"), [("", "3.5.9"), ("aarch64", "3.6.5")])
+def test_a_checkout_is_described_by_the_pins_of_the_servers_processor(tmp_path, processor, openssl):
+    (pins := checkout(tmp_path, "\n") / "deploy/release").mkdir()
+    (pins / "python-x86_64.txt").write_text("openssl-3.5.9-a.conda")
+    (pins / "python-aarch64.txt").write_text("openssl-3.6.5-a.conda")
+    assert read_software(tmp_path, processor=processor).release["openssl"] == openssl
+
+
 def test_other_files_are_refused(tmp_path):
     (tmp_path / "raftd.whl").write_bytes(b"PK")
     (tmp_path / "source.tar.gz").write_bytes(read_software(checkout(tmp_path / "source", "\n")).content)

@@ -62,6 +62,14 @@ def test_a_switch_keeps_the_copy_that_has_run(machine, connection):
     assert os.listdir(machine / "var/cache") == ["raftd-delivery.lock"]
 
 
+def test_a_package_that_was_not_kept_still_gives_way_to_its_programs(machine, connection):
+    for name in (FIRST, SECOND):
+        install(connection, name, small_release(name=name))
+    (machine / "opt/raftd/packaged").touch()
+    connection.call(installer.switch, name=FIRST, upgrade=None)
+    assert connection.call(releases.installed_release) == FIRST
+
+
 def test_a_failed_installation_records_no_upgrade(machine, connection):
     install(connection, FIRST, small_release(name=FIRST))
     with pytest.raises(Refused, match="does not run here"):

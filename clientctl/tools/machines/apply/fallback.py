@@ -1,0 +1,150 @@
+"""Watches the services that a delivery has restarted, and falls back to what worked if one of them fails.
+
+A service that runs is never stopped for that, however slow it is.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping
+
+from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.observation import Observation, format_level_for
+from clientctl.tools.machines.observe.offers import Choice
+from clientctl.tools.machines.plan.outcomes import CLUSTER, Outcomes
+from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import installer, releases, undoing
+from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.releases import Upgrade
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
+from raftd.shared.tls.identity import Role
+
+
+class Fallback:
+    """`start` starts a machine's stopped services, and may raise Refused."""
+
+    def __init__(
+        self,
+        seen: Observation,
+        choice: Choice,
+        logins: Logins,
+        outcomes: Outcomes,
+        start: Callable[[Machine], object],
+    ) -> None:
+        self._seen, self._choice, self._facts = seen, choice, seen.inspection.facts
+        self._logins = logins
+        self._outcomes = outcomes
+        self._start = start
+        self._machines = [
+            machine
+            for machine in seen.description.machines
+            if machine.name in self._facts and machine.name not in outcomes.dropped
+        ]
+        """Without those that the plan leaves alone."""
+        self._started: defaultdict[Machine, dict[str, str]] = defaultdict(dict)
+        """The invocation of each watched service."""
+        self._exited: defaultdict[Machine, set[str]] = defaultdict(set)
+        self._in_use: dict[str, set[str]] = {}
+        """What each machine has installed or runs in the end, unless it has failed to go back."""
+
+    def watch(self, machine: Machine, started: Mapping[str, str]) -> None:
+        """Take note of the `started` of a reply."""
+        for unit, invocation in started.items():
+            if invocation:
+                self._started[machine][unit] = invocation
+            else:
+                self._exited[machine].add(unit)
+
+    def note_failing_uploader(self, machine: Machine) -> None:
+        """An uploader may exit once while the cluster starts, so its own check has to tell."""
+        was_running = BACKUP_UNIT in self._facts[machine.name]["running"]
+        if was_running and BACKUP_UNIT in self._started.get(machine, ()):
+            self._exited[machine].add(BACKUP_UNIT)
+
+    def failed(self) -> list[str]:
+        """Look at the watched services, and return the machines on which one has exited."""
+        for machine, started in list(self._started.items()):
+            ignored = {BACKUP_UNIT, *self._exited.get(machine, ())}
+            if invocations := {unit: started[unit] for unit in started.keys() - ignored}:
+                with self._outcomes.catching(machine.name):
+                    causes = self._logins.to(machine).call(undoing.exits, invocations=invocations)
+                    for unit, cause in causes.items():
+                        self._exited[machine].add(unit)
+                        self._outcomes.drop(machine.name, f"{unit} has exited since its start: {cause}")
+        return sorted(machine.name for machine in self._exited)
+
+    def run(self) -> None:
+        """Return the machines to their former releases and settings, first those whose services are down."""
+        self.failed()
+        failed = [machine for machine in self._machines if machine in self._exited]
+        blames_release = self._choice.replaces or any(
+            self._former_release(machine, self._facts[machine.name]["release"]) for machine in failed
+        )
+        for group in (failed, [machine for machine in self._machines if machine not in failed]):
+            self._logins.each(lambda machine: self._fall_back(machine, blames_release), group)
+        self._outcomes.fail(CLUSTER, self._advice())
+
+    def _fall_back(self, machine: Machine, blames_release: bool) -> None:
+        name, exited = machine.name, sorted(self._exited.get(machine, ()))
+        try:
+            connection = self._logins.to(machine)
+            installed = connection.call(releases.installed_release)
+            running = connection.call(undoing.running_releases)
+            stays = not blames_release or (installed in running and not exited)
+            former = "" if stays else self._former_release(machine, installed)
+            self._check_format(machine, former)
+            invocations = {unit: found["invocation"] for unit, found in self._facts[name]["units"].items()}
+            if files := connection.call(undoing.restore_settings, invocations=invocations, exited=exited):
+                self._outcomes.note(name, f"put back its former {', '.join(files)}")
+            if former or files:
+                self._switch(machine, former, exited)
+            self._in_use[name] = {former or installed, *connection.call(undoing.running_releases)}
+        except Refused as refused:
+            self._outcomes.drop(name, f"could not go back: {refused}")
+
+    def _former_release(self, machine: Machine, installed: str) -> str:
+        """Return the release that a machine had before the installed one, if it has changed in this delivery
+        or in the unfinished upgrade that this one resumes."""
+        facts, upgrade = self._facts[machine.name], self._upgrade()
+        units: Collection[str] = self._exited.get(machine) or facts["units"]
+        candidates = [found["release"] for unit, found in facts["units"].items() if unit in units]
+        if not any(candidates):  # nothing ran there
+            candidates = [facts["release"], upgrade["before"] if upgrade else ""]
+        return next((name for name in candidates if name != installed and name in facts["releases"]), "")
+
+    def _check_format(self, machine: Machine, former: str) -> None:
+        if former and machine.role is Role.NODE:
+            release, offered = self._facts[machine.name]["releases"][former], self._seen.software.release
+            level = format_level_for(release, self._seen, self._logins, beside=offered)
+            if 0 < release["format_level"] < level:
+                raise Refused(f"the data has format level {level}, which release {former} cannot read")
+
+    def _switch(self, machine: Machine, former: str, exited: list[str]) -> None:
+        connection = self._logins.to(machine)
+        if exited:  # or systemd would start them with half a release
+            connection.call(undoing.stop, units=exited)
+        try:
+            if former:
+                upgrade = self._seen.software.upgrade
+                connection.call(installer.switch, timeout_s=STEP_TIMEOUT_S, name=former, upgrade=upgrade)
+                self._outcomes.note(machine.name, f"returned to release {former}")
+        finally:
+            if exited:
+                self._start(machine)
+
+    def _upgrade(self) -> Upgrade | None:
+        """Return the record of this delivery, if it is an upgrade that takes any server off a release."""
+        record = self._seen.software.upgrade
+        is_new = record is not None and record["before"] and record["number"] > self._seen.servers.number
+        return record if self._choice.upgrades and is_new else None
+
+    def _advice(self) -> str:
+        upgrade, rollback = (self._seen.mention("deliver", flag) for flag in ("--upgrade", "--rollback"))
+        if self._choice.rolls_back:
+            return f"the rollback has failed; fix the cause, and run {rollback} again"
+        if (record := self._upgrade()) is None:
+            return "the change has failed; fix the cause, and run the same command again"
+        again, release = f"fix the cause, and run {upgrade} again", record["after"]
+        servers = (machine.name for machine in self._machines if machine.role is not Role.CLIENT)
+        if changed := ", ".join(name for name in servers if release in self._in_use.get(name, {release})):
+            return f"the upgrade has failed, and {release} remains on {changed}; run {rollback}, or {again}"
+        return f"the upgrade has failed, and no server is left on {release}; {again}"

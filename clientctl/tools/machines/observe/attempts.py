@@ -1,0 +1,34 @@
+"""The directory's record of an upgrade that may have changed no server.
+
+The machines record an upgrade only once they have installed it, and one that fails earlier may not even have
+reached them. Without this record, a rollback would then undo the upgrade before it.
+
+Functions may raise Refused or OSError.
+"""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from clientctl.tools.machines.system_python.host import read_text, write_text
+
+FILE: Final = ".attempted-upgrade"
+
+
+def record(directory: Path, number: int | None = None) -> None:
+    """`number` is that of the servers' last upgrade or rollback, once it is known."""
+    write_text(directory / FILE, json.dumps({"number": number}))
+
+
+def forget(directory: Path) -> None:
+    (directory / FILE).unlink(missing_ok=True)
+
+
+def changed_no_server(directory: Path, number: int) -> bool:
+    """True if an upgrade was attempted after the one with this number."""
+    if (text := read_text(directory / FILE)) is None:
+        return False
+    with suppress(ValueError, TypeError, KeyError):  # no number, so it ended before it could change anything
+        return bool(json.loads(text)["number"] >= number)
+    return True
