@@ -1,7 +1,4 @@
-"""The limits and constants of the benchmarks. Times are in seconds, sizes in bytes.
-
-The local cluster launcher keeps its own in `bench.cluster`.
-"""
+"""The limits and constants of the benchmarks. Times are in seconds, sizes in bytes."""
 
 from typing import Final
 

@@ -11,16 +11,16 @@ from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 refuse_on_windows("raftd-bench", SystemExit)  # before the imports that would fail there
 refuse_without_lmdb("raftd-bench", SystemExit)
 
-from bench.cluster import cluster
-from bench.compare import compare
-from bench.demo import demo
-from bench.disk import disk
-from bench.failover import failover
-from bench.kubernetes import kubernetes
-from bench.load import get, mixed, put, watch
-from bench.measure import measure
-from bench.profile import profile
-from bench.report import report
+from bench.commands.cluster import cluster
+from bench.commands.compare import compare
+from bench.commands.demo import demo
+from bench.commands.disk import disk
+from bench.commands.failover import failover
+from bench.commands.kubernetes import kubernetes
+from bench.commands.load import get, mixed, put, watch
+from bench.commands.measure import measure
+from bench.commands.profile import profile
+from bench.commands.report import report
 from clientctl.cli.parsing import summary
 from clientctl.files.standard_streams import replace_standard_streams
 from raftd.shared.settings.installed_version import installed_version

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench.compare import FAILOVER_PATHS, QUICK, compare
+from bench.commands.compare import FAILOVER_PATHS, QUICK, compare
 from bench.comparison import PRODUCTION, access_paths, chosen_tasks, order, tasks
 from bench.config import COMPARE_COMPACTING_S
 from bench.main import main

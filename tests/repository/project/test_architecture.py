@@ -75,11 +75,11 @@ MACHINES_LAYERS = (
     *("describe", "observe", "plan", "apply", "verify"),
     *("delivery", "restore", "teardown", "rebuilding", "renewal"),
 )
-# From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
+# From the bottom up.
 BENCH_LAYERS = (
-    *("config", "model", "statistics", "tables", "signals", "flags"),
+    *("__init__", "config", "model", "statistics", "tables", "signals", "flags"),
     *("clusters", "generator", "server_options", "comparison", "lone_call"),
-    *("trials", "live", "results"),
+    *("trials", "live", "results", "queue_rates", "commands", "main", "__main__"),
 )
 
 # Modules that the deterministic state machine and the pure core must not import.
@@ -240,9 +240,9 @@ def test_planning_reaches_no_machine():
 def test_bench_has_layers():
     for module, path in python_modules("bench"):
         part = path.relative_to(ROOT / "bench").parts[0].removesuffix(".py")
-        below = BENCH_LAYERS[: BENCH_LAYERS.index(part)] if part in BENCH_LAYERS else BENCH_LAYERS
+        below = BENCH_LAYERS[: BENCH_LAYERS.index(part)]
         used = {name.split(".")[1] for name in imports(path) if name.startswith("bench.")}
-        assert part in ("main", "__main__") or used <= {part, *below}, module
+        assert used <= {part, *below}, module
 
 
 def test_the_proxy_uses_only_the_public_modules_of_the_library():

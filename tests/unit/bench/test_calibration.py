@@ -7,6 +7,8 @@ from dataclasses import replace
 import pytest
 import trio
 
+from bench.commands.load import _clients_for, summary
+from bench.commands.report import warnings
 from bench.generator import kubernetes
 from bench.generator.load import Generator
 from bench.generator.operations import OperationFailed
@@ -14,8 +16,6 @@ from bench.generator.processes import LoadResult
 from bench.generator.recorder import Recording, merged
 from bench.generator.watchers import Watchers
 from bench.generator.workload import Workload
-from bench.load import _clients_for, summary
-from bench.report import warnings
 from bench.results.document import load_figures
 from bench.statistics import summarize_ns
 from bench.trials.probe import Probe, RoundRobin

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from bench.disk import measure
+from bench.commands.disk import measure
 from bench.results.document import heading
 from bench.results.publish import publish
 

@@ -8,11 +8,11 @@ from typing import get_args
 import pytest
 from click.testing import CliRunner
 
+from bench.commands.report import _ROWS
 from bench.live.conditions import Reading, described, machines, resources_in
 from bench.main import main
 from bench.model.cluster import Cluster
 from bench.model.common import Kind
-from bench.report import _ROWS
 from bench.results.compare_tables import PEER
 from bench.results.document import heading, shown_afterwards
 from bench.results.measure_page import page
