@@ -1,13 +1,18 @@
-"""Executes a program whose fsync and fdatasync calls each start late: `sync_delay.py MS PROGRAM ARGUMENT...`.
+"""Executes a program whose syncs each start late: `sync_delay.py MS PROGRAM ARGUMENT...`.
 
-The program keeps this process's id. A seccomp filter reports those two calls to a helper process, which lets
-each one continue after the delay, and exits with the program. Nothing traces the program, so its other calls,
+The program keeps this process's id. A seccomp filter reports its syncs to a helper process, which lets each
+one continue after the delay, and exits with the program. Nothing traces the program, so its other calls,
 threads and signals cost what they always do. A tracer would slow a Go program down more than a Python one.
+
+The syncs are fsync, fdatasync, and the write with O_DSYNC that ends an LMDB commit. A filter cannot see a
+descriptor's flags, and reporting every write would slow them all. So it recognizes that write by its
+size and its offset.
 
 `bench.clusters.slow_syncs` runs this file in a bare interpreter, so it imports nothing from the project.
 """
 
 import ctypes
+import errno
 import fcntl
 import os
 import platform
@@ -20,13 +25,16 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
-SYSTEM_CALLS: Final = {"x86_64": (317, 74, 75), "aarch64": (277, 82, 83)}
-"""The numbers of seccomp, fsync and fdatasync on each processor."""
+SYSTEM_CALLS: Final = {"x86_64": (317, 74, 75, 18), "aarch64": (277, 82, 83, 68)}
+"""The numbers of seccomp, fsync, fdatasync and pwrite64 on each processor."""
 _PIDFD_OPEN: Final = 434
 _PR_SET_NO_NEW_PRIVS: Final = 38
+_LMDB_META_BYTES, _LMDB_META_OFFSET = 120, 32
+"""What a commit rewrites of a meta page. Every page begins at a multiple of 4096."""
 
 # From linux/filter.h and linux/seccomp.h.
-_LOAD_WORD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
+_LOAD_WORD, _AND, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x54, 0x15, 0x06
+_CALL_NUMBER, _THIRD_ARGUMENT, _FOURTH_ARGUMENT = 0, 32, 40
 _RET_ALLOW, _RET_USER_NOTIF = 0x7FFF0000, 0x7FC00000
 _SET_MODE_FILTER: Final = 1
 _SPEC_ALLOW, _NEW_LISTENER, _WAIT_KILLABLE_RECV = 4, 8, 32
@@ -39,6 +47,8 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 def _system_call(*arguments: int) -> int:
     result: int = _libc.syscall(*map(ctypes.c_long, arguments))
+    if result < 0 and ctypes.get_errno() == errno.EBUSY:
+        sys.exit("--sync-delay cannot work below another seccomp listener, as in WSL; run it outside that")
     if result < 0:
         sys.exit(f"--sync-delay needs Linux 5.19 or later, with seccomp: {os.strerror(ctypes.get_errno())}")
     return result
@@ -46,11 +56,17 @@ def _system_call(*arguments: int) -> int:
 
 def _install_filter() -> int:
     """Make this process's syncs wait for permission, and return the descriptor that reports them."""
-    seccomp, fsync, fdatasync = SYSTEM_CALLS[platform.machine()]
-    instructions = [
-        (_LOAD_WORD, 0, 0, 0),  # the number of the call
-        (_JUMP_IF_EQUAL, 2, 0, fsync),
-        (_JUMP_IF_EQUAL, 1, 0, fdatasync),
+    seccomp, fsync, fdatasync, pwrite = SYSTEM_CALLS[platform.machine()]
+    instructions = [  # a jump skips its first number of instructions if equal, and else its second
+        (_LOAD_WORD, 0, 0, _CALL_NUMBER),
+        (_JUMP_IF_EQUAL, 8, 0, fsync),
+        (_JUMP_IF_EQUAL, 7, 0, fdatasync),
+        (_JUMP_IF_EQUAL, 0, 5, pwrite),
+        (_LOAD_WORD, 0, 0, _THIRD_ARGUMENT),
+        (_JUMP_IF_EQUAL, 0, 3, _LMDB_META_BYTES),
+        (_LOAD_WORD, 0, 0, _FOURTH_ARGUMENT),
+        (_AND, 0, 0, 4095),
+        (_JUMP_IF_EQUAL, 1, 0, _LMDB_META_OFFSET),
         (_RETURN, 0, 0, _RET_ALLOW),
         (_RETURN, 0, 0, _RET_USER_NOTIF),
     ]

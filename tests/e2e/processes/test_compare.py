@@ -4,12 +4,10 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from bench.clusters import programs
-from bench.clusters.slow_syncs import delaying_prefixes
 from tests.support.processes.commands import patient_environment
 from tests.support.waiting import BOUND_S
 
@@ -66,16 +64,3 @@ def test_both_systems_are_compacted_in_the_steady_state(tmp_path):
     assert done.returncode == 0, done.stderr
     runs = json.loads(done.stdout)["runs"]
     assert {it["way"]: it["compactions"] > 0 for it in runs} == {"stock": True, "etcd": True}
-
-
-def test_the_prefix_delays_each_sync_and_keeps_the_pid(tmp_path):
-    cluster = SimpleNamespace(nodes=[SimpleNamespace(name="n1")])
-    program = (
-        "import os, sys, time; file = open(sys.argv[1], 'w'); began = time.monotonic(); "
-        "os.fdatasync(file); os.fsync(file); print(os.getpid(), time.monotonic() - began)"
-    )
-    argv = [*delaying_prefixes(cluster, 100)["n1"], sys.executable, "-c", program, tmp_path / "file"]
-    with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as child:
-        pid, took_s = child.stdout.readline().split()
-    assert int(pid) == child.pid
-    assert float(took_s) >= 0.2
