@@ -95,6 +95,7 @@ FAILOVER_STEADY_S: Final = 60.0
 """Timeout for all nodes to rejoin and catch up before the next trial."""
 FAILOVER_ENTRIES_BEHIND: Final = 50
 """A node that lags by at most this many entries counts as caught up, since writes may be continuing."""
+FAILOVER_LOCAL_TRIALS: Final = 30
 FAILOVER_VOTERS_MIN: Final = 3
 FAILOVER_POLL_S: Final = 0.02
 HISTORY_READERS: Final = 8

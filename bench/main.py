@@ -15,7 +15,7 @@ from bench.commands.cluster import cluster
 from bench.commands.compare import compare
 from bench.commands.demo import demo
 from bench.commands.disk import disk
-from bench.commands.failover import failover
+from bench.commands.failover.command import failover
 from bench.commands.kubernetes import kubernetes
 from bench.commands.load import get, mixed, put, watch
 from bench.commands.measure import measure

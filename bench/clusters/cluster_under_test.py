@@ -1,25 +1,21 @@
 """The cluster under test: its processes, its leader, and node restarts.
 
-`booted` starts a cluster and stops it afterwards. `adopted` attaches to one run by `bench cluster`, which
+`bench.clusters.booting` starts a cluster. `adopted` attaches to one run by `bench cluster`, which
 outlives the benchmark. Only etcd's Status call is used, so this works for etcd clusters too.
 """
 
 import os
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import trio
 
 from bench.clusters import process
-from bench.clusters.readiness import until_healthy, until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, read_record, replace_pid
 from bench.config import (
-    CLUSTER_START_S,
-    CLUSTER_STOP_S,
     FAILOVER_ENTRIES_BEHIND,
     FAILOVER_POLL_S,
     FAILOVER_STEADY_S,
@@ -172,56 +168,6 @@ def adopted(directory: Path) -> ClusterUnderTest:
         raise ClusterFailed(f"no raftd-bench cluster is running in {directory}") from None
     except (ValueError, KeyError, TypeError, OSError) as error:
         raise ClusterFailed(f"{directory}/cluster.json cannot be read: {error}") from None
-
-
-@asynccontextmanager
-async def booted(
-    planned: ClusterRecord,
-    prefixes: Mapping[str, Sequence[str]] | None = None,
-    *,
-    timeout_s: float = CLUSTER_START_S,
-) -> AsyncIterator[ClusterUnderTest]:
-    """Start all processes, wait until they serve, and stop them after the block. Raises ClusterFailed."""
-    cluster = ClusterUnderTest(planned, None, prefixes or {}, {})
-    try:
-        for entry in planned.processes:
-            try:
-                cluster.children[entry.name] = process.start(
-                    entry.argv, Path(entry.log), prefix=cluster.prefixes.get(entry.name, ())
-                )
-            except OSError as error:
-                raise ClusterFailed(f"cannot start {entry.name}: {error}") from None
-        pids = {name: child.pid for name, child in cluster.children.items()}
-        cluster.record = planned.with_pids(pids)
-        await _until_all_serve(cluster, timeout_s)
-        yield cluster
-    finally:
-        with trio.CancelScope(shield=True):
-            async with trio.open_nursery() as nursery:
-                for child in cluster.children.values():
-                    if child.poll() is None:
-                        child.send_signal(signal.SIGCONT)
-                    nursery.start_soon(process.stop, child, CLUSTER_STOP_S)
-
-
-async def _until_all_serve(cluster: ClusterUnderTest, timeout_s: float) -> None:
-    with trio.move_on_after(timeout_s):
-        async with trio.open_nursery() as watching:
-            for entry in cluster.record.processes:
-                watching.start_soon(_fail_on_exit, entry, cluster.children[entry.name])
-            async with trio.open_nursery() as nursery:
-                for node in cluster.record.nodes:
-                    nursery.start_soon(until_leader_known, node.client_url, cluster.dial)
-                for proxy in cluster.record.proxies:
-                    nursery.start_soon(until_healthy, proxy.client_url, cluster.dial)
-            watching.cancel_scope.cancel()
-        return
-    raise ClusterFailed(f"not all processes are ready after {timeout_s:g} s")
-
-
-async def _fail_on_exit(entry: NodeRecord | ProxyRecord, child: subprocess.Popen[bytes]) -> None:
-    status = await process.wait(child)
-    raise ClusterFailed(f"{entry.name} {process.how_it_ended(status)}: {last_line(Path(entry.log))}")
 
 
 def last_line(log: Path) -> str:

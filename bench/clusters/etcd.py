@@ -1,4 +1,4 @@
-"""Plans a local three-node etcd to compare raftd with. `bench.clusters.cluster_under_test` starts it."""
+"""Plans a local three-node etcd to compare raftd with. `bench.clusters.local` starts it."""
 
 import os
 import re
@@ -58,13 +58,13 @@ def _release(binary: str) -> tuple[int, ...]:
 
 
 def plan(
-    binary: str, directory: Path, flags: Sequence[str], guard: PortGuard, tls_of: Path | None = None
+    binary: str, directory: Path, flags: Sequence[str], guard: PortGuard, certificates: Path | None = None
 ) -> ClusterRecord:
     """Return the cluster's processes, with etcd's defaults plus `flags`. Pids are 0 until it is started. With
-    `tls_of`, they use mutual TLS, with the certificates of our cluster in that directory."""
-    scheme = "http" if tls_of is None else "https"
-    if tls_of is not None:
-        flags = (*node_flags(tls_of, "n1"), "--client-cert-auth", "--peer-client-cert-auth", *flags)
+    `certificates`, they use mutual TLS, with the certificates of our cluster in that directory."""
+    scheme = "http" if certificates is None else "https"
+    if certificates is not None:
+        flags = (*node_flags(certificates, "n1"), "--client-cert-auth", "--peer-client-cert-auth", *flags)
     ports = [(guard.take_free(), guard.take_free()) for _ in range(NODES)]
     peers = ",".join(f"e{i}={scheme}://127.0.0.1:{peer}" for i, (_, peer) in enumerate(ports, 1))
     return ClusterRecord(
@@ -72,7 +72,7 @@ def plan(
             _node(binary, directory, f"e{i}", pair, scheme, peers, flags) for i, pair in enumerate(ports, 1)
         ),
         proxies=(),
-        tls=None if tls_of is None else client_tls(tls_of),
+        tls=None if certificates is None else client_tls(certificates),
     )
 
 

@@ -4,11 +4,12 @@ Names and ports are chosen once per directory and stored in `layout.json`, becau
 of its identity.
 """
 
-import json
 import secrets
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
+
+import msgspec
 
 from bench.clusters import programs
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
@@ -102,16 +103,8 @@ def _choose(nodes: int, proxies: int, guard: PortGuard, *, tls: bool) -> Layout:
 
 def _read(path: Path) -> Layout:
     try:
-        document = json.loads(path.read_text())
-        return Layout(
-            token=document["token"],
-            nodes=tuple(NodeLayout(**node) for node in document["nodes"]),
-            proxies=tuple(ProxyLayout(**proxy) for proxy in document["proxies"]),
-            tls=document.get("tls", False),
-            round_trip_ms=document.get("round_trip_ms", 0.0),
-            relay_ports=tuple(document.get("relay_ports", ())),
-        )
-    except (ValueError, KeyError, TypeError) as error:
+        return msgspec.json.decode(path.read_bytes(), type=Layout)
+    except msgspec.DecodeError as error:
         raise LayoutRefused(f"{path} is not a layout that this program wrote: {error}") from None
 
 

@@ -4,8 +4,8 @@ import shlex
 import shutil
 import sys
 import tempfile
-from collections.abc import Mapping
-from contextlib import AsyncExitStack, ExitStack, closing
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import Literal, Unpack
@@ -15,13 +15,10 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
-from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 from bench.clusters.disk_latency import DiskRefused, measure
-from bench.clusters.layout import open_layout, plan
-from bench.clusters.records import ClusterRecord
+from bench.clusters.local import local_cluster, local_etcd
 from bench.clusters.scratch import own_directory
-from bench.clusters.sites import relay_ports, spread
-from bench.clusters.slow_syncs import delaying_prefixes
 from bench.clusters.users import FAST_LOGIN, enable_users, login_flags
 from bench.clusters.write_limits import WriteLimits
 from bench.comparison import (
@@ -63,8 +60,8 @@ from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
 from bench.trials.faults import SIGNAL_FAULTS, Fault, spoken
 from bench.trials.outages import failover_figures
+from bench.trials.series import run_trials
 from bench.trials.trial import FailoverRun, Trial, failover_run
-from raftd.shared.ports import PortGuard
 
 QUICK: Length = {"rounds": 3, "seconds": 1.0, "warmup": 0.3, "trials": 3}
 FULL: Length = {"rounds": 11, "seconds": 1.0, "warmup": 0.3, "trials": 30}
@@ -237,14 +234,11 @@ def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
             "interrupted": True,
         }
         results["versions"]["etcd"] = etcd.version(binary)
-        with own_directory(base, "compare") as made, closing(PortGuard()) as guard, ExitStack() as stack:
-            planned = _planned(made, binary, flags, guard)
-            if flags["production"] and peer_load is not None:
-                peer_load.add_flags(login_flags(made / "raftd"))
-                peer_load.add_flags(["-random"] if flags["random_keys"] else [])
+        peers = _peer_programs(binary, flags["third"])
+        with own_directory(base, "compare") as directory, ExitStack() as stack:
             iops = flags["write_iops"]
-            limits = stack.enter_context(closing(WriteLimits(made, iops))) if iops else None
-            trio.run(_run, planned, paths, peer_load, limits, flags, results)
+            limits = stack.enter_context(closing(WriteLimits(directory, iops))) if iops else None
+            trio.run(_run, directory, peers, paths, peer_load, limits, flags, results)
     except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
         failure = first_error(failures)
     if results is None or not results["runs"]:
@@ -267,29 +261,44 @@ def _check_combination(flags: CompareFlags, *, has_peer_load: bool) -> None:
         raise click.UsageError("--random-keys and --write-iops need --production")
 
 
-def _planned(made: Path, binary: str, flags: CompareFlags, guard: PortGuard) -> dict[System, ClusterRecord]:
-    programs: dict[System, str] = {"etcd": binary}
-    if third := flags["third"]:
-        if not (program := binary if third == "etcd" else shutil.which(third)):
-            raise ClusterFailed(f"--third: cannot find the program {third}")
-        programs["third"] = program
-    for system in ("raftd", *programs):
-        (made / system).mkdir()
-    round_trip_ms, tls = flags.get("round_trip_ms"), flags["production"]
-    layout = open_layout(made / "raftd", 3, 1, guard, tls=tls, round_trip_ms=round_trip_ms)
-    planned: dict[System, ClusterRecord] = {"raftd": plan(made / "raftd", layout)}
+def _peer_programs(binary: str, third: str | None) -> dict[System, str]:
+    """Return the programs that are started as etcd is. Raises ClusterFailed."""
+    if not third:
+        return {"etcd": binary}
+    if not (program := binary if third == "etcd" else shutil.which(third)):
+        raise ClusterFailed(f"--third: cannot find the program {third}")
+    return {"etcd": binary, "third": program}
+
+
+@asynccontextmanager
+async def _clusters(
+    directory: Path, peers: Mapping[System, str], flags: CompareFlags
+) -> AsyncIterator[dict[System, ClusterUnderTest]]:
+    """Run raftd and its peers under the same conditions. Raises ClusterFailed."""
+    for system in ("raftd", *peers):
+        (directory / system).mkdir()
+    ours, tls = directory / "raftd", flags["production"]
+    round_trip_ms, delay_ms = flags.get("round_trip_ms"), flags.get("sync_delay_ms", 0)
     peer_flags = [FAST_LOGIN] * tls + shlex.split(flags["peer_flags"])
-    for system, program in programs.items():
-        planned[system] = etcd.plan(
-            program, made / system, peer_flags, guard, made / "raftd" if tls else None
-        )
-        if round_trip_ms:
-            planned[system] = spread(planned[system], round_trip_ms, relay_ports(etcd.NODES, guard))
-    return planned
+    async with AsyncExitStack() as stack:
+        starting = local_cluster(ours, tls=tls, round_trip_ms=round_trip_ms, sync_delay_ms=delay_ms)
+        clusters: dict[System, ClusterUnderTest] = {"raftd": await stack.enter_async_context(starting)}
+        for system, program in peers.items():
+            starting = local_etcd(
+                program,
+                directory / system,
+                peer_flags,
+                certificates=ours if tls else None,
+                round_trip_ms=round_trip_ms,
+                sync_delay_ms=delay_ms,
+            )
+            clusters[system] = await stack.enter_async_context(starting)
+        yield clusters
 
 
 async def _run(
-    planned: Mapping[System, ClusterRecord],
+    directory: Path,
+    peers: Mapping[System, str],
     paths: list[AccessPath],
     peer_load: PeerLoad | None,
     limits: WriteLimits | None,
@@ -310,11 +319,10 @@ async def _run(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
-            async with AsyncExitStack() as stack:
-                clusters: dict[System, ClusterUnderTest] = {}
-                for system, record in planned.items():
-                    prefixes = delaying_prefixes(record, flags.get("sync_delay_ms", 0))
-                    clusters[system] = await stack.enter_async_context(booted(record, prefixes))
+            async with _clusters(directory, peers, flags) as clusters:
+                if flags["production"] and peer_load is not None:
+                    peer_load.add_flags(login_flags(directory / "raftd"))
+                    peer_load.add_flags(["-random"] if flags["random_keys"] else [])
                 comparison = Comparison(
                     clusters,
                     peer_load,
@@ -358,24 +366,24 @@ async def _failovers(
     stop: trio.Event,
 ) -> None:
     """Run the failover trials, alternating between the clusters."""
+    done: dict[AccessPath, list[Trial]] = {path: [] for path in paths}
+
+    def on_start(path: AccessPath, number: int) -> None:
+        progress.step(f"{spoken(fault_name)} {number}/{trials}: {path.title}", config.COMPARE_TRIAL_S)
+
+    def on_trial(path: AccessPath, trial: Trial) -> None:
+        done[path].append(trial)
+        found[path.name] = {"title": path.title, "rate": config.FAILOVER_RATE, **failover_figures(done[path])}
+
     async with AsyncExitStack() as stack:
-        runs: dict[AccessPath, tuple[FailoverRun, list[Trial]]] = {}
+        runs: dict[AccessPath, FailoverRun] = {}
         for path in paths:
             run = failover_run(
                 clusters[path.system],
                 fault,
                 protocol=path.protocol,
-                rate=config.FAILOVER_RATE,
-                timeout_s=config.OPERATION_TIMEOUT_S,
-                seed=1,
                 with_logs=path.system == "raftd",
                 at_nodes=path.name in ("stock-nodes", "etcd"),
             )
-            runs[path] = (await stack.enter_async_context(run), [])
-        for number in range(1, trials + 1):
-            for path, (path_run, done) in runs.items():
-                if stop.is_set():
-                    return
-                progress.step(f"{spoken(fault_name)} {number}/{trials}: {path.title}", config.COMPARE_TRIAL_S)
-                done.append(await path_run.trial(number))
-                found[path.name] = {"title": path.title, "rate": path_run.rate, **failover_figures(done)}
+            runs[path] = await stack.enter_async_context(run)
+        await run_trials(runs, trials, on_trial, on_start=on_start, stop=stop)

@@ -12,8 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import click
@@ -21,8 +20,8 @@ import trio
 
 from bench import config
 from bench.clusters import process, programs
-from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
-from bench.clusters.layout import open_layout, plan
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
+from bench.clusters.local import local_cluster
 from bench.clusters.patience import fail_after_idle
 from bench.flags import first_error
 from bench.generator.connections import open_connections
@@ -38,9 +37,7 @@ from bench.trials.timeline import longest_gap
 from bench.trials.version_check import check, read_histories
 from clientctl.client import Client
 from clientctl.tools.backup.objects import VERIFIED
-from raftd.shared.ports import PortGuard
 
-START_BOUND_S = 90.0
 STEP_BOUND_S = 60.0
 MEASURE_S = 2.0
 CLIENTS = (1, 64)
@@ -78,21 +75,6 @@ async def clientctl(endpoint: str, *arguments: str) -> str:
     return printed
 
 
-# The cluster.
-
-
-@asynccontextmanager
-async def running_cluster(directory: Path) -> AsyncIterator[ClusterUnderTest]:
-    """Run three nodes and a proxy for the duration of the block, however slowly a crowded machine starts
-    them."""
-    async with AsyncExitStack() as stack:
-        guard = stack.enter_context(closing(PortGuard()))
-        planned = plan(directory, open_layout(directory, 3, 1, guard))
-        with fail_after_idle(START_BOUND_S):
-            cluster = await stack.enter_async_context(booted(planned, timeout_s=math.inf))
-        yield cluster
-
-
 # Measurements.
 
 
@@ -128,7 +110,7 @@ async def start_up_ms(endpoint: str) -> float:
 
 async def demonstrate(directory: Path) -> None:
     step("Starting three nodes and a proxy, as real processes on loopback")
-    async with running_cluster(directory) as cluster:
+    async with local_cluster(directory) as cluster:
         for entry in cluster.record.processes:
             say(f"{entry.name}  pid {entry.pid:<8} {entry.client_url}")
         proxy, nodes = cluster.endpoints[0], ",".join(cluster.node_endpoints)

@@ -14,9 +14,8 @@ import click
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
-from bench.clusters.layout import open_layout, plan
-from bench.clusters.records import ClusterRecord
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
+from bench.clusters.local import local_cluster
 from bench.clusters.scratch import own_directory
 from bench.clusters.usage import thread_cpu_s
 from bench.clusters.users import enable_users
@@ -28,7 +27,6 @@ from bench.generator.workload import Operation, Workload
 from bench.lone_call import count_lone_call, with_recorders
 from bench.results.caveats import failure_of
 from bench.tables import aligned, markdown, number
-from raftd.shared.ports import PortGuard
 
 _STAGES = {
     "store-log": "write the log",
@@ -71,13 +69,8 @@ def profile(
     columns: dict[int, dict[str, float]] = {}
     failure: str | None = None
     try:
-        with own_directory(Path(tempfile.gettempdir()), "profile") as made:
-            guard = PortGuard()
-            try:
-                record = with_recorders(plan(made, open_layout(made, 3, 1, guard, tls=tls)))
-                counts = trio.run(_run, record, operation, clients, seconds, columns)
-            finally:
-                guard.close()
+        with own_directory(Path(tempfile.gettempdir()), "profile") as directory:
+            counts = trio.run(_run, directory, tls, operation, clients, seconds, columns)
     except* (ClusterFailed, LoadFailed, NoServer) as failures:
         failure = first_error(failures)
     if failure is not None:
@@ -92,15 +85,16 @@ def profile(
 
 
 async def _run(
-    record: ClusterRecord,
+    directory: Path,
+    tls: bool,
     operation: Operation,
     clients: Sequence[int],
     seconds: float,
     columns: dict[int, dict[str, float]],
 ) -> list[list[str]]:
     """Fill in the columns. Return the rows of counts for a lone client, if that is among the runs."""
-    async with booted(record) as cluster:
-        if record.tls is not None:
+    async with local_cluster(directory, tls=tls, adapt=with_recorders) as cluster:
+        if tls:
             await enable_users(cluster)
         for count in clients:
             workload = Workload(
@@ -109,7 +103,7 @@ async def _run(
                 clients=count,
                 seconds=seconds,
                 warmup_s=min(1.0, seconds),
-                tls=record.tls,
+                tls=cluster.record.tls,
             )
             if operation == "get":
                 await fill(workload)

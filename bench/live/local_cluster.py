@@ -8,7 +8,8 @@ from typing import Final
 
 import trio
 
-from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
+from bench.clusters.booting import booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.process import how_it_ended
 from bench.clusters.scratch import own_directory

@@ -18,7 +18,7 @@ from bench.generator.recorder import Interval
 from bench.generator.workload import Operation, Workload
 from bench.live.conditions import described, machines, take_reading
 from bench.live.leaders import check_survives_failure
-from bench.live.observation import Observation, Operator
+from bench.live.observation import Operator, observe
 from bench.live.rate_search import RateSearch
 from bench.live.space import check_space, writes_allowed
 from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
@@ -79,7 +79,7 @@ async def _fail_leaders(workload: Workload, document: MeasureDocument, failovers
         document["faults"][fault] = failover_figures(done[fault])
 
     steady = replace(workload, rate=config.FAILOVER_RATE, value_size=config.FAILOVER_VALUE_BYTES)
-    await Observation(steady, failovers.operator, on_trial).run(failovers.faults, failovers.trials)
+    await observe(steady, failovers.operator, failovers.faults, failovers.trials, on_trial)
 
 
 class _Loads:

@@ -3,8 +3,7 @@ write. The moment of the fault is not known here, so a trial's times count from 
 
 import json
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Protocol
 
@@ -13,13 +12,13 @@ import trio
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed
-from bench.generator.connections import open_connections
 from bench.generator.operations import Writer
 from bench.generator.workload import Workload
 from bench.live.leaders import Leader, Succession, leader_of_whole_cluster
 from bench.live.space import check_space, writes_allowed
-from bench.trials.probe import Probe, RoundRobin, Write
-from bench.trials.trial import Trial, measure_writes
+from bench.trials.probe import Probe, Write
+from bench.trials.series import run_trials
+from bench.trials.trial import Trial, measure_writes, round_robin
 from bench.trials.version_check import Version, check
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
@@ -67,38 +66,54 @@ class Cues:
         click.echo(CUE + json.dumps([leader.name, ""]), err=True)
 
 
+async def observe(
+    workload: Workload,
+    operator: Operator,
+    faults: Sequence[str],
+    trials: int,
+    on_trial: Callable[[str, Trial], None],
+) -> None:
+    """Run this many trials of each fault. `workload` has the servers, the rate and a prefix that nobody else
+    uses. Raises ClusterFailed or NoServer."""
+    routes = [workload.endpoints]
+    if workload.protocol != "session":  # etcd's own client uses all endpoints in turn
+        routes = [(endpoint,) for endpoint in workload.endpoints]
+    async with (
+        workload.credentials.client(workload.endpoints, workload.timeout_s) as client,
+        round_robin(workload, routes) as connection,
+    ):
+        for fault in faults:
+            target = _Observation(workload, operator, fault, client, connection)
+            await run_trials({fault: target}, trials, on_trial)
+
+
 @dataclass(frozen=True, slots=True)
-class Observation:
-    """`workload` has the servers, the rate and a prefix that nobody else uses."""
+class _Observation:
+    """The trials of one fault, which `operator` causes."""
 
     workload: Workload
     operator: Operator
-    on_trial: Callable[[str, Trial], None]
+    fault: str
+    client: Client
+    connection: Writer
 
-    async def run(self, faults: Sequence[str], trials: int) -> None:
-        """Run this many trials of each fault. Raises ClusterFailed or NoServer."""
-        workload = self.workload
-        assert workload.rate is not None
-        routes = [workload.endpoints]
-        if workload.protocol != "session":  # etcd's own client uses all endpoints in turn
-            routes = [(endpoint,) for endpoint in workload.endpoints]
-        async with AsyncExitStack() as stack:
-            client = await stack.enter_async_context(
-                workload.credentials.client(workload.endpoints, workload.timeout_s)
-            )
-            connections: list[Writer] = []
-            for endpoints in routes:
-                connections += await stack.enter_async_context(
-                    open_connections(replace(workload, endpoints=endpoints))
-                )
-            for fault in faults:
-                for number in range(1, trials + 1):
-                    prefix = b"%b%b/%d/" % (workload.key_prefix, fault.encode(), number)
-                    probe = Probe(RoundRobin(connections), workload.rate, prefix, keys=None)
-                    self.on_trial(fault, await self._trial(client, probe, fault, number))
+    async def until_ready(self) -> Leader:
+        """Raises ClusterFailed."""
+        missing = ""
+        with trio.move_on_after(config.OBSERVATION_WAIT_S):
+            while isinstance(found := await leader_of_whole_cluster(self.client), str):
+                if found != missing:
+                    click.echo(f"Waiting for {found}.", err=True)
+                missing = found
+                await trio.sleep(config.OBSERVATION_POLL_S)
+            return found
+        raise ClusterFailed(f"still waiting for {missing} after {config.OBSERVATION_WAIT_S:g} s")
 
-    async def _trial(self, client: Client, probe: Probe, fault: str, number: int) -> Trial:
-        leader = await _until_whole(client)
+    async def trial(self, number: int) -> Trial:
+        assert self.workload.rate is not None
+        prefix = b"%b%b/%d/" % (self.workload.key_prefix, self.fault.encode(), number)
+        probe = Probe(self.connection, self.workload.rate, prefix, keys=None)
+        leader = await self.until_ready()
         allowed = await writes_allowed(self.workload)
         affordable_s = allowed / probe.rate - config.FAILOVER_TRIAL_S
         check_space(int(2 * config.FAILOVER_TRIAL_S * probe.rate), allowed, "lower --rate")
@@ -109,7 +124,7 @@ class Observation:
                 following.start_soon(succession.run)
                 await _until_served(probe, 0.0)
                 await trio.sleep(config.FAILOVER_LEAD_S)
-                self.operator.fail(leader, fault)
+                self.operator.fail(leader, self.fault)
                 with trio.move_on_after(wait_s := min(config.OBSERVATION_WAIT_S, affordable_s)):
                     await succession.is_replaced.wait()
                 following.cancel_scope.cancel()
@@ -120,7 +135,7 @@ class Observation:
             probe.stop()
         self.operator.heal(leader)
         trial = measured(Trial(number, leader.name), probe, succession)
-        trial.findings = check(probe.writes, await _stored(client, probe.prefix))
+        trial.findings = check(probe.writes, await _stored(self.client, probe.prefix))
         return trial
 
 
@@ -146,19 +161,6 @@ def _outage(writes: Sequence[Write], lost_at: float, replaced_at: float) -> tupl
     first, last = lost_at - config.FAILOVER_TRAIL_S, replaced_at + config.FAILOVER_TRAIL_S
     gaps = [(begin, end) for begin, end in pairwise(moments) if end >= first and begin <= last]
     return max(gaps, key=lambda gap: gap[1] - gap[0])
-
-
-async def _until_whole(client: Client) -> Leader:
-    """Raises ClusterFailed."""
-    missing = ""
-    with trio.move_on_after(config.OBSERVATION_WAIT_S):
-        while isinstance(found := await leader_of_whole_cluster(client), str):
-            if found != missing:
-                click.echo(f"Waiting for {found}.", err=True)
-            missing = found
-            await trio.sleep(config.OBSERVATION_POLL_S)
-        return found
-    raise ClusterFailed(f"still waiting for {missing} after {config.OBSERVATION_WAIT_S:g} s")
 
 
 async def _until_served(probe: Probe, since: float) -> None:

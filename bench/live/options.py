@@ -78,6 +78,11 @@ def given(*names: str) -> list[str]:
     ]
 
 
+def is_remote_half() -> bool:
+    """True if `--dir` has started this command on a client machine. The caller shows the results."""
+    return bool(given("cues"))
+
+
 def refuse(reason: str, *names: str) -> None:
     """Raise UsageError if one of these parameters is on the command line."""
     if flags := given(*names):

@@ -3,7 +3,7 @@
 import random
 import secrets
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -30,7 +30,7 @@ from clientctl.client import Client
 from clientctl.connection.link import KV, LEADER_TABLE, Dial, Link
 from clientctl.errors import KeyValueError
 from raftd.shared.errors import Status
-from raftd.shared.pb.rpc_pb2 import RangeRequest
+from raftd.shared.pb.rpc_pb2 import RangeRequest, StatusResponse
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.transport.stream import StreamEnded
 
@@ -94,11 +94,13 @@ class FailoverRun:
     source: random.Random
     keys: bytes
 
+    async def until_ready(self) -> tuple[str, dict[str, StatusResponse]]:
+        """Return the leader and every node's status, once none lags. Raises ClusterFailed."""
+        return await self.cluster.steady_state(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+
     async def trial(self, number: int) -> Trial:
         """Run one trial. Raises ClusterFailed if the cluster does not recover."""
-        leader, statuses = await self.cluster.steady_state(
-            config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND
-        )
+        leader, statuses = await self.until_ready()
         old_term = statuses[leader].raftTerm
         logs = self._logs()
         probe = Probe(self.connection, self.rate, b"%b/%d/" % (self.keys, number))
@@ -253,10 +255,10 @@ async def failover_run(
     fault: Fault,
     *,
     protocol: Protocol,
-    rate: float,
-    timeout_s: float,
-    seed: int,
     with_logs: bool,
+    rate: float = config.FAILOVER_RATE,
+    timeout_s: float = config.OPERATION_TIMEOUT_S,
+    seed: int = 1,
     at_nodes: bool = False,
 ) -> AsyncIterator[FailoverRun]:
     """Set up a series of trials on `cluster`. They write through its first proxy, or with `at_nodes` to all
@@ -273,10 +275,17 @@ async def failover_run(
     )
     keys = b"bench/failover/%b" % secrets.token_hex(4).encode()
     routes = [(node,) for node in cluster.node_endpoints] if at_nodes else [cluster.endpoints]
+    async with round_robin(workload, routes) as connection:
+        yield FailoverRun(cluster, fault, connection, rate, with_logs, random.Random(seed), keys)
+
+
+@asynccontextmanager
+async def round_robin(workload: Workload, routes: Iterable[tuple[str, ...]]) -> AsyncIterator[RoundRobin]:
+    """Open a connection to each group of endpoints, and use them in turn."""
     async with AsyncExitStack() as stack:
-        connections = []
+        connections: list[Writer] = []
         for endpoints in routes:
             connections += await stack.enter_async_context(
                 open_connections(replace(workload, endpoints=endpoints))
             )
-        yield FailoverRun(cluster, fault, RoundRobin(connections), rate, with_logs, random.Random(seed), keys)
+        yield RoundRobin(connections)

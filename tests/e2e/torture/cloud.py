@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from bench.clusters import netns
-from bench.clusters.cluster_under_test import booted
+from bench.clusters.booting import booted
 from clientctl import Client
 from clientctl.connection.link import KV
 from clientctl.errors import KeyValueError

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench.clusters import process
-from bench.commands.cluster import reason_in, stop_and_report
+from bench.clusters.booting import reason_in, stop_and_report
 from tests.support.processes.commands import until_text
 from tests.support.waiting import BOUND_S
 from tests.unit.bench.children import SLEEP, STUBBORN

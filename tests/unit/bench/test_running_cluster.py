@@ -17,7 +17,7 @@ import trio
 from bench.config import MEASURE_KEYS
 from bench.generator.workload import Workload
 from bench.live.leaders import Leader, Succession
-from bench.live.observation import Observation, measured
+from bench.live.observation import measured, observe
 from bench.server_options import find_cluster
 from bench.trials.outages import totals
 from bench.trials.probe import Probe, Write
@@ -218,7 +218,7 @@ async def test_a_failover_that_somebody_else_causes(tmp_path, protocol):
 
         endpoints = tuple(it.address for it in members.all)
         workload = Workload("put", endpoints, protocol, total=1, rate=50, timeout_s=BOUND_S)
-        await Observation(workload, Operator(), lambda _, trial: trials.append(trial)).run(["kill"], 2)
+        await observe(workload, Operator(), ["kill"], 2, lambda _, trial: trials.append(trial))
     assert [trial.leader for trial in trials] == failed
     assert failed[0] != failed[1]
     for trial in trials:

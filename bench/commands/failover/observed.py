@@ -1,0 +1,66 @@
+"""`failover --observe`: measures a running cluster, whose leader somebody else fails."""
+
+from functools import partial
+
+import trio
+
+from bench.clusters.cluster_under_test import ClusterFailed
+from bench.commands.failover.outcome import Options, Outcome, outcome, recorded_flags
+from bench.flags import first_error
+from bench.generator.endpoint_check import NoServer
+from bench.generator.workload import Workload
+from bench.live.conditions import described, take_reading
+from bench.live.leaders import check_survives_failure
+from bench.live.observation import observe
+from bench.live.options import given, operator_of, refuse
+from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
+from bench.results.document import heading
+from bench.server_options import find_cluster
+from bench.trials.outages import report_trial
+from bench.trials.trial import Trial
+from clientctl.tools.members.survey import Survey
+
+
+def observed(flags: Options) -> Outcome:
+    """Write to a running cluster while somebody else fails its leader."""
+    refuse(
+        "needs --dir, the directory of `clientctl setup`; without it, you have to cause the faults yourself",
+        "wanted",
+        "yes",
+    )
+    endpoints, credentials = find_cluster(flags)
+    operator, faults = operator_of(flags["cues"])
+    trials = flags["trials"] or 1
+    recorded = recorded_flags(flags, ",".join(faults), trials)
+    recorded["endpoints"] = endpoints
+    workload = Workload(
+        "put",
+        endpoints,
+        flags["protocol"],
+        total=1,
+        rate=flags["rate"],
+        timeout_s=flags["timeout_s"],
+        **credentials._asdict(),
+    )
+    done: dict[str, list[Trial]] = {fault: [] for fault in faults}
+
+    def on_trial(fault: str, trial: Trial) -> None:
+        done[fault].append(trial)
+        report_trial(fault, trial, trials)
+
+    head, cluster = heading("failover", recorded, None), described(Survey())
+
+    async def run() -> None:
+        chosen = await choose_prefix(workload, flags["prefix"])
+        chosen = await announce_and_probe(chosen, may_switch_protocol=not given("protocol"))
+        recorded["protocol"] = chosen.protocol
+        await check_survives_failure(chosen)
+        cluster.update(described((await take_reading(chosen)).survey))
+        await in_workspace(chosen, partial(observe, chosen, operator, faults, trials, on_trial))
+
+    failure = None
+    try:
+        trio.run(run)
+    except* (ClusterFailed, NoServer) as failures:
+        failure = first_error(failures)
+    return outcome(head, done, failure, cluster=cluster)
