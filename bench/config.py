@@ -131,11 +131,15 @@ MEASURE_WARMUP_S: Final = 0.5
 MEASURE_STEP_EXTRA_S: Final = 0.7
 """Roughly how long a step's processes take to start and end. Only used to estimate the remaining time."""
 MEASURE_STEP_SPACE_SHARE: Final = 1 / 16
-"""The share of a run's space that one step may fill. The search gets what the steps leave."""
+"""The share of a run's space that one step may fill. The longer runs get what the steps leave."""
 MEASURE_P99_MS: Final = 50.0
 MEASURE_LOCAL_TRIALS: Final = 5
 MEASURE_LIGHT_S: Final = 4.0
 MEASURE_LIGHT_RATE: Final = 100.0
+MEASURE_LONG_S: Final = 22.0
+"""The run that measures the throughput. It includes two flushes, which a node defers for up to 10 s each."""
+MEASURE_SCHEDULED_S: Final = 11.0
+"""The runs at half of the throughput and at --min-rate, which include one flush."""
 MEASURE_CLIENTS: Final = (1, 8, 64, 256, 1024)
 MEASURE_KEYS: Final = 1000
 MEASURE_CLIENTS_PER_PROCESS: Final = 32
@@ -145,31 +149,15 @@ MEASURE_RISING_SHARE: Final = 0.1
 MEASURE_OTHER_CPU_SHARE: Final = 0.2
 """A machine counts as busy with something else if other programs took more of its CPU time than this."""
 
-SEARCH_RATE_MIN: Final = 10.0
-SEARCH_CONFIRMATION_S: Final = 12.0
-"""Long enough to include a flush, which a node puts off for at most ten seconds."""
-SEARCH_FIRST_STRIDE: Final = 1.25
-"""The factor between the first two probes. It is squared until one rate has passed and another has failed."""
-SEARCH_PRECISION: Final = 1.06
-"""Probing ends when a rate that failed is within this factor of one that passed."""
-SEARCH_PROBES_MAX: Final = 10
-SEARCH_SECOND_CHANCES: Final = 2
-"""This many failed probes are repeated. Otherwise, one hiccup of the machine would cap all later ones."""
-SEARCH_BACKOFFS: Final = (1.07, 1.15, 1.5, 2.0, 4.0, 16.0)
-"""What the rate is divided by after each failed confirmation. After one more, the search gives up. The large
-steps are for a noisy machine, where a low rate with a caveat says more than none."""
-SEARCH_NOISE_FACTOR: Final = 1.15
-"""A result counts as noisy if the runs do not pin it down to within this factor."""
-SEARCH_JITTER_S: Final = 0.1
-"""A pause of this length at the end of a run does not count as falling behind the schedule."""
-SEARCH_CLIENTS_MIN: Final = 64
-SEARCH_CLIENTS_MARGIN: Final = 4
-"""An attempt has this many times the clients that its rate would need if every operation took the bound."""
-SEARCH_USUAL_PROBES: Final = 7
-"""Only used to estimate the remaining time."""
+MIN_RATE_KEPT_SHARE: Final = 0.99
+"""A cluster keeps up with --min-rate if it answers at least this fraction of it."""
+MIN_RATE_JITTER_S: Final = 0.1
+"""A pause of this length at the end of that run does not count as falling behind."""
 
 CLUSTER_START_S: Final = 60.0
+"""How long the servers of a local cluster may be idle before all of them serve."""
 CLUSTER_STOP_S: Final = 10.0
+"""The time between SIGTERM and SIGKILL; raftd needs at most 5 s."""
 STATUS_TIMEOUT_S: Final = 1.0
 
 COMPARE_KEY_SPACE: Final = 10_000

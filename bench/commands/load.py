@@ -30,6 +30,7 @@ from bench.generator.workload import (
     Operation,
     Protocol,
     Workload,
+    clients_for_rate,
 )
 from bench.live.conditions import described, take_reading
 from bench.live.space import check_space, writes_allowed
@@ -238,7 +239,9 @@ def _workload(operation: Operation, flags: _Options, total: int | None) -> Workl
     rate, seconds, processes = flags["rate"], flags["seconds"], flags["processes"]
     connections, clients = flags["connections"] or processes, flags["clients"]
     if clients is None:
-        clients = _clients_for(rate, flags["timeout"], connections) if rate and operation != "watch" else 1
+        clients = (
+            clients_for_rate(rate, flags["timeout"], connections) if rate and operation != "watch" else 1
+        )
     if seconds is not None and total is not None:
         raise click.UsageError("--seconds and --total cannot be used together")
     if processes > clients:
@@ -305,11 +308,6 @@ def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
 def _keeps_keys(workload: Workload) -> bool:
     """True for a run without --prefix, whose keys later runs may read."""
     return workload.prefix == Workload.DEFAULT_PREFIX
-
-
-def _clients_for(rate: float, timeout_s: float, connections: int) -> int:
-    """Return enough clients to keep the rate even if every operation takes until its timeout."""
-    return min(math.ceil(1.1 * rate * timeout_s), config.OPEN_LOOP_CLIENTS_MAX - connections) + connections
 
 
 def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFigures | None:

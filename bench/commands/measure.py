@@ -12,15 +12,18 @@ import click
 import trio
 
 from bench import config
+from bench.clusters.booting import fail_at_first_exit
 from bench.clusters.cluster_under_test import ClusterFailed
+from bench.clusters.local import local_cluster
+from bench.clusters.scratch import own_directory
 from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
 from bench.generator.credentials import Credentials
 from bench.generator.endpoint_check import NoServer
 from bench.generator.processes import LoadFailed
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
 from bench.live.conditions import described
-from bench.live.local_cluster import local_cluster
-from bench.live.measurement import Failovers, measure_cluster
+from bench.live.measurement import Failovers, OnTrial, measure_cluster
+from bench.live.observation import observe
 from bench.live.options import (
     BY_SIGNAL,
     SSH_OPTIONS,
@@ -28,6 +31,7 @@ from bench.live.options import (
     LiveOptions,
     faults_by_signal,
     given,
+    is_remote_half,
     operator_of,
     passed_on,
     refuse,
@@ -38,16 +42,20 @@ from bench.results.caveats import failure_of
 from bench.results.document import (
     check_writable,
     heading,
+    in_current_form,
     now,
     shown_afterwards,
     write_document,
     write_result,
 )
 from bench.results.measure_page import page
+from bench.results.measure_runs import min_rate_checks, unexpected_errors
 from bench.results.measure_summary import summary
-from bench.results.sustainable import sustainable_rate, unexpected_errors
 from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, find_cluster
-from bench.tables import number
+from bench.signals import at_signal
+from bench.trials.faults import SIGNAL_FAULTS
+from bench.trials.series import run_trials
+from bench.trials.trial import failover_run
 from clientctl.cli.options import Quantity, combined
 from clientctl.cli.output.paths import OutputPath
 from clientctl.files.output_file import names_standard_output
@@ -60,6 +68,7 @@ class _Options(LiveOptions):
     tls: bool
     protocol: Protocol | None
     p99_ms: float
+    min_rate: float | None
     seconds: float
     value_size: int
     failover: bool
@@ -88,14 +97,15 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     type=Quantity("ms", FiniteRange(0, 1000 * config.OPERATION_TIMEOUT_S, min_open=True)),
     default=config.MEASURE_P99_MS,
     show_default=True,
-    help="A rate is sustainable if 99 % of the operations finish within this time. A number without a unit "
-    "is in milliseconds.",
+    help="The bound on the latency of 99 % of the operations. It chooses the number of clients for the "
+    "throughput, and --min-rate checks it. A number without a unit is in milliseconds.",
 )
 @click.option(
     "--min-rate",
-    type=FiniteRange(0, config.RATE_MAX, min_open=True),
+    type=FiniteRange(1, config.RATE_MAX),
     metavar="N",
-    help="Exit with status 1 unless the cluster sustains at least N puts per second.",
+    help="Also offer N puts per second on schedule. Exit with status 1 unless the cluster keeps up, the p99 "
+    "is within --p99, and no put fails.",
 )
 @click.option(
     "--protocol",
@@ -108,8 +118,8 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
     type=duration(0, config.SECONDS_MAX, min_open=True),
     default=config.MEASURE_STEP_S,
     show_default=True,
-    help=f"Duration of each step. A lower value also shortens the {config.SEARCH_CONFIRMATION_S:g} s run "
-    "that confirms a rate.",
+    help="Duration of each short step. A lower value also shortens the other runs, such as the "
+    f"{config.MEASURE_LONG_S:g} s that measure the throughput.",
 )
 @click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True, help="Size of each value.")
 @click.option("--failover", is_flag=True, help="Also measure a failover, which you cause when prompted.")
@@ -128,15 +138,13 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
 @SSH_OPTIONS
 @_output_option("json", "Write all figures as JSON.")
 @_output_option("html", "Write the report as a single HTML page.")
-def measure(
-    min_rate: float | None, json_path: Path | None, html_path: Path | None, **flags: Unpack[_Options]
-) -> None:
-    """Report latency, sustainable throughput and failover time, in about two minutes.
+def measure(json_path: Path | None, html_path: Path | None, **flags: Unpack[_Options]) -> None:
+    """Report latency, throughput and failover time, in about two minutes.
 
-    The sustainable rate is the highest one at which the p99 stays within --p99 and nothing fails. The command
+    The throughput is that of a long run, with about as many clients as keep the p99 within --p99. The command
     writes under a new prefix, which it deletes afterwards, and stops before the cluster runs low on space.
 
-    It exits with status 1 if operations fail, other than during a failover, or if --min-rate is not reached.
+    It exits with status 1 if operations fail, other than during a failover, or if --min-rate fails.
     """
     is_piped = any(path and names_standard_output(path) for path in (json_path, html_path))
     if not is_piped:
@@ -147,7 +155,7 @@ def measure(
     document = _measure_over_ssh(flags) if flags["setup_directory"] else _measure_here(flags)
     is_partial = document["interrupted"]
     shown = shown_afterwards(f"\n{summary(document)}", html_path, json_path, is_partial=is_partial)
-    with nullcontext() if given("cues") else shown:
+    with nullcontext() if is_remote_half() else shown:
         if json_path is not None:
             write_document(json_path, document)
         if html_path is not None:
@@ -155,7 +163,7 @@ def measure(
     if not is_piped and not is_partial:
         with suppress(BrokenPipeError):
             click.echo(f"\nWrote {html_path} and {json_path}.")
-    if not given("cues") and (failure := _failure(document, min_rate)):  # with cues, the caller judges
+    if not is_remote_half() and (failure := _failure(document, flags["min_rate"])):
         raise click.ClickException(failure)
 
 
@@ -176,31 +184,32 @@ def _failure(document: MeasureDocument, min_rate: float | None) -> str | None:
     """Return why the command exits with status 1, if it does."""
     if document["problems"]:
         return "writes were lost or applied twice"
-    if failure := document["failure"] or failure_of(unexpected_errors(document)):
-        return failure
-    if min_rate is None:
-        return None
-    rate = sustainable_rate(document, "put")
-    if rate is None:
-        return "--min-rate cannot be checked, because the sustainable rate was not measured"
-    if rate < min_rate:
+    if document["failure"]:
+        return document["failure"]
+    if run := document["min_rate"]:
+        checks = min_rate_checks(run, document["flags"]["p99_ms"])
+        if missed := [check.text for check in checks if not check.passed]:
+            return f"--min-rate {min_rate:.10g} failed: {'; '.join(missed)}"
+    elif min_rate is not None and document["interrupted"]:
+        return "--min-rate was not checked, because the run ended early"
+    elif min_rate is not None:
         return (
-            f"the cluster sustains {number(rate)} puts per second, which is below --min-rate {min_rate:.10g}"
+            "--min-rate was not checked; upgrade the client machine to this release with `clientctl deliver`"
         )
-    return None
+    return failure_of(unexpected_errors(document))
 
 
 def _measure_over_ssh(flags: _Options) -> MeasureDocument:
     assert flags["setup_directory"] is not None
     arguments = [
         "measure",
-        *passed_on(flags, "protocol", "p99_ms", "seconds", "value_size"),
+        *passed_on(flags, "protocol", "p99_ms", "min_rate", "seconds", "value_size"),
         *given("failover"),
     ]
     arguments += [] if flags["wanted"] else passed_on(flags, "trials")
     faults, trials = faults_by_signal(flags["wanted"]), flags["trials"] or config.OVER_SSH_TRIALS
     order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
-    return cast(MeasureDocument, run_over_ssh(order))
+    return cast(MeasureDocument, in_current_form(run_over_ssh(order), "the client machine's result"))
 
 
 def _measure_here(flags: _Options) -> MeasureDocument:
@@ -224,6 +233,7 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         user=workload.user,
         protocol=workload.protocol,
         p99_ms=flags["p99_ms"],
+        min_rate=flags["min_rate"],
         local=flags["local"],
     )
     document: MeasureDocument = {
@@ -232,7 +242,9 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         "failure": "",
         "cluster": described(Survey()),
         "runs": [],
-        "sustainable": {},
+        "throughput": {},
+        "half_load": {},
+        "min_rate": None,
         "faults": {},
         "problems": [],
         "machines": [],
@@ -251,9 +263,13 @@ def _measure_here(flags: _Options) -> MeasureDocument:
 
 
 async def _on_running_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
-    failovers = None
-    if flags["failover"] or flags["cues"]:
-        failovers = Failovers(*operator_of(flags["cues"]), flags["trials"] or 1)
+    (operator, faults), trials = operator_of(flags["cues"]), flags["trials"] or 1
+
+    async def observe_failovers(chosen: Workload, on_trial: OnTrial) -> None:
+        steady = replace(chosen, rate=config.FAILOVER_RATE, value_size=config.FAILOVER_VALUE_BYTES)
+        await observe(steady, operator, faults, trials, on_trial)
+
+    failovers = Failovers(observe_failovers, trials) if flags["failover"] or flags["cues"] else None
     await measure_cluster(
         workload, document, failovers, prefix=flags["prefix"], may_switch_protocol=not flags["protocol"]
     )
@@ -261,14 +277,31 @@ async def _on_running_cluster(workload: Workload, document: MeasureDocument, fla
 
 async def _on_local_cluster(workload: Workload, document: MeasureDocument, flags: _Options) -> None:
     click.echo("Starting a temporary cluster of three nodes and a proxy.", err=True)
-    faults, trials = (
-        faults_by_signal(flags["wanted"] or "kill"),
+    base, trials = (
+        flags["directory"] or Path(tempfile.gettempdir()),
         flags["trials"] or config.MEASURE_LOCAL_TRIALS,
     )
-    async with local_cluster(flags["directory"] or Path(tempfile.gettempdir()), tls=flags["tls"]) as operator:
-        workload = replace(workload, endpoints=operator.cluster.endpoints, tls=operator.cluster.record.tls)
-        document["flags"]["endpoints"] = workload.endpoints
-        failovers = Failovers(operator, faults, trials)
-        await measure_cluster(
-            workload, document, failovers, prefix=flags["prefix"], may_switch_protocol=False
-        )
+    # A signal during the start is remembered. It ends the measurement, after which all is cleaned up.
+    with at_signal(lambda: None), own_directory(base, "measure") as directory:
+        async with local_cluster(directory, tls=flags["tls"]) as cluster, trio.open_nursery() as nursery:
+            watching_exits = trio.CancelScope()
+
+            async def watch_exits() -> None:
+                with watching_exits:
+                    await fail_at_first_exit(cluster)
+
+            async def fail_leaders(chosen: Workload, on_trial: OnTrial) -> None:
+                watching_exits.cancel()
+                for name in faults_by_signal(flags["wanted"] or "kill"):
+                    fault = SIGNAL_FAULTS[name]
+                    async with failover_run(cluster, fault, protocol=chosen.protocol, with_logs=True) as run:
+                        await run_trials({name: run}, trials, on_trial)
+
+            nursery.start_soon(watch_exits)
+            workload = replace(workload, endpoints=cluster.endpoints, tls=cluster.record.tls)
+            document["flags"]["endpoints"] = workload.endpoints
+            failovers = Failovers(fail_leaders, trials)
+            await measure_cluster(
+                workload, document, failovers, prefix=flags["prefix"], may_switch_protocol=False
+            )
+            watching_exits.cancel()

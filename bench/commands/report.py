@@ -1,5 +1,6 @@
 """`raftd-bench report`: compares two runs, lists how their setups differed, and can fail on a regression."""
 
+import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -16,9 +17,8 @@ from bench.model.measure import MeasureDocument, Step
 from bench.results import compare_tables, regressions
 from bench.results.caveats import load_caveats
 from bench.results.compare_tables import cell, p99_of, rate_of, task_names
-from bench.results.document import read_document
+from bench.results.document import read_document, refused_if_damaged
 from bench.results.measure_summary import caveats, key_figures, server_conditions
-from bench.results.sustainable import sustainable_rate
 from bench.tables import Row, aligned, counted, number, wrapped
 from bench.trials import outages
 from bench.trials.faults import spoken
@@ -41,7 +41,8 @@ class _Percentage(click.ParamType[float]):
     name = "percent"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if not (found := re.fullmatch(r"(\d+(?:\.\d+)?) ?%?", str(value))):
+        found = re.fullmatch(r"(\d+(?:\.\d+)?) ?%?", str(value))
+        if not found or math.isinf(float(found[1])):
             self.fail(f"{value!r} is not a percentage, such as 20%", param, ctx)
         return float(found[1]) / 100
 
@@ -59,8 +60,8 @@ class _CannotJudge(click.ClickException):
     "--fail-above",
     "tolerance",
     type=_Percentage(),
-    help="Exit with status 1 if a headline figure got worse by more than this, such as 20%, or if operations "
-    "failed in AFTER. The status is 2 if the runs are not comparable.",
+    help="Exit with status 1 if a headline figure got worse by more than this, or if operations failed in "
+    "AFTER. 100% allows twice the time, or half the rate. The status is 2 if the runs are not comparable.",
 )
 def report(first: Path, second: Path, tolerance: float | None) -> None:
     """Compare two runs that were written with --json."""
@@ -80,18 +81,24 @@ def _judge(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str], to
     """Raise ClickException unless the second run is about as good as the first."""
     if obstacles := regressions.obstacles(before, after, names):
         raise _CannotJudge(f"the runs are not comparable: {'; '.join(obstacles)}")
-    changes, allowed = regressions.changes(before, after), f"{100 * tolerance:g}%"
+    changes, allowed = (
+        regressions.changes(before, after),
+        f"{100 * tolerance:g}%, a factor of {1 + tolerance:g}",
+    )
+    if skipped := regressions.not_compared(before, after):
+        click.echo("\n" + wrapped([f"Not compared, for lack of a figure in one run: {', '.join(skipped)}."]))
     worse = [str(change) for change in changes if change.is_worse_by_over(tolerance)]
     if worse := [*worse, *regressions.failures(after)]:
         lines = wrapped(f"  {line}" for line in worse)
         raise click.ClickException(f"{names[1]} has regressed (the tolerance is {allowed}):\n{lines}")
-    click.echo(f"\nNo headline figure got worse by more than {allowed} ({len(changes)} compared).")
+    compared = f"{len(changes)} compared: {', '.join(change.name for change in changes)}"
+    click.echo("\n" + wrapped([f"No headline figure got worse by more than {allowed} ({compared})."]))
 
 
 def _read(path: Path) -> _AnyDocument:
     """Return a document that has all that a comparison needs. Raises ClickException."""
     document = read_document(path)
-    try:
+    with refused_if_damaged(str(path)):
         if document["kind"] not in _ROWS:
             raise click.ClickException(
                 f"{path} is a run of `{document['kind']}`, which this release does not support; compare it "
@@ -100,9 +107,6 @@ def _read(path: Path) -> _AnyDocument:
         list(_comparison(document, document, ("", "")))
         regressions.obstacles(document, document, ("", ""))
         list(regressions.failures(document))
-    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
-        reason = f"it is missing {error}" if isinstance(error, KeyError) else "a field has an invalid value"
-        raise click.ClickException(f"{path} is damaged: {reason}; measure again") from None
     return document
 
 
@@ -204,19 +208,21 @@ def _outage_rows(title: str, one: FaultFigures, other: FaultFigures) -> list[Row
 
 def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
     rows: list[Row] = []
-    for operation in ("put", "get"):
-        rates = [sustainable_rate(document, operation) for document in (before, after)]
-        if None not in rates:
-            rows.append(_row(f"{operation}, sustainable: ops/s", *rates))
-    later = {_step_title(step): step for step in after["runs"]}
-    for one in before["runs"]:
-        if other := later.get(title := _step_title(one)):
+    later = _runs_by_title(after)
+    for title, one in _runs_by_title(before).items():
+        if other := later.get(title):
             rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
             for name in ("p50", "p99"):
                 rows.append(_row(f"{title}: {name} ms", one["latency_ms"][name], other["latency_ms"][name]))
     for fault in (fault for fault in before["faults"] if fault in after["faults"]):
         rows += _outage_rows(spoken(fault), before["faults"][fault], after["faults"][fault])
     return rows
+
+
+def _runs_by_title(document: MeasureDocument) -> dict[str, Step]:
+    runs = {f"{operation}, long run": run for operation, run in document["throughput"].items()}
+    runs |= {f"{operation}, half load": run for operation, run in document["half_load"].items()}
+    return runs | {_step_title(run): run for run in (*document["runs"], document["min_rate"]) if run}
 
 
 def _step_title(step: Step) -> str:

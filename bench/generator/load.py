@@ -36,7 +36,7 @@ class Generator:
         self._start = start
         self.begin = start + workload.warmup_s
         self.end = self.begin + workload.seconds if workload.seconds is not None else float("inf")
-        self.recorder = Recorder(self.begin, open_loop=workload.rate is not None, slow_ms=workload.slow_ms)
+        self.recorder = Recorder(self.begin, open_loop=workload.rate is not None)
         self.operations_limit_reached = self.space_limit_reached = False
         self._prefix = workload.key_prefix
         self._writes_left = math.inf if workload.writes_max is None else workload.writes_max

@@ -207,7 +207,6 @@ def _pass_on_intervals(
                 operations=sum(part.operations for part in parts),
                 errors=sum(part.errors for part in parts),
                 p99_ms=max((part.p99_ms for part in parts if part.p99_ms is not None), default=None),
-                slow=sum(part.slow for part in parts),
                 load_began=began,
             )
         )

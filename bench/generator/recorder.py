@@ -13,7 +13,6 @@ all clients were waiting, so a stall counts against every operation that it dela
 """
 
 import base64
-import math
 from array import array
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
@@ -185,16 +184,12 @@ class Recording:
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """Statistics since the last progress report.
-
-    `slow` counts the measured operations that exceeded the workload's `slow_ms`. `load_began` is when the
-    whole load began, on the monotonic clock.
-    """
+    """Statistics since the last progress report. `load_began` is when the whole load began, on the monotonic
+    clock."""
 
     operations: int
     errors: int
     p99_ms: float | None
-    slow: int = 0
     load_began: float | None = None
 
 
@@ -212,13 +207,12 @@ class Recorder:
     own lateness is not the server's latency.
     """
 
-    def __init__(self, begin: float, *, open_loop: bool, slow_ms: float | None = None) -> None:
+    def __init__(self, begin: float, *, open_loop: bool) -> None:
         self.begin = begin
         self.recording = Recording()
         self._open_loop = open_loop
         self._recent: list[int] = []
-        self._recent_errors = self._recent_slow = 0
-        self._slow_s = math.inf if slow_ms is None else slow_ms / 1000
+        self._recent_errors = 0
         self._awaiting_retry: defaultdict[int, deque[_Failure]] = defaultdict(deque)
         """By kind, the failed operations that are still counting."""
 
@@ -275,13 +269,11 @@ class Recorder:
         recording.service.append(int((ended - sent) * 1e9))
         if self._open_loop:
             recording.queued.append(int((sent - due) * 1e9))
-            self._recent_slow += ended - due > self._slow_s
 
     def take_interval(self) -> Interval:
         recent, self._recent = sorted(self._recent), []
         errors, self._recent_errors = self._recent_errors, 0
-        slow, self._recent_slow = self._recent_slow, 0
-        return Interval(len(recent), errors, milliseconds(percentile(recent, 0.99)) if recent else None, slow)
+        return Interval(len(recent), errors, milliseconds(percentile(recent, 0.99)) if recent else None)
 
 
 def count_error(errors: Counter[str], text: str, count: int) -> None:

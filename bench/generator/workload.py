@@ -1,9 +1,11 @@
 """The parameters of a load run, built by the command line and sent to the generator processes."""
 
+import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, ClassVar, Literal, get_args
 
+from bench.config import OPEN_LOOP_CLIENTS_MAX
 from bench.generator.credentials import Credentials
 from clientctl.tls import Tls
 
@@ -23,8 +25,7 @@ class Workload:
     is operations per second across all processes, or None for a closed loop. `clients` and `connections` are
     those of this process, which is number `worker` of `workers` (0 of 1 for the whole run). For `watch`, the
     clients are watchers, `rate` is the single writer's, and `token` separates its keys from other runs'.
-    All keys are below `prefix`. The run ends early after `writes_max` puts. In an open loop, progress
-    reports count the operations that take longer than `slow_ms`."""
+    All keys are below `prefix`. The run ends early after `writes_max` puts."""
 
     DEFAULT_PREFIX: ClassVar[str] = "bench/"
 
@@ -49,7 +50,6 @@ class Workload:
     token: str = ""
     prefix: str = DEFAULT_PREFIX
     writes_max: int | None = None
-    slow_ms: float | None = None
     tls: Tls | None = None
     user: str = ""
     password: str = field(default="", repr=False)
@@ -100,6 +100,11 @@ class Workload:
     def from_json(cls, document: Mapping[str, Any]) -> Workload:
         tls = Tls(**document["tls"]) if document["tls"] else None
         return cls(**{**document, "endpoints": tuple(document["endpoints"]), "tls": tls})
+
+
+def clients_for_rate(rate: float, timeout_s: float, connections: int) -> int:
+    """Return enough clients to keep the rate even if every operation takes until its timeout."""
+    return min(math.ceil(1.1 * rate * timeout_s), OPEN_LOOP_CLIENTS_MAX - connections) + connections
 
 
 def _part(whole: int, index: int, parts: int) -> int:

@@ -77,6 +77,8 @@ class Selection(TypedDict):
 
 class Delays(TypedDict, total=False):
     sync_delay_ms: int
+    lmdb_sync_undelayed: bool
+    """Only in converted results of 0.5.0 and earlier, whose delay missed LMDB's second sync."""
     round_trip_ms: float
 
 

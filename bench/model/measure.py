@@ -1,7 +1,7 @@
 """The document of `measure`."""
 
 from collections.abc import Sequence
-from typing import NotRequired, TypedDict
+from typing import TypedDict
 
 from bench.model.cluster import Cluster
 from bench.model.common import Document
@@ -17,20 +17,10 @@ class Step(LoadFigures):
     rate: float | None
 
 
-class Attempt(Step):
-    """A run of the search: a short probe, or a long confirmation. One that fails ends early."""
+class MinRate(Step):
+    """The puts that --min-rate has offered."""
 
-    is_confirmation: bool
-    passed: bool
-
-
-class Search(TypedDict):
-    """`rate` is the sustainable one. It is None if no rate passed, or if the search is not finished."""
-
-    rate: float | None
-    is_finished: bool
-    is_short_of_space: bool
-    attempts: list[Attempt]
+    kept_up: bool
 
 
 class Machine(TypedDict):
@@ -47,18 +37,23 @@ class MeasureFlags(TypedDict):
     tls: bool
     user: str
     protocol: str
-    p99_ms: NotRequired[float]
-    local: NotRequired[bool]
-    """These two are absent from the results of 0.4.0 and earlier."""
+    p99_ms: float | None
+    """None in a converted result of 0.5.0 or earlier."""
+    min_rate: float | None
+    local: bool
 
 
 class MeasureDocument(Document[MeasureFlags]):
     failure: str
     cluster: Cluster
     runs: list[Step]
-    sustainable: NotRequired[dict[str, Search]]
-    """By operation. Absent from the results of 0.4.0 and earlier."""
+    """The light loads, which have a rate, and the short steps."""
+    throughput: dict[str, Step]
+    """The long run of each operation."""
+    half_load: dict[str, Step]
+    """Half of that throughput, on schedule."""
+    min_rate: MinRate | None
     faults: dict[str, FaultFigures]
     problems: list[str]
-    machines: NotRequired[list[Machine]]
-    """Empty if the loads were interrupted, and absent from the results of checkouts before 0.1.0."""
+    machines: list[Machine]
+    """Empty if the loads were interrupted."""

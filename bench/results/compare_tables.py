@@ -331,7 +331,8 @@ def notes(document: CompareResults) -> list[str]:
         if mark in marks
     ]
     if delay_ms := document.get("flags", {}).get("sync_delay_ms"):
-        lines.append(f"Each sync of both systems was delayed by {delay_ms} ms.")
+        but = ", except the second one of each LMDB commit" * ("lmdb_sync_undelayed" in document["flags"])
+        lines.append(f"Each sync of both systems was delayed by {delay_ms} ms{but}.")
     keys = document.get("flags", {}).get("random_keys")
     order = "at random" if keys else "at random, or by etcdload in order"
     lines.append(f"There were {keys or COMPARE_KEY_SPACE:,} keys, chosen {order}.")

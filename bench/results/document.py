@@ -1,6 +1,6 @@
 """Builds, writes and reads the JSON document of a run.
 
-`docs/reference/formats.md` describes every field. A change that affects readers increments SCHEMA_VERSION.
+`bench/README.md` describes every field. A change that affects readers increments SCHEMA_VERSION.
 """
 
 import json
@@ -22,10 +22,11 @@ from bench.model.cluster import Cluster
 from bench.model.common import Disk, Heading, Kind
 from bench.model.load import LoadDocument, LoadFlags
 from bench.results import host
+from bench.results.old_results import from_version_2
 from clientctl.files import output_file
 
 SCHEMA = "raftd-bench"
-SCHEMA_VERSION = 2
+SCHEMA_VERSION = 3
 
 
 def heading[Flags](kind: Kind, flags: Flags, disk: DiskFigures | None) -> Heading[Flags]:
@@ -59,7 +60,7 @@ def load_document(
     """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
     del flags["password"]
-    for internal in ("worker", "workers", "writes_max", "slow_ms"):
+    for internal in ("worker", "workers", "writes_max"):
         del flags[internal]
     return {
         **heading("load", cast(LoadFlags, flags), disk),
@@ -128,10 +129,30 @@ def read_document(path: Path) -> Heading[Mapping[str, object]]:
         raise click.ClickException(f"{path} is not JSON: {error}") from None
     if isinstance(document, dict) and document.keys() == Disk.__annotations__.keys():
         return cast(Heading[Mapping[str, object]], {"kind": "disk", "disk": document})
+    return in_current_form(document, str(path))
+
+
+def in_current_form(document: object, source: str) -> Heading[Mapping[str, object]]:
+    """Return parsed JSON as a document, converted if an earlier release wrote it. Raises ClickException."""
     if not isinstance(document, dict) or document.get("schema") != SCHEMA:
-        raise click.ClickException(f"{path} was not written by raftd-bench")
-    if document.get("schema_version") != SCHEMA_VERSION:
+        raise click.ClickException(f"{source} was not written by raftd-bench")
+    version = document.get("schema_version")
+    if version == 2:
+        with refused_if_damaged(source):
+            document = from_version_2(document) | {"schema_version": SCHEMA_VERSION}
+    elif version != SCHEMA_VERSION:
         raise click.ClickException(
-            f"{path} has schema version {document.get('schema_version')}; this release reads {SCHEMA_VERSION}"
+            f"{source} has schema version {version}, and this release reads 2 and {SCHEMA_VERSION}; use the "
+            "release that wrote it"
         )
     return cast(Heading[Mapping[str, object]], document)
+
+
+@contextmanager
+def refused_if_damaged(source: str) -> Iterator[None]:
+    """Turn the errors that a missing or invalid field causes into a ClickException."""
+    try:
+        yield
+    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
+        reason = f"it is missing {error}" if isinstance(error, KeyError) else "a field has an invalid value"
+        raise click.ClickException(f"{source} is damaged: {reason}; measure again") from None

@@ -32,9 +32,9 @@ class _Axis(NamedTuple):
         return 100 * (value - self.low) / (self.high - self.low)
 
 
-def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, sustained: float | None) -> str:
+def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, long_run: Step | None) -> str:
     """Draw the median and the p99 latency of each step at its rate, and mark the bound on the p99 and the
-    sustainable rate. Empty if no step has an answer."""
+    long run. Empty if no step has an answer."""
     measured = [
         (step, p50, p99)
         for step in steps
@@ -43,8 +43,10 @@ def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, sustain
     if not measured:
         return ""
     steps, medians, tails = zip(*measured, strict=True)
-    rates = _linear(0, 1.08 * max(sustained or 0.0, *(step["ops_per_s"] for step in steps)))
-    shown_ms = [*medians, *tails, *filter(None, [bound_ms])]
+    throughput = long_run["ops_per_s"] if long_run else 0.0
+    long_ms = [ms for name in ("p50", "p99") if long_run and (ms := long_run["latency_ms"][name])]
+    rates = _linear(0, 1.08 * max(throughput, *(step["ops_per_s"] for step in steps)))
+    shown_ms = [*medians, *tails, *long_ms, *filter(None, [bound_ms])]
     latencies = _logarithmic(min(shown_ms) / 2, max(shown_ms) * 2.5)
     xs = [rates.percent(step["ops_per_s"]) for step in steps]
     operation = steps[0]["operation"]
@@ -61,14 +63,16 @@ def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, sustain
         y = 100 - latencies.percent(bound_ms)
         label = _text(0, y, f"p99 bound: {bound_ms:g} ms", "label bound", dx=4, dy=-5)
         shapes += [_line(0, y, 100, y, "bound"), label]
-    if sustained:
-        shapes += _marker(rates.percent(sustained), 0, f"sustains {number(sustained)}")
+    if throughput:
+        x = rates.percent(throughput)
+        shapes += _marker(x, 0, f"throughput: {number(throughput)}")
+        shapes += [_dot(x, 100 - latencies.percent(ms), "long") for ms in long_ms]
     return _figure(f"curves {operation}", f"Latency of {operation}s", shapes)
 
 
 def _curve(points: Sequence[tuple[float, float]], style: str) -> Iterator[str]:
     yield from (_line(*one, *other, style) for one, other in pairwise(points))
-    yield from (f'<circle cx="{x:.2f}%" cy="{y:.2f}%" r="3.5" class="{style}"/>' for x, y in points)
+    yield from (_dot(x, y, style) for x, y in points)
 
 
 def _client_counts(steps: Sequence[Step], points: Sequence[tuple[float, float]]) -> Iterator[str]:
@@ -80,21 +84,24 @@ def _client_counts(steps: Sequence[Step], points: Sequence[tuple[float, float]])
             yield _text(x, y, f"{step['clients']:,}", "label", dx=4, dy=16)
 
 
-def time_line(trial: TrialFigures, caption: str) -> str:
-    """Draw the acknowledged writes around the outage of a running cluster, the fault, and the election."""
-    outage_ms, elected_ms = trial["unavailable_ms"] or 0.0, trial["elected_ms"]
-    writes, end_ms = trial["acknowledged_at_ms"], max(outage_ms, elected_ms or 0.0)
+def time_line(trial: TrialFigures, caption: str, *, is_fault_timed: bool) -> str:
+    """Draw the acknowledged writes around an outage, the fault, and the election. Unless the moment of the
+    fault is known, the times count from the last write before it."""
+    writes, elected_ms, outage_ms = trial["acknowledged_at_ms"], trial["elected_ms"], trial["unavailable_ms"]
+    gaps = (gap for gap in pairwise(writes) if gap[1] >= 0)
+    began_ms, ended_ms = min(gaps, key=lambda gap: abs(gap[1] - gap[0] - (outage_ms or 0.0)), default=(0, 0))
+    end_ms = max(ended_ms, elected_ms or 0.0)
     margin_ms = max(_MARGIN_MS, end_ms / 2)
     # Beyond the recorded writes, the empty space would look like another outage.
     time = _linear(max(-margin_ms, writes[0]), max(end_ms, min(end_ms + margin_ms, writes[-1])) + 1)
-    fault, end = time.percent(0), time.percent(outage_ms)
-    shapes = [f'<rect x="{fault:.2f}%" y="50%" width="{end - fault:.2f}%" height="50%"/>']
+    begin, end = max(0.0, time.percent(began_ms)), time.percent(ended_ms)
+    shapes = [f'<rect x="{begin:.2f}%" y="50%" width="{end - begin:.2f}%" height="50%"/>']
     strokes = {round(time.percent(ms), 1) for ms in writes if time.low <= ms <= time.high}
     shapes += [_line(x, 50, x, 100, "write") for x in sorted(strokes)]
-    shapes += _marker(fault, 0, f"fault: {trial['leader']}")
+    shapes += _marker(time.percent(0), 0, f"fault: {trial['leader']}")
     if elected_ms is not None:
         shapes += _marker(time.percent(elected_ms), 24, f"election: {number(elected_ms)} ms")
-    shapes += _bottom_axis(time, "ms since the last write before the fault")
+    shapes += _bottom_axis(time, f"ms since the {'' if is_fault_timed else 'last write before the '}fault")
     return _figure("timeline put", caption, shapes)
 
 
@@ -127,6 +134,10 @@ def _bottom_axis(axis: _Axis, title: str) -> Iterator[str]:
 
 def _line(x1: float, y1: float, x2: float, y2: float, style: str) -> str:
     return f'<line x1="{x1:.2f}%" y1="{y1:.2f}%" x2="{x2:.2f}%" y2="{y2:.2f}%" class="{style}"/>'
+
+
+def _dot(x: float, y: float, style: str) -> str:
+    return f'<circle cx="{x:.2f}%" cy="{y:.2f}%" r="3.5" class="{style}"/>'
 
 
 def _text(x: float, y: float, text: str, style: str, *, dx: int = 0, dy: int = 0) -> str:

@@ -5,30 +5,36 @@ from typing import NamedTuple
 
 from bench.config import (
     FAILOVER_RATE,
+    MEASURE_CLIENTS,
     MEASURE_KEYS,
+    MEASURE_LONG_S,
     MEASURE_OTHER_CPU_SHARE,
     MEASURE_RISING_SHARE,
-    SEARCH_CONFIRMATION_S,
 )
 from bench.model.common import Percentile
-from bench.model.measure import MeasureDocument, Search, Step
+from bench.model.measure import MeasureDocument, Step
 from bench.results.caveats import errors_of, too_short
-from bench.results.sustainable import (
+from bench.results.measure_runs import (
+    OPERATIONS,
     all_loads,
-    confirmation,
-    finished_searches,
-    is_limited_by_generator,
-    outcome,
-    search_caveats,
+    light_puts,
+    min_rate_checks,
+    scheduled_loads,
+    short_steps,
     unexpected_errors,
 )
-from bench.tables import Row, aligned, counted, number, wrapped
+from bench.tables import UNMEASURED, Row, aligned, counted, number, wrapped
 from bench.trials.outages import FAULT_WORDS, verdict
 
-Table = tuple[Row, Sequence[Row]]
 _PERCENTILES: tuple[Percentile, ...] = ("p50", "p90", "p99", "max")
 _UNMEASURED = "not measured"
 _UNREPORTED = "cores, memory and build are not reported"
+
+
+class Table(NamedTuple):
+    caption: str
+    header: Row
+    rows: Sequence[Row]
 
 
 class KeyFigure(NamedTuple):
@@ -40,51 +46,49 @@ class KeyFigure(NamedTuple):
 def key_figures(document: MeasureDocument) -> list[KeyFigure]:
     return [
         KeyFigure("Write latency", *_write_latency(document)),
-        KeyFigure("Sustainable rate", *_sustainable_rate(document)),
+        KeyFigure("Throughput", *_throughput(document, "put")),
+        KeyFigure("Read throughput", *_throughput(document, "get")),
         KeyFigure("Failover time", *_failover_time(document)),
     ]
-
-
-def light_puts(document: MeasureDocument) -> Step | None:
-    return next(
-        (run for run in light_runs(document) if run["operation"] == "put" and run["operations"]), None
-    )
 
 
 def _write_latency(document: MeasureDocument) -> tuple[str, str]:
     if (run := light_puts(document)) is None:
         return _UNMEASURED, "no put succeeded"
     p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
-    return f"{p50} ms", f"median at {run['rate']:g} puts/s; 99% within {p99} ms"
+    return f"{p50} ms", f"median at {run['rate']:g} puts/s; 99 % within {p99} ms"
 
 
-def _sustainable_rate(document: MeasureDocument) -> tuple[str, str]:
-    if "sustainable" not in document:
-        return _UNMEASURED, "this requires a release later than 0.4.0"
-    searches = finished_searches(document)
-    if "put" not in searches:
-        return _UNMEASURED, "the run ended early"
-    puts, *gets = (_sustained_text(operation, search) for operation, search in searches.items())
-    return puts, "; ".join([f"99% within {document['flags']['p99_ms']:g} ms, and no errors", *gets])
+def _throughput(document: MeasureDocument, operation: str) -> tuple[str, str]:
+    if (run := document["throughput"].get(operation)) is None:
+        is_cut_short = document["interrupted"]
+        return _UNMEASURED, "the run ended early" if is_cut_short else "this needs a release later than 0.5.0"
+    if errors_of([run]) and not run["operations"]:
+        return _UNMEASURED, f"no {operation} succeeded"
+    p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
+    detail = f"{counted(run['clients'], 'client')}; median {p50} ms, 99 % within {p99} ms"
+    return f"{_rate_text(run)} {operation}s/s", detail
 
 
-def _sustained_text(operation: str, search: Search) -> str:
-    if search["rate"] is None:
-        return f"none for {operation}s"
-    return f"{number(search['rate'])}{'*' * is_limited_by_generator(search)} {operation}s/s"
+def about_clients(document: MeasureDocument) -> str:
+    """Say which kind of client gets this throughput."""
+    if document["flags"]["protocol"] != "session":
+        return "These clients make one etcd API call for each operation, as stock clients do."
+    return (
+        "These clients share connections that batch their calls. Stock etcd clients make one call for each "
+        "operation, and get a lower throughput; measure that with --protocol etcd."
+    )
 
 
-def peak_run(document: MeasureDocument, operation: str) -> Step | None:
-    return max(closed_runs(document, operation), key=lambda run: run["ops_per_s"], default=None)
-
-
-def peaks(document: MeasureDocument) -> list[str]:
-    """Return a sentence on the highest rate of each operation, whatever its latency."""
+def min_rate_verdict(document: MeasureDocument) -> list[str]:
+    """Return whether --min-rate has passed, and then its three results. Empty if it was not measured."""
+    if (run := document["min_rate"]) is None:
+        return []
+    checks = min_rate_checks(run, document["flags"]["p99_ms"])
+    result = "passed" if all(check.passed for check in checks) else "failed"
     return [
-        f"{run['operation'].capitalize()}s peaked at {rate_text(run)} per second, with "
-        f"{counted(run['clients'], 'client')} and a p99 of {number(run['latency_ms']['p99'])} ms."
-        for run in (peak_run(document, "put"), peak_run(document, "get"))
-        if run and run["operations"]
+        f"--min-rate {result}, with {run['rate']:,.10g} puts/s on schedule:",
+        *(f"  {'ok' if check.passed else 'FAILED'}: {check.text}" for check in checks),
     ]
 
 
@@ -106,72 +110,55 @@ def _failover_time(document: MeasureDocument) -> tuple[str, str]:
     return f"{number(longest_ms)} ms", "; ".join(details)
 
 
-def light_runs(document: MeasureDocument) -> list[Step]:
-    return [run for run in document["runs"] if run["rate"]]
-
-
-def closed_runs(document: MeasureDocument, operation: str) -> list[Step]:
-    return [run for run in document["runs"] if not run["rate"] and run["operation"] == operation]
-
-
-def rate_text(run: Step) -> str:
-    """A star marks a rate that is the load generator's limit."""
+def _rate_text(run: Step) -> str:
+    """A star marks a run in which the load generator was saturated."""
     return number(run["ops_per_s"]) + ("*" if run["generator"]["limited"] else "")
 
 
-def latency_table(document: MeasureDocument) -> Table:
+def _run_cells(run: Step) -> Row:
+    return _rate_text(run), *(number(run["latency_ms"][name]) for name in _PERCENTILES)
+
+
+def _throughput_table(document: MeasureDocument) -> Table:
     rows = [
-        (
-            f"{run['operation']}, {run['rate']:g} per second",
-            *(number(run["latency_ms"][name]) for name in _PERCENTILES),
-        )
-        for run in light_runs(document)
+        (f"{operation}, {counted(run['clients'], 'client')}, {number(run['duration_s'])} s", *_run_cells(run))
+        for operation, run in document["throughput"].items()
     ]
-    return ("latency in ms", *_PERCENTILES), rows
+    caption = "Throughput: each client waits for its reply before it sends again. Latencies are in ms."
+    return Table(caption, ("load", "per second", *_PERCENTILES), rows)
 
 
-def throughput_table(document: MeasureDocument) -> Table:
-    puts, gets = (
-        {run["clients"]: run for run in closed_runs(document, operation)} for operation in ("put", "get")
+def _scheduled_table(document: MeasureDocument) -> Table:
+    rows = [
+        (f"{run['operation']}, {run['rate']:,.10g} per second", *_run_cells(run))
+        for operation in OPERATIONS
+        for run in sorted(scheduled_loads(document), key=lambda run: run["rate"] or 0.0)
+        if run["operation"] == operation
+    ]
+    caption = (
+        "Loads on schedule: requests go out even if the replies are late, so every pause shows. Latencies "
+        "are in ms."
     )
+    return Table(caption, ("offered", "answered", *_PERCENTILES), rows)
+
+
+def _steps_table(document: MeasureDocument) -> Table:
+    puts, gets = ({run["clients"]: run for run in short_steps(document, name)} for name in OPERATIONS)
 
     def cells(run: Step | None) -> tuple[str, str]:
-        return ("–", "–") if run is None else (rate_text(run), number(run["latency_ms"]["p99"]))
+        if run is None:
+            return UNMEASURED, UNMEASURED
+        return _rate_text(run), number(run["latency_ms"]["p99"])
 
-    rows = [(f"{clients:,}", *cells(run), *cells(gets.get(clients))) for clients, run in puts.items()]
-    return ("clients", "puts/s", "p99 ms", "gets/s", "p99 ms"), rows
-
-
-def confirmation_table(document: MeasureDocument) -> Table:
-    rows = [
-        (
-            _sustained_text(operation, search),
-            *(number(run["latency_ms"][name]) for name in _PERCENTILES),
-            number(run["duration_s"]),
-        )
-        for operation, search in finished_searches(document).items()
-        if (run := confirmation(search))
-    ]
-    return ("sustained, in ms", *_PERCENTILES, "for seconds"), rows
+    rows = [(f"{count:,}", *cells(puts.get(count)), *cells(gets.get(count))) for count in sorted(puts | gets)]
+    caption = (
+        f"Short steps of {document['flags']['seconds']:g} s: they only choose the number of clients, and are "
+        "too brief to measure throughput."
+    )
+    return Table(caption, ("clients", "puts/s", "p99 ms", "gets/s", "p99 ms"), rows)
 
 
-def search_table(document: MeasureDocument) -> Table:
-    """Return every run of the searches, in order."""
-    rows = [
-        (
-            f"{number(run['rate'])} {operation}s/s",
-            number(run["duration_s"]),
-            number(run["latency_ms"]["p50"]),
-            number(run["latency_ms"]["p99"]),
-            outcome(run, document["flags"]["p99_ms"]),
-        )
-        for operation, search in document.get("sustainable", {}).items()
-        for run in search["attempts"]
-    ]
-    return ("offered", "seconds", "p50 ms", "p99 ms", "outcome"), rows
-
-
-def failover_table(document: MeasureDocument) -> Table:
+def _failover_table(document: MeasureDocument) -> Table:
     rows = [
         (
             FAULT_WORDS[fault],
@@ -182,34 +169,27 @@ def failover_table(document: MeasureDocument) -> Table:
         )
         for fault, its in document["faults"].items()
     ]
-    return ("the leader was", "trials", "median ms without a write", "worst", "failed writes"), rows
+    header = ("the leader was", "trials", "median ms without a write", "worst", "failed writes")
+    return Table(f"Failovers, during {FAILOVER_RATE:g} writes per second.", header, rows)
 
 
 def tables(document: MeasureDocument) -> list[Table]:
     """Return the tables that have rows."""
     found = (
-        latency_table(document),
-        confirmation_table(document),
-        throughput_table(document),
-        failover_table(document),
+        build(document) for build in (_throughput_table, _scheduled_table, _steps_table, _failover_table)
     )
-    return [(header, rows) for header, rows in found if rows]
+    return [table for table in found if table.rows]
 
 
 def caveats(document: MeasureDocument) -> list[str]:
     """Return what went wrong and what limits the figures, the gravest first."""
-    runs = document["runs"]
+    runs = all_loads(document)
     lines = verdict(document["problems"]) if document["problems"] else []
     if document["interrupted"]:
         lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
-    lines += search_caveats(document)
-    confirmations = filter(None, map(confirmation, finished_searches(document).values()))
-    if any(round(run["duration_s"]) < SEARCH_CONFIRMATION_S for run in confirmations):
-        lines.append(
-            "The confirmation runs were so short that they may have missed a flush. Run again without "
-            "--seconds."
-        )
-    if busy := [it for it in document.get("machines", ()) if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
+    for run in document["throughput"].values():
+        lines += _throughput_caveats(document, run)
+    if busy := [it for it in document["machines"] if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
         shares = "; ".join(
             (f"{it['other_cpu_share']:.0%} on the machine of {_listed(it['programs'])}") for it in busy
         )
@@ -218,31 +198,39 @@ def caveats(document: MeasureDocument) -> list[str]:
             f"{counted(len(busy), 'machine')} ({shares}). That may be another program, or the hypervisor if "
             "a burstable instance has run out of CPU credits. Measure again when it is idle."
         )
-    if rising := [
-        f"{operation}s" for operation in ("put", "get") if _is_rising(closed_runs(document, operation))
-    ]:
+    if any(run["generator"]["limited"] for run in runs):
         lines.append(
-            f"The rate of {_listed(rising)} was still rising at the last step, so the peak may be higher."
-        )
-    highest = filter(None, (peak_run(document, "put"), peak_run(document, "get")))
-    if any(map(too_short, highest)):
-        lines.append("The peak is imprecise, because each client made only a few calls. Raise --seconds.")
-    is_peak_limited = any(run["generator"]["limited"] for run in runs if not run["rate"])
-    if is_peak_limited or any(map(is_limited_by_generator, finished_searches(document).values())):
-        lines.append(
-            "* At this rate the load generator was the limit, so the cluster can do at least this much. "
-            "Measure from a machine with more cores."
+            "* In runs with a star, the load generator was saturated, which lowers rates and raises "
+            "latencies. Measure from a machine with more cores."
         )
     if any(run["generator"]["space_limit_reached"] for run in runs):
-        lines.append("Some steps ended early, so that the cluster would not run short of space.")
+        lines.append(
+            "Some runs ended early, so that the cluster would not run short of space. Compact its history, "
+            "or lower --value-size."
+        )
     unexpected = unexpected_errors(document)
     for errors, when in (
         (unexpected, ""),
-        (errors_of(all_loads(document)) - unexpected, " (above the sustainable rate)"),
+        (errors_of(runs) - unexpected, " (in short steps with too many clients)"),
         (errors_of(document["faults"].values()), " (during failovers)"),
     ):
         lines += [f"{count:,} × {text}{when}" for text, count in errors.most_common()]
     return lines
+
+
+def _throughput_caveats(document: MeasureDocument, run: Step) -> Iterator[str]:
+    operation, p99_ms, bound_ms = run["operation"], run["latency_ms"]["p99"], document["flags"]["p99_ms"]
+    subject = f"the throughput of {operation}s"
+    if p99_ms and bound_ms and p99_ms > bound_ms:
+        yield f"At {subject}, the p99 of {number(p99_ms)} ms is above the bound of {bound_ms:g} ms (--p99)."
+    elif run["clients"] == MEASURE_CLIENTS[-1] and _is_rising(short_steps(document, operation)):
+        yield f"More than {run['clients']:,} clients may raise {subject}, which was still rising."
+    if operation == "put" and round(run["duration_s"]) < MEASURE_LONG_S:
+        remedy = "" if run["generator"]["space_limit_reached"] else " Run again without --seconds."
+        seconds = number(run["duration_s"])
+        yield f"The run for {subject} took only {seconds} s, and may have missed the flushes.{remedy}"
+    if too_short(run):
+        yield f"Each client made only a few calls, so {subject} is imprecise."
 
 
 def _is_rising(steps: Sequence[Step]) -> bool:
@@ -273,7 +261,7 @@ def server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
 def subject(document: MeasureDocument) -> str:
     """Return what was measured."""
     flags = document["flags"]
-    return "a temporary local cluster" if flags.get("local") else ", ".join(flags["endpoints"])
+    return "a temporary local cluster" if flags["local"] else ", ".join(flags["endpoints"])
 
 
 def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
@@ -296,16 +284,9 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
         rows.append(("data before the run", f"{number(cluster['used_bytes'] / (1 << 20))} MiB"))
         rows.append(("slowest disk", f"99 % of the syncs take at most {number(cluster['sync_p99_ms'])} ms"))
         rows.append(("farthest members", f"{number(cluster['round_trip_ms'])} ms for a round trip"))
-    rows.append(
-        (
-            "load",
-            f"values of {flags['value_size']:,} bytes, linearizable gets, {flags['seconds']:g} s per step",
-        )
-    )
+    rows.append(("load", f"values of {flags['value_size']:,} bytes, linearizable gets"))
     rows.append(("keys", f"{MEASURE_KEYS:,}, chosen at random"))
     rows.append(("clients", clients))
-    if document["faults"]:
-        rows.append(("during failovers", f"{FAILOVER_RATE:g} writes per second"))
     machine = f"{host['name']}, with {host['cores']} cores ({host['cpu']})"
     machine += f" and a load average of {host['load_average'][0]:.1f} before the run"
     return [*rows, ("load generator", machine), ("finished", document["finished_at"])]
@@ -316,9 +297,10 @@ def summary(document: MeasureDocument) -> str:
         wrapped(
             f"{figure.title + ':':18}{figure.value} ({figure.detail})" for figure in key_figures(document)
         ),
-        wrapped(peaks(document)),
+        wrapped([about_clients(document)]),
+        wrapped(min_rate_verdict(document)),
         wrapped(caveats(document)),
-        *(aligned(header, rows) for header, rows in tables(document)),
+        *(f"{wrapped([caption])}\n\n{aligned(header, rows)}" for caption, header, rows in tables(document)),
     ]
     if document["faults"] and not document["problems"]:
         parts += verdict([])

@@ -1,5 +1,6 @@
 """Decides whether two runs are comparable, and which headline figures of the second are worse."""
 
+import math
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -10,8 +11,7 @@ from bench.model.load import KubernetesDocument, LoadDocument
 from bench.model.measure import MeasureDocument
 from bench.results.caveats import errors_of, failure_of
 from bench.results.compare_tables import PEER, cell, p50_of, p99_of, rate_of, task_names
-from bench.results.measure_summary import light_puts, peak_run
-from bench.results.sustainable import sustainable_rate, unexpected_errors
+from bench.results.measure_runs import OPERATIONS, light_puts, short_steps, unexpected_errors
 from bench.tables import number
 from bench.trials.faults import spoken
 
@@ -22,8 +22,6 @@ _LOAD_FLAGS: Final = (
     *("production", "sync_delay_ms", "random_keys", "write_iops", "pods", "changes", "watchers", "page"),
 )
 """The flags that define what was measured. Durations, addresses and names do not."""
-_NEWER_FLAGS: Final = ("p99_ms",)
-"""The results of 0.4.0 and earlier lack these, and also the figures that depend on them."""
 
 
 class Figure(NamedTuple):
@@ -40,14 +38,19 @@ class Change(NamedTuple):
     after: float
     is_rate: bool
 
+    @property
+    def factor(self) -> float:
+        """How many times worse the figure has become: 2 for twice the time, and for half the rate."""
+        worse, better = (self.before, self.after) if self.is_rate else (self.after, self.before)
+        return worse / better if better else math.inf if worse else 1.0
+
     def is_worse_by_over(self, share: float) -> bool:
-        loss = self.before - self.after if self.is_rate else self.after - self.before
-        return loss > share * self.before
+        return self.factor > 1 + share and not math.isclose(self.factor, 1 + share)
 
     def __str__(self) -> str:
         unit = "per second" if self.is_rate else "ms"
-        percent = f" ({self.after / self.before - 1:+.1%})" if self.before else ""
-        return f"{self.name} went from {number(self.before)} to {number(self.after)} {unit}{percent}"
+        factor = f" (a factor of {number(self.factor)})" if math.isfinite(self.factor) else ""
+        return f"{self.name} went from {number(self.before)} to {number(self.after)} {unit}{factor}"
 
 
 def obstacles(before: _Document, after: _Document, names: tuple[str, str]) -> list[str]:
@@ -57,10 +60,10 @@ def obstacles(before: _Document, after: _Document, names: tuple[str, str]) -> li
     one, other = _conditions(before), _conditions(after)
     for name in one | other:
         first, second = one.get(name), other.get(name)
-        if first != second and not (name in _NEWER_FLAGS and None in (first, second)):
+        if first != second and not (name == "p99_ms" and None in (first, second)):  # a converted one has none
             found.append(f"{name} differs ({first or 'none'} and {second or 'none'})")
     if not found and not changes(before, after):
-        found.append("they have no figure in common")
+        found.append("they have no figure in common that could get worse")
     return found
 
 
@@ -73,6 +76,8 @@ def _conditions(document: _Document) -> dict[str, object]:
         "TLS": "on" if flags.get("tls") else "off",
         "authentication": "on" if flags.get("user") else "off",
     }
+    if flags.get("sync_delay_ms"):
+        found["the delay of LMDB's second sync"] = "off" if flags.get("lmdb_sync_undelayed") else "on"
     if cluster := document.get("cluster"):
         found |= {
             "the number of members": len(cluster["members"]),
@@ -82,16 +87,28 @@ def _conditions(document: _Document) -> dict[str, object]:
 
 
 def changes(before: _Document, after: _Document) -> list[Change]:
-    """Return the headline figures that both runs have measured."""
-    figures_of = _FIGURES[before["kind"]]
-    if before["kind"] == "measure" and not ("sustainable" in before and "sustainable" in after):
-        figures_of = _measure_figures_with_peaks
-    later = {figure.name: figure.value for figure in figures_of(after)}
+    """Return the headline figures that both runs have measured, except a rate that was 0 and cannot fall."""
+    earlier, later = _headlines(before, after)
     return [
         Change(name, value, other, is_rate)
-        for name, value, is_rate in figures_of(before)
-        if value is not None and (other := later.get(name)) is not None
+        for name, value, is_rate in earlier.values()
+        if value is not None and (value or not is_rate)
+        if name in later and (other := later[name].value) is not None
     ]
+
+
+def not_compared(before: _Document, after: _Document) -> list[str]:
+    """Return the names of the headline figures that `changes` leaves out."""
+    earlier, later = _headlines(before, after)
+    compared = {change.name for change in changes(before, after)}
+    return [name for name in earlier | later if name not in compared]
+
+
+def _headlines(*documents: _Document) -> list[dict[str, Figure]]:
+    figures_of = _FIGURES[documents[0]["kind"]]
+    if documents[0]["kind"] == "measure" and not all(document["throughput"] for document in documents):
+        figures_of = _measure_figures_with_steps
+    return [{figure.name: figure for figure in figures_of(document)} for document in documents]
 
 
 def failures(document: Any) -> Iterator[str]:
@@ -121,17 +138,18 @@ def failures(document: Any) -> Iterator[str]:
 def _measure_figures(document: MeasureDocument) -> Iterator[Figure]:
     if light := light_puts(document):
         yield Figure("write latency", light["latency_ms"]["p50"])
-    for operation in ("put", "get"):
-        yield Figure(f"sustainable rate of {operation}s", sustainable_rate(document, operation), is_rate=True)
+    for operation, run in document["throughput"].items():
+        yield Figure(f"throughput of {operation}s", run["ops_per_s"], is_rate=True)
     yield from _failover_figures(document)
 
 
-def _measure_figures_with_peaks(document: MeasureDocument) -> Iterator[Figure]:
-    """Up to 0.4.0, the headline had the peak rates."""
+def _measure_figures_with_steps(document: MeasureDocument) -> Iterator[Figure]:
+    """The results of 0.5.0 and earlier have no long run, but they have the same short steps."""
     yield from _measure_figures(document)
-    for operation in ("put", "get"):
-        if peak := peak_run(document, operation):
-            yield Figure(f"peak rate of {operation}s", peak["ops_per_s"], is_rate=True)
+    for operation in OPERATIONS:
+        best = max((step["ops_per_s"] for step in short_steps(document, operation)), default=None)
+        if best is not None:
+            yield Figure(f"best short step of {operation}s", best, is_rate=True)
 
 
 def _failover_figures(document: FailoverDocument | MeasureDocument) -> Iterator[Figure]:

@@ -62,10 +62,12 @@ def test_bench_fails_the_leader(site):
 
 def test_a_report_from_the_laptop_asks_once(site):
     line = "raftd-bench measure --dir certs --fault stop --trials 2 --seconds 0.5 --p99 1s --html report.html"
+    line += " --min-rate 20"
     status, shown = site.in_terminal(line, {"Continue?": "y\n"})
     assert (status, shown.count("Continue?"), shown.count(": stop")) == (0, 1, 2), shown
     page = site.laptop.shell("cat report.html")
     assert ("The leader was stopped" in page, "p99 bound: 1000 ms" in page) == (True, True)
+    assert "--min-rate passed, with 20 puts/s" in page
 
 
 def test_an_interrupted_report_from_the_laptop_is_saved_and_shown_once(site):

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from bench.commands.load import _clients_for, summary
+from bench.commands.load import summary
 from bench.commands.report import warnings
 from bench.generator import kubernetes
 from bench.generator.load import Generator
@@ -15,7 +15,7 @@ from bench.generator.operations import OperationFailed
 from bench.generator.processes import LoadResult
 from bench.generator.recorder import Recording, merged
 from bench.generator.watchers import Watchers
-from bench.generator.workload import Workload
+from bench.generator.workload import Workload, clients_for_rate
 from bench.results.document import load_figures
 from bench.statistics import summarize_ns
 from bench.trials.probe import Probe, RoundRobin
@@ -94,7 +94,7 @@ class ScriptedWatch:
 
 async def run(mode, server, *, rate=100.0, clients=None, stop_at=math.inf, **changes):
     """Return the document of a run with a warm-up of 1 s and a window of 4 s."""
-    clients = clients or (1 if mode == "watch" else _clients_for(rate, server.timeout_s, 1))
+    clients = clients or (1 if mode == "watch" else clients_for_rate(rate, server.timeout_s, 1))
     workload = Workload(mode, ("127.0.0.1:1",), clients=clients, seconds=4.0, warmup_s=1.0, rate=rate)
     workload = replace(workload, **changes)
     if mode == "watch":

@@ -1,6 +1,7 @@
 """What the page of `measure` and a comparison say, given the figures."""
 
 import json
+import lzma
 import re
 from pathlib import Path
 from typing import get_args
@@ -14,11 +15,11 @@ from bench.main import main
 from bench.model.cluster import Cluster
 from bench.model.common import Kind
 from bench.results.compare_tables import PEER
-from bench.results.document import heading, shown_afterwards
+from bench.results.document import heading, in_current_form, shown_afterwards
 from bench.results.measure_page import page
+from bench.results.measure_runs import unexpected_errors
 from bench.results.measure_summary import caveats, key_figures, summary
-from bench.results.regressions import _FIGURES, failures
-from bench.results.sustainable import unexpected_errors
+from bench.results.regressions import _FIGURES, failures, obstacles
 from bench.statistics import summarize_ns
 from bench.trials.outages import failover_figures
 from bench.trials.trial import Trial
@@ -35,28 +36,24 @@ def step(clients, ops_per_s, rate=None):
     }
 
 
-def attempt(rate, p99_ms, *, is_confirmation=False, **changes):
-    figures = {"latency_ms": summarize_ns([p99_ms * 1_000_000]), "duration_s": 12 if is_confirmation else 2}
-    verdict = {"is_confirmation": is_confirmation, "passed": p99_ms <= 50}
-    return step(64, rate, rate) | figures | verdict | changes
-
-
-def search(rate, *attempts):
-    """Return the search for a rate of puts, by default one that has pinned it down."""
-    attempts = attempts or (attempt(1.05 * rate, 90), attempt(rate, 40, is_confirmation=True))
-    return {"put": {"rate": rate, "is_finished": True, "is_short_of_space": False, "attempts": attempts}}
+def throughput(ops_per_s, p99_ms=40, **changes):
+    """Return the long run of puts."""
+    figures = {"latency_ms": summarize_ns([p99_ms * 1_000_000]), "duration_s": 22}
+    return {"put": step(12, ops_per_s) | figures | changes}
 
 
 def report(rates=(200, 5000, 4800), **changes):
     flags = {"endpoints": ["a:1"], "seconds": 1, "value_size": 1, "tls": False, "user": "", "protocol": ""}
-    flags |= {"p99_ms": 50, "local": False}
+    flags |= {"p99_ms": 50, "min_rate": None, "local": False}
     trial = Trial(1, "<n1>", elected=60, unavailable=80, acknowledged_at=[-500, -5, 0, 80, 85, 400])
     return {
         **heading("measure", flags, None),
         "runs": [step(1, 100, rate=100), *map(step, (1, 8, 64), rates, strict=False)],
         "faults": {"kill": failover_figures([trial])},
         "cluster": described(Survey()),
-        "sustainable": search(3000),
+        "throughput": throughput(3000),
+        "half_load": {},
+        "min_rate": None,
         "machines": [],
         "interrupted": False,
         "problems": [],
@@ -64,11 +61,48 @@ def report(rates=(200, 5000, 4800), **changes):
     }
 
 
-def test_it_begins_with_three_figures():
+def test_it_begins_with_the_key_figures():
     top = page(report()).partition("<section")[0]
-    assert re.findall("</dt><dd>(.+?)<", top) == ["4 ms", "3,000 puts/s", "80 ms"]
-    assert "Puts peaked at 5,000 per second, with 8 clients and a p99 of 32 ms." in top
-    assert key_figures(report(faults={}))[2].value == "not measured"
+    assert re.findall("</dt><dd>(.+?)<", top) == ["4 ms", "3,000 puts/s", "not measured", "80 ms"]
+    assert "3,000 puts/s (12 clients; median 40 ms, 99 % within 40 ms)" in summary(report())
+    assert "5,000" not in top  # the rate of a short step
+    assert key_figures(report(faults={}))[-1].value == "not measured"
+
+
+@pytest.mark.parametrize("show", [page, summary])
+@pytest.mark.parametrize(("protocol", "is_batched"), [("session", True), ("etcd", False), ("grpcio", False)])
+def test_batching_clients_are_told_from_stock_clients(show, protocol, is_batched):
+    shown = " ".join(show(report(flags=report()["flags"] | {"protocol": protocol})).split())
+    assert ("batch their calls" in shown, "--protocol etcd" in shown) == (is_batched, is_batched)
+
+
+@pytest.mark.parametrize("show", [page, summary])
+@pytest.mark.parametrize(("put_steps", "get_steps"), [(1, 3), (3, 1)])
+def test_every_run_is_shown(show, put_steps, get_steps):
+    rates = iter(range(701, 800))
+
+    def run(operation, clients=1, rate=None):
+        return step(clients, next(rates), rate) | {"operation": operation, "duration_s": 22}
+
+    counts = {"put": put_steps, "get": get_steps}
+    runs = [run(name, rate=100) for name in counts]
+    runs += [run(name, 8**power) for name, count in counts.items() for power in range(count)]
+    long_runs, halves = ({name: run(name, rate=rate) for name in counts} for rate in (None, 350))
+    minimum = run("put", rate=20) | {"kept_up": True}
+    shown = show(report(runs=runs, throughput=long_runs, half_load=halves, min_rate=minimum))
+    tables = shown.partition("Throughput: each client")[2]
+    assert [rate for rate in range(701, next(rates)) if str(rate) not in tables] == []
+
+
+@pytest.mark.parametrize("show", [page, summary])
+def test_min_rate_has_three_results(show):
+    shown = show(report(min_rate=step(20, 900, rate=1000) | {"kept_up": False}))
+    assert re.findall(r"--min-rate \w+|(?:ok|FAILED): [^<\n]+", shown) == [
+        "--min-rate failed",
+        "FAILED: the cluster fell behind, at 900 puts/s",
+        "FAILED: the p99 of 80 ms is above 50 ms",
+        "ok: no put failed",
+    ]
 
 
 def test_good_news_is_no_warning():
@@ -80,22 +114,17 @@ def test_good_news_is_no_warning():
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"rates": (200, 5000, 6000)}, "puts was still rising"),
+        ({"rates": (200, 5000, 6000), "throughput": throughput(6000, clients=1024)}, "still rising"),
         (
             {"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]},
             "50% on the machine of n1 and n2",
         ),
         ({"problems": ["k is lost"]}, "k is lost"),
+        ({"throughput": throughput(700, 70)}, "the p99 of 70 ms is above the bound of 50 ms"),
+        ({"throughput": throughput(700, duration_s=5)}, "may have missed the flushes"),
         (
-            {"sustainable": search(None, attempt(10, 70))},
-            "Even at the lowest rate, 10 puts per second, the p99 of 70",
-        ),
-        ({"sustainable": search(None, attempt(900, 9), attempt(400, 70))}, "too noisy to confirm"),
-        ({"sustainable": search(700, attempt(900, 9), attempt(700, 9, is_confirmation=True))}, "noisy"),
-        ({"sustainable": search(700, attempt(700, 9))}, "may have missed a flush"),
-        (
-            {"sustainable": search(700, attempt(730, 99, generator={"limited": True}), attempt(700, 9))},
-            "the load generator was the limit",
+            {"throughput": throughput(700, generator={"limited": True, "space_limit_reached": False})},
+            "the load generator was saturated",
         ),
         ({"interrupted": True, "failure": "", "rates": ()}, "partial"),
     ],
@@ -117,18 +146,18 @@ def test_proxies_that_share_a_name_are_told_apart_by_address():
 
 
 def test_recovering_from_a_dip_is_no_rise():
-    assert caveats(report((5000, 3000, 5100))) == []
+    assert caveats(report((5000, 3000, 5100), throughput=throughput(5000, clients=1024))) == []
 
 
 @pytest.mark.parametrize(("rates", "points"), [((0, 0, 0), 0), ((1,), 1), ((9, 0, 900_000), 2)])
 def test_each_step_with_an_answer_is_drawn_inside_the_chart(rates, points):
-    found = re.findall('<circle cx="(.+?)%" cy="(.+?)%"', page(report(rates)))
+    found = re.findall('<circle cx="(.+?)%" cy="(.+?)%"', page(report(rates, throughput={})))
     assert len(found) == 2 * points
     assert all(0 <= float(percent) <= 100 for point in found for percent in point)
 
 
-def test_the_chart_marks_the_bound_and_the_sustainable_rate():
-    shown = page(report((1500, 3000), sustainable=search(3000), flags=report()["flags"] | {"p99_ms": 32}))
+def test_the_chart_marks_the_bound_and_the_throughput():
+    shown = page(report((1500, 3000), flags=report()["flags"] | {"p99_ms": 32}))
     x, y = re.findall('<circle cx="([^"]+)" cy="([^"]+)"[^>]+"tail"', shown)[-1]  # 3,000 a second, 32 ms
     assert re.search(f'y1="{y}"[^>]+"bound"', shown)
     assert re.search(f'x1="{x}"[^>]+"marker"', shown)
@@ -140,20 +169,27 @@ def test_the_summary_fits_a_terminal():
 
 
 @pytest.mark.parametrize(
-    ("rate", "error", "is_expected"),
+    ("clients", "error", "is_expected"),
     [
-        (800, "RESOURCE_EXHAUSTED: too many", True),
-        (600, "RESOURCE_EXHAUSTED: too many", False),
-        (800, "UNAVAILABLE: gone", False),
+        (64, "RESOURCE_EXHAUSTED: too many", True),
+        (8, "RESOURCE_EXHAUSTED: too many", False),
+        (64, "UNAVAILABLE: gone", False),
     ],
 )
-def test_only_refusals_above_the_sustainable_rate_are_expected(rate, error, is_expected):
-    attempts = attempt(rate, 9, errors={error: 1}, passed=False), attempt(700, 9)
-    assert bool(unexpected_errors(report(sustainable=search(700, *attempts)))) != is_expected
+def test_only_refusals_of_more_clients_than_were_chosen_are_expected(clients, error, is_expected):
+    assert bool(unexpected_errors(report(runs=[step(clients, 9) | {"errors": {error: 1}}]))) != is_expected
+
+
+def test_the_time_line_shades_an_outage_that_begins_after_the_fault():
+    trial = Trial(1, "n1", unavailable=60, acknowledged_at=[-100, -50, -1, 20, 80, 100, 150])
+    shown = page(report(faults={"term": failover_figures([trial])}))
+    writes = [float(x) for x in re.findall('<line x1="([^%]+)[^>]+"write"', shown)]
+    begin, width = map(float, re.search('<rect x="([^%]+)%" y="50%" width="([^%]+)', shown).groups())
+    assert [begin, begin + width] == pytest.approx(writes[3:5], abs=0.1)
 
 
 def test_the_time_line_marks_the_fault_and_the_election_between_the_writes():
-    shown = page(report(sustainable={}))
+    shown = page(report(throughput={}))
     (_, last, first, _), (fault, election) = (
         map(float, re.findall(f'<line x1="([^%]+)[^>]+"{style}"', shown)) for style in ("write", "marker")
     )
@@ -223,8 +259,10 @@ def test_a_comparison_names_each_difference_between_the_clusters(tmp_path, field
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_comparison_keeps_the_key_figures_and_the_caveats(tmp_path, encoding):
-    output = compared(tmp_path, report(), report((1, 2, 6000), problems=["k is lost"]), encoding).output
-    for words in "one: 4 ms (median", "other: 3,000 puts/s", "still rising", "other: k is lost":
+    output = compared(
+        tmp_path, report(), report(throughput=throughput(3000, 70), problems=["k is lost"]), encoding
+    ).output
+    for words in "one: 4 ms (median", "other: 3,000 puts/s", "above the bound", "other: k is lost":
         assert words in output
 
 
@@ -252,8 +290,8 @@ def test_noise_is_no_difference(tmp_path, one_ms, other_ms):
     assert "Same flags" in compared(tmp_path, run(one_ms), run(other_ms)).output
 
 
-def judged(folder, one, other):
-    result = compared(folder, one, other, flags=["--fail-above", "20%"])
+def judged(folder, one, other, tolerance="20%"):
+    result = compared(folder, one, other, flags=["--fail-above", tolerance])
     return result.exit_code, " ".join(result.stderr.split())
 
 
@@ -264,12 +302,10 @@ def light_load(p50_ms, **changes):
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        (
-            {"sustainable": search(2300)},
-            "sustainable rate of puts went from 3,000 to 2,300 per second (-23.3%)",
-        ),
-        ({"sustainable": search(None, attempt(10, 70))}, "sustainable rate of puts went from 3,000 to 0"),
-        ({"runs": light_load(5)}, "write latency went from 4 to 5 ms (+25.0%)"),
+        ({"throughput": throughput(2400)}, "throughput of puts went from 3,000 to 2,400 per second"),
+        ({"throughput": throughput(0)}, "throughput of puts went from 3,000 to 0"),
+        ({"half_load": throughput(9, errors={"gone": 1})}, "1 operation failed with: gone"),
+        ({"runs": light_load(5)}, "write latency went from 4 to 5 ms (a factor of 1.25)"),
         ({"faults": {"kill": failover_figures([Trial(1, "n1", unavailable=100)])}}, "failover time (kill)"),
         ({"runs": light_load(1, errors={"gone": 2})}, "2 operations failed with: gone"),
         ({"problems": ["k is lost"]}, "writes were lost"),
@@ -284,13 +320,13 @@ def test_a_regression_fails_and_is_named(tmp_path, changes, words):
 @pytest.mark.parametrize(
     "changes",
     [
-        {"sustainable": search(2400)},
-        {"sustainable": search(9000)},
+        {"throughput": throughput(2500)},
+        {"throughput": throughput(9000)},
         {"runs": light_load(1)},
         {"rates": (1, 2)},
     ],
 )
-def test_a_small_loss_a_gain_and_a_lower_peak_are_no_regression(tmp_path, changes):
+def test_a_small_loss_a_gain_and_slower_short_steps_are_no_regression(tmp_path, changes):
     assert judged(tmp_path, report(), report(**changes)) == (0, "")
 
 
@@ -311,25 +347,78 @@ def test_a_partial_run_is_not_judged(tmp_path):
     assert (status, "other ended early" in complaint) == (2, True)
 
 
-@pytest.mark.parametrize("text", ["-5%", "nan", "a fifth", ""])
+@pytest.mark.parametrize("text", ["-5%", "nan", "a fifth", "", pytest.param("9" * 400, id="infinite")])
 def test_a_tolerance_must_be_a_percentage(tmp_path, text):
     assert (
         "is not a percentage" in compared(tmp_path, report(), report(), flags=[f"--fail-above={text}"]).stderr
     )
 
 
-def test_a_report_of_0_4_0_is_judged_by_its_peak(tmp_path):
-    old = report()
+@pytest.mark.parametrize("percent", [0, 20, 100, 900, 100_000])
+@pytest.mark.parametrize(("margin", "status"), [(0.99, 0), (1.01, 1)])
+def test_a_tolerance_is_the_same_factor_for_a_rate_and_a_time(tmp_path, percent, margin, status):
+    factor = (1 + percent / 100) * margin
+    for worse in report(throughput=throughput(3000 / factor)), report(runs=light_load(4 * factor)):
+        assert judged(tmp_path, report(), worse, f"{percent}%")[0] == status
+
+
+def test_a_rate_that_cannot_fall_is_not_counted_as_compared(tmp_path):
+    stalled = report(throughput=throughput(0))
+    output = " ".join(compared(tmp_path, stalled, stalled, flags=["--fail-above=20%"]).output.split())
+    assert "(2 compared: write latency, failover time (kill))" in output
+    assert re.search("Not compared[^.]+throughput of puts", output)
+    stalled |= {"runs": [], "faults": {}}
+    assert judged(tmp_path, stalled, stalled)[0] == 2
+
+
+def saved_by_0_5_0():
+    path = Path(__file__).parents[2] / "releases" / "43c3d62c-measure.json.xz"
+    return json.loads(lzma.decompress(path.read_bytes()))
+
+
+def saved_by_0_4_0():
+    old = saved_by_0_5_0()
     del old["sustainable"], old["flags"]["p99_ms"], old["flags"]["local"]
-    assert judged(tmp_path, old, report()) == (0, "")
-    assert "peak rate of puts went from 5,000 to 900" in judged(tmp_path, old, report((200, 900)))[1]
-    assert "not measured" in page(old)
+    return old
 
 
-def test_a_report_from_before_0_1_0_is_still_read(tmp_path):
-    old = report()
-    del old["sustainable"], old["machines"], old["cluster"]["nginx"], old["cluster"]["servers"]
-    assert judged(tmp_path, old, report()) == (0, "")
+def saved_before_0_1_0():
+    old = saved_by_0_4_0()
+    del old["machines"], old["cluster"]["nginx"], old["cluster"]["servers"]
+    return old
+
+
+@pytest.mark.parametrize("saved", [saved_by_0_5_0, saved_by_0_4_0, saved_before_0_1_0])
+def test_an_old_result_is_judged_only_by_the_figures_that_mean_the_same(tmp_path, saved):
+    new = in_current_form(saved(), "old")
+    assert "this needs a release later than 0.5.0" in page(new)
+    new |= {"throughput": throughput(1), "flags": new["flags"] | {"p99_ms": 50}}
+    for pair in (saved(), new), (new, saved()):
+        result = compared(tmp_path, *pair, flags=["--fail-above=0%"])
+        assert (result.exit_code, "sustainable" in result.output) == (0, False)
+        assert re.search("Not compared[^.]+throughput of puts", result.output)
+    new["runs"] = [run | {"ops_per_s": 900} for run in new["runs"]]
+    assert "best short step of puts went from 9,472 to 900" in judged(tmp_path, saved(), new)[1]
+
+
+@pytest.mark.parametrize(("error", "status"), [("UNAVAILABLE: gone", 1), ("RESOURCE_EXHAUSTED: too many", 0)])
+def test_failures_in_the_search_of_an_old_result_still_count(tmp_path, error, status):
+    failed = saved_by_0_5_0()
+    failed["sustainable"]["put"]["attempts"][0]["errors"] = {error: 1}
+    assert judged(tmp_path, saved_by_0_5_0(), failed)[0] == status
+
+
+@pytest.mark.parametrize("field", ["kind", "runs", "flags", "sustainable"])
+def test_a_damaged_old_result_gets_one_line(tmp_path, field):
+    (line,) = compared(tmp_path, report(), saved_by_0_5_0() | {field: [None]}).output.splitlines()
+    assert "other is damaged" in line
+
+
+@pytest.mark.parametrize(("delay_ms", "is_refused"), [(2, True), (0, False)])
+def test_an_old_comparison_with_delayed_syncs_is_not_comparable(delay_ms, is_refused):
+    new = heading("compare", {"sync_delay_ms": delay_ms}, None) | {"ways": {}}
+    old = in_current_form(new | {"schema_version": 2}, "old")
+    assert ("LMDB's second sync differs" in obstacles(old, new, ("", ""))[0]) == is_refused
 
 
 def test_what_a_run_chooses_at_random_is_no_difference(tmp_path):

@@ -10,6 +10,7 @@ import sys
 from dataclasses import replace
 from functools import partial
 from html.parser import HTMLParser
+from pathlib import Path
 
 import pytest
 import trio
@@ -68,6 +69,7 @@ def test_the_cluster_is_found_as_clientctl_finds_it(tmp_path, monkeypatch):
         ("measure --local --endpoints 127.0.0.1:1 --json -", "--endpoints cannot be used with --local"),
         ("measure --local --failover --json -", "--failover cannot be used with --local"),
         ("measure --tls --json -", "--tls needs --local"),
+        ("measure --min-rate 0.5 --json -", "is not in the range"),
         ("measure --p99 0 --json -", "is not in the range"),
         ("measure --dir . --endpoints 127.0.0.1:1 --json -", "--endpoints cannot be used with --dir"),
         (f"put --prefix {'x' * 81}", "at most 80 bytes"),
@@ -179,14 +181,14 @@ async def test_the_whole_report(tmp_path):
         assert not (await members.all[0].call(KV["Range"], ALL_KEYS)).kvs
     document = json.loads(figures.read_text())
     assert {run["operation"] for run in document["runs"] if run["clients"] == 1} == {"put", "get"}
-    assert [search["is_finished"] for search in document["sustainable"].values()] == [True, True]
+    assert list(document["throughput"]) == ["put", "get"]
     assert (document["interrupted"], document["cluster"]["members"]) == (False, ["n1"])
     assert "put, 100 per second" in output
     assert re.search(r"n1: \d+ cores?, [\d.]+ GiB, (compiled|plain Python)", page.read_text())
     assert [it["programs"] for it in document["machines"]] == [["n1", "the load generator"]]
     tags = Tags(page.read_text()).found
     assert (tags.count("figure"), {"src", "href", "script"} & set(tags)) == (2, set())
-    assert "put, sustainable: ops/s" in (await bench("report", str(figures), str(figures)))[1]
+    assert "put, long run: ops/s" in (await bench("report", str(figures), str(figures)))[1]
 
 
 @pytest.mark.slow
@@ -194,12 +196,27 @@ async def test_the_whole_report(tmp_path):
 async def test_a_local_report_has_a_failover_and_fails_below_the_minimum_rate(tmp_path):
     flags = ("--local", f"--data-dir={tmp_path}", "--seconds=0.1", "--trials=1", "--p99=0.001", "--json=-")
     status, output, complaint = await bench("measure", *flags, "--min-rate=1")
-    assert (status, "which is below --min-rate 1" in complaint) == (1, True), complaint
-    assert "Even at the lowest rate, 10 puts per second" in complaint
+    assert (status, "Error: --min-rate 1 failed: " in complaint) == (1, True), complaint
+    assert re.search(r"FAILED: the p99 of \S+ ms is above 0.001 ms\n  ok: no put failed", complaint)
     document = json.loads(output)
     assert (document["interrupted"], document["problems"], document["cluster"]["proxies"]) == (False, [], 1)
     assert document["faults"]["kill"]["summary_ms"]["unavailable"]["p50"] > 0
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_a_local_server_that_exits_under_load_ends_the_report(tmp_path):
+    argv = [sys.executable, "-m", "bench", "measure", "--local", f"--data-dir={tmp_path}", "--seconds=1h"]
+    with subprocess.Popen(
+        [*argv, "--value-size=1", "--json=-"], stderr=subprocess.PIPE, text=True
+    ) as command:
+        next(line for line in command.stderr if line.startswith("put, 100"))
+        children = Path(f"/proc/{command.pid}/task/{command.pid}/children").read_text().split()
+        (node,) = (pid for pid in children if b"--name\0n2" in Path(f"/proc/{pid}/cmdline").read_bytes())
+        os.kill(int(node), signal.SIGKILL)
+        assert f"Error: n2 (pid {node}) was killed by SIGKILL" in command.stderr.read()
+    assert command.returncode == 1
 
 
 @pytest.mark.slow

@@ -1,0 +1,31 @@
+"""Chooses the number of clients for the run that measures the throughput. No I/O."""
+
+from collections.abc import Sequence
+
+from bench.model.measure import Step
+
+
+def clients_within(bound_ms: float, steps: Sequence[Step]) -> int:
+    """Return about as many clients as get a p99 of `bound_ms`, given closed loops with more and more of them.
+
+    Each step makes an estimate, and the highest one wins, so a pause that spoils one step matters little. The
+    result is continuous in every p99: one that rises by 1 % takes away at most 2 % of the clients.
+    """
+    usable = [
+        (step["clients"], p99_ms)
+        for step in steps
+        if step["operations"]
+        and not (step["errors"] or step.get("warmup_errors"))
+        and (p99_ms := step["latency_ms"]["p99"])
+    ]
+    estimates = [1.0]
+    for position, (clients, p99_ms) in enumerate(usable):
+        room = bound_ms / p99_ms
+        if room >= 1:
+            # Once the cluster is saturated, latency grows in proportion to the clients.
+            next_clients, _ = usable[min(position + 1, len(usable) - 1)]
+            estimates.append(min(clients * room, next_clients))
+        else:
+            # Latency falls more slowly than the number of clients, so cut deeper than in proportion.
+            estimates.append(clients * room**2)
+    return round(max(estimates))
