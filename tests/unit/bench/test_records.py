@@ -67,7 +67,7 @@ def test_a_layout_that_is_not_ours_is_refused(tmp_path: Path, guard: PortGuard) 
 
 
 def test_a_directory_keeps_its_sites(tmp_path, guard):
-    first = plan(tmp_path, open_layout(tmp_path, 3, 1, guard, round_trip_ms=40))
+    first = plan(tmp_path, open_layout(tmp_path, 3, 1, guard, round_trip_ms=40.0))
     guard.close()
     assert plan(tmp_path, open_layout(tmp_path, None, None, guard)) == first
     write_record(tmp_path, first)
