@@ -22,8 +22,7 @@ pytestmark = ON_MACHINES
 
 DELIVER = "clientctl deliver"
 ROLLBACK = f"{DELIVER} --rollback"
-SOFTWARE = "--software /releases/next/raftd-*.tar.gz"
-UPGRADE = f"{DELIVER} --upgrade {SOFTWARE}"
+UPGRADE = f"{DELIVER} --upgrade --software /releases/next/raftd-*.tar.gz"
 EXITS = "import os; os._exit(7)"
 PRETENDS = """
 import os, socket, time
@@ -148,8 +147,8 @@ def fail_and_repair(site, fault, line, before, after):
         assert "3 of 3 voters are healthy" in report.stdout
     else:
         site.check_that_all_run(before)
-    (command,) = re.findall(r"run `(.*?)` again", said.rpartition("(cluster): ")[2].rpartition(", or ")[2])
-    site.laptop.shell(f"{command} {SOFTWARE if 'upgrade' in command else ''}")
+    assert said.endswith("fix the cause and run the same command again\n")
+    site.laptop.shell(line)
     site.check_that_all_run(after)
     site.check_clients(has_restarted_proxy=True)
 

@@ -5,6 +5,7 @@ A service that runs is never stopped for that, however slow it is.
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
+from typing import Final
 
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
 from clientctl.tools.machines.machine import Machine
@@ -17,6 +18,8 @@ from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.releases import Upgrade
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 from raftd.shared.tls.identity import Role
+
+_TRY_AGAIN: Final = "fix the cause and run the same command again"
 
 
 class Fallback:
@@ -138,13 +141,10 @@ class Fallback:
         return record if self._choice.upgrades and is_new else None
 
     def _advice(self) -> str:
-        upgrade, rollback = (self._seen.mention("deliver", flag) for flag in ("--upgrade", "--rollback"))
-        if self._choice.rolls_back:
-            return f"the rollback has failed; fix the cause, and run {rollback} again"
         if (record := self._upgrade()) is None:
-            return "the change has failed; fix the cause, and run the same command again"
-        again, release = f"fix the cause, and run {upgrade} again", record["after"]
+            return f"the {'rollback' if self._choice.rolls_back else 'change'} has failed; {_TRY_AGAIN}"
+        release, rollback = record["after"], self._seen.mention("deliver", "--rollback")
         servers = (machine.name for machine in self._machines if machine.role is not Role.CLIENT)
-        if changed := ", ".join(name for name in servers if release in self._in_use.get(name, {release})):
-            return f"the upgrade has failed, and {release} remains on {changed}; run {rollback}, or {again}"
-        return f"the upgrade has failed, and no server is left on {release}; {again}"
+        if left := ", ".join(name for name in servers if release in self._in_use.get(name, {release})):
+            return f"the upgrade has failed, and {release} remains on {left}; run {rollback}, or {_TRY_AGAIN}"
+        return f"the upgrade has failed, and no server is left on {release}; {_TRY_AGAIN}"
