@@ -94,7 +94,8 @@ class Fallback:
             running = connection.call(undoing.running_releases)
             stays = not blames_release or (installed in running and not exited)
             former = "" if stays else self._former_release(machine, installed)
-            self._check_format(machine, former)
+            if exited or former not in running:
+                self._check_format(machine, former)
             invocations = {unit: found["invocation"] for unit, found in self._facts[name]["units"].items()}
             if files := connection.call(undoing.restore_settings, invocations=invocations, exited=exited):
                 self._outcomes.note(name, f"put back its former {', '.join(files)}")

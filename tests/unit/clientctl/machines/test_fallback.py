@@ -106,6 +106,7 @@ def test_a_node_returns_only_to_a_release_that_reads_its_data(machines, monkeypa
     machines.fall_back({"n2": {"raftd@n2": ""}})
     assert (machines.installed["n2"] == A, "stop n2" in machines.actions) == (returns, returns)
     assert ("format level 11" in str(machines.outcomes.by_name["n2"].failures)) != returns
+    assert set(machines.on(B)) <= {"n2"}, "the others prove that they can, by running it"
 
 
 def test_a_machine_that_does_not_answer_is_not_reported_as_returned(machines):
