@@ -76,6 +76,7 @@ class ProxyConfiguration(TlsConfiguration):
         listing(node_address),
         "Client addresses of the nodes, separated by commas; a subset is enough.",
         "HOST:PORT,…",
+        is_never_empty=True,
     )
     listen_addr: str = option(
         "listen-addr",
@@ -83,6 +84,7 @@ class ProxyConfiguration(TlsConfiguration):
         "Address to serve clients on. Port 0 picks a free port.",
         "HOST:PORT",
         default="127.0.0.1:2379",
+        is_never_empty=True,
     )
     listen_http_addr: str = option(
         "listen-http-addr",

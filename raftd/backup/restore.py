@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftd.backup.snapshot_reader import (
     RESTORED_KEY,
@@ -71,9 +71,7 @@ def restore(store: Store, path: Path, bump_revision: int | None = None, lineage_
 def _was_restored(store: Store, path: Path, bump_revision: int | None, lineage_id: int) -> bool:
     """True if --restore is left over from the restore that produced this member's data. Since then, the file
     may have been deleted, or replaced by a newer snapshot of this cluster."""
-    with refused_on_error(store.directory):
-        file = store.files / RESTORED_FROM_FILE
-        known_digest, _, known_path = (file.read_bytes() if is_present(file) else b"").partition(b" ")
+    known_digest, known_path = recorded_source(store)
     try:
         digest = stored_digest(path)
     except OSError:  # 0.3.0 has recorded no path
@@ -85,6 +83,26 @@ def _was_restored(store: Store, path: Path, bump_revision: int | None, lineage_i
     with store.read() as reader:
         present = reader.get(STATE, RESTORED_KEY)
     return present in (bumped_digest(digest, bump) for bump in (bump_revision or 0, 0, BUMP_REVISION_AUTO))
+
+
+class Source(NamedTuple):
+    """The snapshot file that a directory was restored from. What is not known is empty."""
+
+    hex_digest: bytes
+    path: bytes
+
+
+def recorded_source(store: Store) -> Source:
+    """Raises StoreRefused."""
+    with refused_on_error(store.directory):
+        file = store.files / RESTORED_FROM_FILE
+        hex_digest, _, path = (file.read_bytes() if is_present(file) else b"").partition(b" ")
+    return Source(hex_digest, path)
+
+
+def record_source(store: Store, digest: bytes, path: Path) -> None:
+    """Raises StoreRefused."""
+    _write(store, RESTORED_FROM_FILE, b"%b %b" % (digest.hex().encode(), bytes(path.absolute())))
 
 
 def import_etcd_restore(store: Store) -> None:
@@ -141,11 +159,10 @@ def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revisio
 
 def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_revision: int | None) -> bool:
     try:
-        digest = digest_of(path)
-        source = b"%b %b" % (digest.hex().encode(), bytes(path.absolute()))
+        file_digest = digest_of(path)
         if bump_revision is None:  # a migration loses no revision, and is verified by its hash
             bump_revision = 0 if is_of_etcd(path) else BUMP_REVISION_AUTO
-        digest = bumped_digest(digest, bump_revision)
+        digest = bumped_digest(file_digest, bump_revision)
         with store.read() as reader:
             present = reader.get(STATE, RESTORED_KEY)
         if present == digest:
@@ -161,7 +178,7 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)
         fill(store, restored_rows(path, digest, bump_revision, store.files))
-        _write(store, RESTORED_FROM_FILE, source)
+        record_source(store, file_digest, path)
     except NotRestorable as refused:
         raise StoreRefused(str(refused)) from None
     return True

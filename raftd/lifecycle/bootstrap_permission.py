@@ -1,4 +1,4 @@
-"""Decides whether a node without a cluster may bootstrap one.
+"""Reads and maintains the files that say whether a node without a cluster may bootstrap one.
 
 With `--initial-cluster-state new`, an empty node always may, as in etcd. A machine that is configured once
 and boots many times has `existing` instead, and bootstraps a cluster only from a restored data directory, or
@@ -9,20 +9,39 @@ All functions block.
 """
 
 from raftd.backup.restore import restored_from
+from raftd.lifecycle.recovery_flags import recovery_flag
+from raftd.lifecycle.start_rules import FirstStart, Peers, Step, first_step
 from raftd.options import NodeConfiguration
 from raftd.shared.presence import is_present
 from raftd.store import Store
-from raftd.store.files.directory import NEW_CLUSTER_FILE, NO_DATA_FILE, mark_directory, unmark_directory
+from raftd.store.files.directory import (
+    FORMER_MEMBER_FILE,
+    NEW_CLUSTER_FILE,
+    NO_DATA_FILE,
+    mark_directory,
+    unmark_directory,
+)
 
 
-def may_bootstrap(configuration: NodeConfiguration, store: Store) -> bool:
-    """True if the node may bootstrap a cluster, unless it learns that there is one."""
+def step_for(configuration: NodeConfiguration, store: Store, peers: Peers = Peers.NO_CLUSTER) -> Step:
+    """Return how a node without a log enters its cluster, given what its peers have answered."""
     if store.identity.cluster_id is not None:
-        return False
-    # --restore does not count, because it stays in the configuration and would fill each empty volume again.
-    is_restored = configuration.restore is None and bool(restored_from(store))
-    is_permitted = is_present(store.files / NEW_CLUSTER_FILE)
-    return configuration.initial_cluster_state == "new" or is_restored or is_permitted
+        return Step.JOIN  # it has been admitted, and is waiting for its data
+    start = FirstStart(
+        is_state_new=configuration.initial_cluster_state == "new",
+        lists_others=len(configuration.members) > 1,
+        flag=recovery_flag(configuration),
+        is_restored=configuration.restore is None and bool(restored_from(store)),
+        is_permitted=is_present(store.files / NEW_CLUSTER_FILE),
+        is_former_member=is_former_member(store),
+        peers=peers,
+    )
+    return first_step(start)
+
+
+def is_former_member(store: Store) -> bool:
+    """True if the directory belongs to no cluster, but has."""
+    return store.identity.cluster_id is None and is_present(store.files / FORMER_MEMBER_FILE)
 
 
 def how_to_bootstrap(store: Store) -> str:

@@ -2,15 +2,31 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
+from typing import Final
 
 import trio
 
 from raftd.backup.restore import restored_from
 from raftd.backup.revision_bump import adopt_revision
-from raftd.lifecycle.bootstrap_permission import end_bootstrap, how_to_bootstrap, may_bootstrap, record_state
+from raftd.lifecycle.bootstrap_permission import (
+    end_bootstrap,
+    how_to_bootstrap,
+    is_former_member,
+    record_state,
+    step_for,
+)
+from raftd.lifecycle.recovery_flags import ask_peers, record_leftovers
 from raftd.lifecycle.repair import other_members, stored_cluster
+from raftd.lifecycle.start_rules import Peers, Step
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
+from raftd.peers.bootstrap import (
+    ClusterExists,
+    Dial,
+    FormationRefused,
+    Introductions,
+    OtherOrigin,
+    address_of,
+)
 from raftd.peers.joining import ask_to_join, check_removal
 from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.serving.process.daemon import Daemon
@@ -27,45 +43,65 @@ from raftd.store.meta.membership import decode_membership
 
 log = get_logger()
 
+_RUNNING_REMEDY: Final = (
+    "to rejoin the running cluster, start this node with an empty data directory and without --restore; to "
+    "discard that cluster's later writes, stop all nodes of the old cluster, and restore one snapshot on all"
+)
+
+
+async def without_leftover_flags(
+    configuration: NodeConfiguration, store: Store, dial: Dial
+) -> NodeConfiguration:
+    """If an empty directory's recovery flag cannot act, and the other members show that it is left over,
+    return the configuration without it. Raises StoreRefused."""
+    cannot_act = await trio.to_thread.run_sync(step_for, configuration, store) is Step.REFUSE_FLAG
+    if cannot_act and await _step_after_asking(configuration, store, dial) is Step.JOIN:
+        return replace(configuration, restore=None, force_new_cluster=False)
+    return configuration
+
+
+async def _step_after_asking(configuration: NodeConfiguration, store: Store, dial: Dial) -> Step:
+    peers = await ask_peers(configuration, dial)
+    step = await trio.to_thread.run_sync(step_for, configuration, store, peers)
+    if step is Step.JOIN and peers is Peers.RECOVERED:
+        await trio.to_thread.run_sync(record_leftovers, configuration, store)
+    return step
+
 
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
-    """Raise StoreRefused if an empty directory is used with --force-new-cluster, or is to join a cluster
-    whose members are not given, or if the directory's member has split off. Blocks."""
+    """Raise StoreRefused if the node can neither bootstrap a cluster nor join one, or if the directory's
+    member has split off. Blocks."""
     if is_present(store.files / SPLIT_OFF_FILE):
         raise SplitOff
     record_state(store)
     if store.identity.cluster_id is not None:
         return
-    if configuration.force_new_cluster:  # or an empty cluster would replace the lost one
+    step = step_for(configuration, store)
+    if step is Step.REFUSE_FLAG:
+        flag = "--force-new-cluster" if configuration.force_new_cluster else "--restore"
         raise StoreRefused(
-            f"data directory {configuration.directory} does not belong to a cluster, so --force-new-cluster "
-            "has no data to recover: specify a member's data directory, or remove the flag to start without "
-            "data"
+            f"data directory {configuration.directory} does not belong to a cluster, so {flag} has no data "
+            "to recover: specify a member's data directory, or remove the flag to start without data"
         )
-    if not may_bootstrap(configuration, store):
-        if len(configuration.members) == 1:
-            raise StoreRefused(
-                f"data directory {configuration.directory} does not belong to a cluster, and "
-                "--initial-cluster-state is existing: specify this member's previous data directory, or "
-                "list the cluster's members in --initial-cluster, as `clientctl deliver` does; "
-                f"{how_to_bootstrap(store)}"
-            )
-        log.info(
-            "this node has no data, and will only join an existing cluster", remedy=how_to_bootstrap(store)
-        )
+    if step is Step.BOOTSTRAP:
+        return
     if is_former_member(store):
         remedy = f"to bootstrap a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
-        if len(configuration.members) == 1:
+        if step is Step.REFUSE_ALONE:
             raise StoreRefused(
                 f"data directory {store.directory} used to belong to a cluster: to rejoin it, list its "
                 f"members in --initial-cluster; {remedy}"
             )
         log.info("this node used to be a member, so it will only join an existing cluster", remedy=remedy)
-
-
-def is_former_member(store: Store) -> bool:
-    """True if the directory belongs to no cluster, but has. Blocks."""
-    return store.identity.cluster_id is None and is_present(store.files / FORMER_MEMBER_FILE)
+        return
+    remedy = how_to_bootstrap(store)
+    if step is Step.REFUSE_ALONE:
+        raise StoreRefused(
+            f"data directory {configuration.directory} does not belong to a cluster, and "
+            "--initial-cluster-state is existing: specify this member's previous data directory, or "
+            f"list the cluster's members in --initial-cluster, as `clientctl deliver` does; {remedy}"
+        )
+    log.info("this node has no data, and will only join an existing cluster", remedy=remedy)
 
 
 def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable[Member]) -> None:
@@ -91,14 +127,16 @@ async def enter_cluster(
     """Form or join the cluster, waiting for other members as long as necessary. Afterwards the store has a
     log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
     StoreRefused."""
-    is_existing = not await trio.to_thread.run_sync(may_bootstrap, configuration, store)
+    is_existing = await trio.to_thread.run_sync(step_for, configuration, store) is Step.JOIN
     is_existing |= introductions.has_seen_cluster
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
     daemon.ready()  # or starting the members one by one would block forever
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
-    elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions, daemon)):
+    elif refusal := await unless_stopped(
+        daemon, lambda: _form(configuration, store, introductions, dial, daemon)
+    ):
         log.warning(
             "the cluster already exists, and this data directory is not part of it", reason=refusal.text
         )
@@ -123,15 +161,25 @@ async def unless_stopped[R](daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R
     return result
 
 
-async def _form(store: Store, introductions: Introductions, daemon: Daemon) -> ClusterExists | None:
-    """Form the cluster. If the others already have one, return their refusal, since this node may be able to
-    join it. Any other refusal raises FormationRefused."""
+async def _form(
+    configuration: NodeConfiguration, store: Store, introductions: Introductions, dial: Dial, daemon: Daemon
+) -> FormationRefused | None:
+    """Form the cluster. If the others already have one that this node is to join, return their refusal. Any
+    other refusal raises FormationRefused."""
     try:
         cluster = await introductions.form(
             lambda missing: daemon.status(f"forming the cluster: waiting for {', '.join(missing)}")
         )
     except ClusterExists as exists_already:
         return exists_already
+    except OtherOrigin as refusal:
+        if not await trio.to_thread.run_sync(restored_from, store):
+            raise  # only the tokens differ
+        step = await _step_after_asking(configuration, store, dial)
+        if step is Step.JOIN:
+            return refusal
+        remedy = _RUNNING_REMEDY if step is Step.REFUSE_RESTORE else "restore the same snapshot on all nodes"
+        raise FormationRefused(f"{refusal.text}: {remedy}") from refusal
     with trio.CancelScope(shield=True):  # the others may already rely on this node
         await trio.to_thread.run_sync(adopt_revision, store, introductions.first_revision)
         await trio.to_thread.run_sync(store.bootstrap, cluster)

@@ -154,7 +154,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
         _append_fork(store, cluster, me)
     (store.files / SPLIT_OFF_FILE).unlink(missing_ok=True)
-    _write_mark(mark, "")  # last, so that a crash does not spend a flag that has had no effect
+    spend_flag(store)  # last, so that a crash does not spend a flag that has had no effect
 
 
 def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
@@ -206,6 +206,11 @@ def _fork_in(store: Store, entries: Sequence[Entry]) -> int:
         return 0
     cluster_id = decode_membership(entries[-1].payload, LOG, entries[-1].index).cluster_id
     return 0 if cluster_id == stored_cluster(store).cluster_id else cluster_id
+
+
+def spend_flag(store: Store) -> None:
+    """Make the following starts ignore --force-new-cluster."""
+    _write_mark(store.files / FORCED_NEW_CLUSTER_FILE, "")
 
 
 def allow_next_use(store: Store) -> None:

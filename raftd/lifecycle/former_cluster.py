@@ -1,10 +1,9 @@
-"""Keeps clients away from a node that has bootstrapped an empty cluster at the address of another cluster's
-member.
+"""Keeps clients away from a node that has bootstrapped a cluster in the place of another cluster's member.
 
-The first node of a cluster that has grown still has flags that name only itself. If it loses its volume, it
-bootstraps a new cluster, and only the calls of its former peers reveal the mistake. Those calls end when the
-member is removed, but clients may still list the node, so it stands aside permanently. A node that has taken
-writes keeps serving: there, the call more likely comes from a mistaken `member add`.
+The first node of a cluster that has grown may still have flags that name only itself. If it loses its volume,
+it bootstraps a new cluster, and only the calls of its former peers reveal the mistake. Those calls end when
+the member is removed, but clients may still list the node, so a marker file makes the decision permanent.
+`raftd.lifecycle.start_rules` has the rule.
 """
 
 from typing import Final
@@ -12,10 +11,13 @@ from typing import Final
 import trio
 
 from raftd.lifecycle.assembly.core import Core
+from raftd.lifecycle.recovery_flags import may_be_left_over
+from raftd.lifecycle.start_rules import Answer, Conflict, answer_to_caller
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
-from raftd.shared.limits import CHECK_S, REQUEST_TIMEOUT_S
+from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
+from raftd.shared.pb.peer_pb2 import Expectation, Recovery
 from raftd.shared.presence import is_present
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
@@ -30,63 +32,76 @@ LISTEN_S: Final = 3 * CHECK_S
 
 
 class FormerCluster:
-    """The constructor blocks."""
+    """Takes both sides of a call between two clusters. The constructor blocks."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, recovery: Recovery | None) -> None:
         self._core = core
-        self._is_dialled = trio.Event()
-        self._is_decided = trio.Event()
-        node = core.node
-        # A restored cluster begins above revision 1, without having taken a write.
-        self._first_revision = node.revision if node.tables.applied_index <= BOOTSTRAP_INDEX else 1
-        core.links.on_other_cluster = self._note_call
+        self._recovery = recovery
+        self._has_stopped = trio.Event()
+        core.links.expectation_of = self._expectation_of
+        core.links.is_caller_left_out = self._answer
         if is_present(core.store.files / EXPECTED_ELSEWHERE_FILE):
-            self._stand_aside()
+            self._stop_serving()
 
     async def listen(self) -> None:
-        """Give members on other machines time to dial a lone node without writes, before it serves any
-        client."""
-        if self._is_lone and not self._has_writes and _has_network_address(self._core.configuration):
+        """Give members on other machines time to dial a new lone node, before it serves any client."""
+        node = self._core.node
+        is_new = node.tables.applied_index <= BOOTSTRAP_INDEX or node.revision <= 1
+        if self._is_lone and is_new and _has_network_address(self._core.configuration):
             with trio.move_on_after(LISTEN_S):
-                await self._is_dialled.wait()
-        if self._is_dialled.is_set():
-            with trio.move_on_after(REQUEST_TIMEOUT_S):  # a long replay means that it has writes
-                await self._is_decided.wait()
+                await self._has_stopped.wait()
 
     async def run(self) -> None:
-        """Stand aside if another cluster dials this node before its first write."""
-        node = self._core.node
-        await self._is_dialled.wait()
-        while not node.is_settled:  # until then, its writes may be only in the log
-            with trio.move_on_after(CHECK_S):
-                await node.wait_change()
-        if self._is_lone and not self._has_writes and not node.is_expected_elsewhere:
-            self._stand_aside()
-            node.announce()
-            await trio.to_thread.run_sync(mark_directory, self._core.store.files, EXPECTED_ELSEWHERE_FILE)
-        self._is_decided.set()
+        """Write the marker file once this node has stopped serving."""
+        await self._has_stopped.wait()
+        await trio.to_thread.run_sync(mark_directory, self._core.store.files, EXPECTED_ELSEWHERE_FILE)
 
     @property
     def _is_lone(self) -> bool:
         cluster = self._core.membership.cluster
         return len(cluster.members) == 1 and not cluster.removed
 
-    @property
-    def _has_writes(self) -> bool:
-        return self._core.node.revision > self._first_revision
+    def _expectation_of(self, member_id: int) -> Expectation:
+        member = self._core.membership.cluster.member(member_id)
+        return Expectation(
+            name=member.name if member else "",
+            client_urls=member.client_urls if member else (),
+            has_leader=self._core.node.has_leader,
+            recovery=self._recovery,
+        )
 
-    def _note_call(self, cluster_id: int) -> None:
-        # A node that a restore has left out must not stop the restored cluster.
-        if self._is_lone and not any(it.parent == cluster_id for it in self._core.lineage.ancestors):
-            self._is_dialled.set()
+    def _answer(self, cluster_id: int, expected: Expectation | None) -> bool:
+        """Act on a call from another cluster. Return True if the caller must stop."""
+        if self._has_stopped.is_set():
+            return False
+        answer = answer_to_caller(self._conflict(cluster_id, expected))
+        if answer is Answer.STOP_SERVING:
+            self._stop_serving()
+            self._core.node.announce()
+        return answer is Answer.STOP_CALLER
 
-    def _stand_aside(self) -> None:
+    def _conflict(self, cluster_id: int, expected: Expectation | None) -> Conflict:
+        node, configuration, said = self._core.node, self._core.configuration, expected or Expectation()
+        has_same_clients = not set(said.client_urls).isdisjoint(configuration.client_urls)
+        return Conflict(
+            member_ran_here=None if expected is None else said.name == configuration.name or has_same_clients,
+            caller_has_leader=said.has_leader,
+            is_lone=self._is_lone,
+            is_empty=node.is_settled and node.revision <= 1,  # until then, writes may be only in the log
+            is_restored_from_caller=any(it.parent == cluster_id for it in self._core.lineage.ancestors),
+            may_be_leftover=configuration.restore is not None and may_be_left_over(configuration, said),
+        )
+
+    def _stop_serving(self) -> None:
+        marker = self._core.store.directory / EXPECTED_ELSEWHERE_FILE
         log.error(
             "another cluster expects a member at this address, so this node is not serving clients",
-            remedy="stop it, and move its data directory aside; then start it with all members of that "
-            "cluster in --initial-cluster, or on its own once that cluster has removed the member",
+            remedy=f"its data is kept: to read it, stop this node, delete {marker}, start it on other "
+            'ports, and run `clientctl export`; then see "Two clusters at one address" in the membership '
+            "reference",
         )
         self._core.node.is_expected_elsewhere = True
+        self._has_stopped.set()
 
 
 def _has_network_address(configuration: NodeConfiguration) -> bool:

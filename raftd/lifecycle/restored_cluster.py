@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftd.backup.restore import restored_from
-from raftd.lifecycle.first_start import is_former_member
+from raftd.lifecycle.bootstrap_permission import is_former_member
 from raftd.options import NodeConfiguration
 from raftd.options.rules import may_lead_to
 from raftd.peers.bootstrap import Dial, clusters_at

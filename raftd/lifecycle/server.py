@@ -50,6 +50,7 @@ class Server:
         store: Store,
         recovered: Recovered,
         peer_service: PeerService,
+        recovery: peer_pb2.Recovery | None,
     ) -> None:
         self._config = configuration
         self._peer_service = peer_service
@@ -57,7 +58,7 @@ class Server:
         self.duties = build_duties(self.core, security.dial)
         self.services = build_services(self.core, self.duties, security)
         self._ports = ClientPorts(self.core, self.services, security)
-        self._former_cluster = FormerCluster(self.core)
+        self._former_cluster = FormerCluster(self.core, recovery)
         self.node, self.membership, self.admission = self.core.node, self.core.membership, self.core.admission
         security.clients.has_users = lambda: self.node.policy.enabled
 

@@ -19,9 +19,14 @@ from raftd.backup.restore import import_etcd_restore, restore, restored_from
 from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
-from raftd.lifecycle.assembly.core import REMOVED_TEXT
-from raftd.lifecycle.bootstrap_permission import may_bootstrap
-from raftd.lifecycle.first_start import check_first_start, enter_cluster, is_former_member, unless_stopped
+from raftd.lifecycle.assembly.core import LEFT_OUT_TEXT, REMOVED_TEXT
+from raftd.lifecycle.bootstrap_permission import is_former_member, step_for
+from raftd.lifecycle.first_start import (
+    check_first_start,
+    enter_cluster,
+    unless_stopped,
+    without_leftover_flags,
+)
 from raftd.lifecycle.force_new_cluster import (
     allow_next_use,
     ask_and_force,
@@ -33,6 +38,7 @@ from raftd.lifecycle.force_new_cluster import (
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.moved_data import refuse_overlooked_data
 from raftd.lifecycle.preflight import load_security
+from raftd.lifecycle.recovery_flags import recovery_of
 from raftd.lifecycle.repair import Damage, members_of, stored_cluster, without_others
 from raftd.lifecycle.restored_cluster import (
     check_initial_members,
@@ -41,6 +47,7 @@ from raftd.lifecycle.restored_cluster import (
     with_restored_address,
 )
 from raftd.lifecycle.server import Server
+from raftd.lifecycle.start_rules import Step
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
 from raftd.node.node import Node
@@ -170,15 +177,15 @@ async def _run_once(
         return _Ending.RESTART
     daemon.why_not_alive = lambda: why_not_alive(store, None)
     await _check_client_addresses(configuration, store)
-    node = await _serve_peers(configuration, security, store, daemon, damage)
+    server = await _serve_peers(configuration, security, store, daemon, damage)
     if has_snapshot := await trio.to_thread.run_sync(is_ready, store.files):
         damage.reason = ""
     restarts = (has_snapshot or damage.needs_restart) and not daemon.shutdown_requested.is_set()
-    if node is not None and not await _has_left_store(node, LEAVE_STORE_S if restarts else 0):
-        return _without_closing(node, restarts=restarts)
+    if server is not None and not await _has_left_store(server.node, LEAVE_STORE_S if restarts else 0):
+        return _without_closing(server.node, restarts=restarts)
     await trio.to_thread.run_sync(store.close)
-    if node is not None and node.is_removed and not damage.is_removed:
-        raise Removed(REMOVED_TEXT)
+    if server is not None and server.node.is_removed and not damage.is_removed:
+        raise Removed(LEFT_OUT_TEXT if server.core.links.is_left_out else REMOVED_TEXT)
     return _Ending.RESTART if restarts else _Ending.STOPPED
 
 
@@ -216,6 +223,8 @@ async def _open(configuration: NodeConfiguration, security: Security) -> tuple[S
     store = await trio.to_thread.run_sync(_open_store, configuration)
     configuration = configuration.with_name(store.identity.name or configuration.name)
     try:
+        configuration = await without_leftover_flags(configuration, store, security.dial)
+        await trio.to_thread.run_sync(_restore, configuration, store)
         configuration = await trio.to_thread.run_sync(with_restored_address, configuration, store.files)
         initial = await trio.to_thread.run_sync(for_bootstrap, configuration, store)
         await check_initial_members(configuration, initial, security.dial)
@@ -244,15 +253,18 @@ def _open_store(configuration: NodeConfiguration) -> Store:
             raise StoreRefused("; ".join(problem.text for problem in problems[:MAX_NAMED_PROBLEMS]))
         _upgrade(store)
         import_etcd_restore(store)
-        if configuration.restore is not None:
-            lineage_id = stored_cluster(store).cluster_id if store.has_log else 0
-            restore(store, configuration.restore, configuration.bump_revision, lineage_id)
         if not configuration.force_new_cluster:
             allow_next_use(store)
     except BaseException:
         store.abandon()
         raise
     return store
+
+
+def _restore(configuration: NodeConfiguration, store: Store) -> None:
+    if configuration.restore is not None:
+        lineage_id = stored_cluster(store).cluster_id if store.has_log else 0
+        restore(store, configuration.restore, configuration.bump_revision, lineage_id)
 
 
 def _member_name(configuration: NodeConfiguration, store: Store) -> str:
@@ -289,8 +301,8 @@ def _recover(store: Store, bump_revision: int | None) -> Recovered:
 
 async def _serve_peers(
     configuration: NodeConfiguration, security: Security, store: Store, daemon: Daemon, damage: Damage
-) -> Node | None:
-    """Serve as a member. Return the node once it has stopped, or None if none was created because the cluster
+) -> Server | None:
+    """Serve as a member. Return the server once it has stopped, or None if there was none because the cluster
     has not formed or data had to be fetched. Damage stops the node and is recorded in `damage`."""
     servers: list[Server] = []
     try:
@@ -304,7 +316,7 @@ async def _serve_peers(
             log.error("a table is damaged: fetching all data from the other members", reason=damage.reason)
     if servers and servers[0].has_obsolete_data:
         damage.is_removed = may_rejoin(configuration)
-    return servers[0].node if servers else None
+    return servers[0] if servers else None
 
 
 async def _serve_as_member(
@@ -345,7 +357,8 @@ async def _serve_as_member(
             await enter_cluster(initial, store, me, introductions, security.dial, daemon)
         if store.has_log and not damage.reason:
             recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
-            server = Server(configuration, security, store, recovered, peer_service)
+            introductions.recovery = await trio.to_thread.run_sync(recovery_of, store)  # now with its fork
+            server = Server(configuration, security, store, recovered, peer_service, introductions.recovery)
             servers.append(server)
             has_restarted, daemon.program = daemon.program is not None, server
             if has_restarted:
@@ -361,6 +374,7 @@ async def _serve_as_member(
 async def _introductions(
     configuration: NodeConfiguration, security: Security, store: Store, me: Member
 ) -> Introductions:
+    may_bootstrap = await trio.to_thread.run_sync(step_for, configuration, store) is Step.BOOTSTRAP
     introductions = Introductions(
         configuration.initial_cluster_token,
         me,
@@ -369,8 +383,9 @@ async def _introductions(
         restored_from=await trio.to_thread.run_sync(restored_from, store),
         cluster_id=lambda: store.identity.cluster_id,
         first_revision=await trio.to_thread.run_sync(proposed_revision, store),
-        may_bootstrap=await trio.to_thread.run_sync(may_bootstrap, configuration, store),
+        may_bootstrap=may_bootstrap,
     )
     introductions.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
-    introductions.may_bootstrap = await trio.to_thread.run_sync(may_bootstrap, configuration, store)
+    introductions.may_bootstrap = may_bootstrap
+    introductions.recovery = await trio.to_thread.run_sync(recovery_of, store)
     return introductions

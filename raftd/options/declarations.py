@@ -119,17 +119,32 @@ class NodeOptions(TlsConfiguration):
     corrections: Mapping[str, str] = field(default_factory=dict, compare=False)
     """The flags whose values `completed` has replaced, with the reasons."""
     config_file: Path | None = option(
-        "config-file", path, "File to read options from: TOML, or etcd's YAML.", default=None
+        "config-file",
+        path,
+        "File to read options from: TOML, or etcd's YAML.",
+        default=None,
+        is_never_empty=True,
     )
-    name: str = option("name", text, "This member's name, as listed in --initial-cluster.", default="default")
+    name: str = option(
+        "name",
+        text,
+        "This member's name, as listed in --initial-cluster.",
+        default="default",
+        is_never_empty=True,
+    )
     data_dir: Path | None = option(
-        "data-dir", path, "Directory for the Raft log and the data. Default: NAME.raftd.", default=None
+        "data-dir",
+        path,
+        "Directory for the Raft log and the data. Default: NAME.raftd.",
+        default=None,
+        is_never_empty=True,
     )
     listen_client_urls: tuple[str, ...] = option(
         "listen-client-urls",
         urls,
         "Addresses to serve clients and proxies on; unix://PATH is a Unix socket.",
         default=("http://127.0.0.1:2379",),
+        is_never_empty=True,
     )
     listen_client_http_urls: tuple[str, ...] = option(
         "listen-client-http-urls",
@@ -149,6 +164,7 @@ class NodeOptions(TlsConfiguration):
         urls,
         "Addresses to serve the other members on.",
         default=("http://127.0.0.1:2380",),
+        is_never_empty=True,
     )
     initial_advertise_peer_urls: tuple[str, ...] = option(
         "initial-advertise-peer-urls",
@@ -163,6 +179,7 @@ class NodeOptions(TlsConfiguration):
         "member. Only used when the cluster is bootstrapped.",
         "NAME=URL,…",
         default=(),
+        is_never_empty=True,
     )
     initial_cluster_token: str = option(
         "initial-cluster-token",
@@ -170,6 +187,7 @@ class NodeOptions(TlsConfiguration):
         "A name for the cluster. Nodes with different tokens reject each other. Only used when the cluster "
         "is bootstrapped.",
         default="raftd-cluster",
+        is_never_empty=True,
     )
     initial_cluster_state: str = option(
         "initial-cluster-state",
@@ -178,6 +196,7 @@ class NodeOptions(TlsConfiguration):
         "data directory never bootstraps a cluster, unless the directory contains a file named NEW-CLUSTER, "
         "which the node then deletes.",
         default="new",
+        is_never_empty=True,
     )
     auto_replace_after_s: float = option(
         "auto-replace-after",
@@ -201,10 +220,14 @@ class NodeOptions(TlsConfiguration):
         "that only the other members had are lost.",
         default=False,
     )
-    restore: Path | None = file_option(
+    restore: Path | None = option(
         "restore",
+        path,
         "Bootstrap a new cluster from this raftd or etcd snapshot. Use the same file for every member. Only "
         "used at the first start. A member that already has other data refuses to start.",
+        "FILE",
+        default=None,
+        is_never_empty=True,
     )
     bump_revision: int | None = option(
         "bump-revision",

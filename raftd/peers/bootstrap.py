@@ -64,6 +64,10 @@ class ClusterExists(FormationRefused):
     """The cluster has formed without this data directory."""
 
 
+class OtherOrigin(FormationRefused):
+    """A peer has another --initial-cluster-token, or has not been restored from the same snapshot."""
+
+
 def address_of(url: str) -> str:
     """Return host:port of an http URL. A Unix socket's URL is its own address."""
     return url if socket_path(url) else url.split("://", 1)[-1].rstrip("/")
@@ -79,13 +83,20 @@ async def clusters_at(
 ) -> dict[str, int]:
     """Ask the nodes at these peer URLs which cluster they belong to. Return the ids of those that answer, by
     their names in `urls`; 0 for a node without a cluster. `failures` gets why the others do not answer."""
+    return {name: reply.cluster_id for name, reply in (await enquire(urls, own_name, dial, failures)).items()}
+
+
+async def enquire(
+    urls: Mapping[str, str], own_name: str, dial: Dial, failures: dict[str, Status] | None = None
+) -> dict[str, peer_pb2.IdentifyReply]:
+    """Like `clusters_at`, but return the whole replies."""
     request = peer_pb2.IdentifyRequest(name=own_name, format=config.PEER_FORMAT, is_enquiry=True)
-    found: dict[str, int] = {}
+    found: dict[str, peer_pb2.IdentifyReply] = {}
 
     async def ask(name: str, url: str) -> None:
         try:
             async with dial(address_of(url)) as channel:
-                found[name] = (await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)).cluster_id
+                found[name] = await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)
         except Status as failed:
             if failures is not None:
                 failures[name] = failed
@@ -124,6 +135,8 @@ class Introductions:
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True if this empty node has been a member, or a peer has told it that the cluster exists."""
+        self.recovery: peer_pb2.Recovery | None = None
+        """The recovery that this node's cluster has come from, if any."""
         self.may_bootstrap = True
         """False if this node waits to join a cluster that others have bootstrapped."""
         self._cluster_id = cluster_id
@@ -149,7 +162,7 @@ class Introductions:
         """Note that a member has opened a stream to this address. If it expects another id here, a cluster
         exists, even if --initial-cluster lists none of the members that still have its data."""
         if self._keeps_restore:
-            return  # `form` reports the old cluster, whereas joining it would discard the restore
+            return  # joining that cluster may discard the restore, so `form` asks where it has come from
         if member_id.isdecimal() and member_id != str(self._me.id) and len(self._initial_cluster) > 1:
             self.has_seen_cluster = True
 
@@ -163,7 +176,7 @@ class Introductions:
             )
         if request.is_enquiry:
             cluster_id = self._cluster.cluster_id if self._cluster else self._cluster_id() or 0
-            return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id)
+            return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id, recovery=self.recovery)
         if refusal := self._objection(request):
             event = (
                 "the request came from a node without data"
@@ -388,10 +401,8 @@ class Introductions:
                 )
         except Status as failed:
             if failed.code == errors.FAILED_PRECONDITION:
-                if self._keeps_restore and failed.reason is Reason.OTHER_CLUSTER_TOKEN:
-                    raise FormationRefused(
-                        f"{failed.text}: stop all nodes of the old cluster, and restore one snapshot on all"
-                    ) from failed
+                if failed.reason is Reason.OTHER_CLUSTER_TOKEN:
+                    raise OtherOrigin(failed.text) from failed
                 refusal = ClusterExists if failed.reason in _EXISTS else FormationRefused
                 raise refusal(failed.text) from failed
             if is_refusal(failed) and failed.text != self._reasons.get(name):

@@ -7,6 +7,7 @@ on the same stream. If the stream is down or full, the message is dropped; Raft 
 
 import contextlib
 import math
+from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -18,6 +19,7 @@ from secrets import token_hex
 from typing import Any, Final
 
 import trio
+from google.protobuf.message import DecodeError
 
 from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
@@ -71,6 +73,9 @@ that a member which it has left out seems to be removed."""
 
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
+
+_EXPECTED_KEY = "raftd-expected"
+"""The `Expectation` of a stream's sender, in Base64. 0.5.0 sends none."""
 
 _RUNS_TWICE_EVENT = (
     "two nodes appear to be running as the same member: stop the one that has a copy of the data directory"
@@ -210,8 +215,9 @@ class PeerLinks:
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.on_vitals: Callable[[int, peer_pb2.Vitals], None] = lambda sender, vitals: None
-        self.on_other_cluster: Callable[[int], None] = lambda cluster_id: None
-        """Called when a member of another cluster dials this node."""
+        self.expectation_of: Callable[[int], peer_pb2.Expectation] = lambda peer: peer_pb2.Expectation()
+        self.is_caller_left_out: Callable[[int, peer_pb2.Expectation | None], bool] = lambda *_: False
+        """Called with the cluster id and the expectation of another cluster's member that opens a stream."""
         self._process = token_hex(8)
         self.arrivals = 0
         """The number of times that a peer has connected."""
@@ -235,7 +241,7 @@ class PeerLinks:
         self.is_removed = trio.Event()
         """Set when a peer reports that this node was removed from the cluster."""
         self.is_left_out = False
-        """True if --force-new-cluster removed it, so that it may have writes that the new cluster lacks."""
+        """True if a recovery has left this node out. It may then have writes that the new cluster lacks."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send or drop each message; never waits."""
@@ -406,9 +412,9 @@ class PeerLinks:
             stream: MessageStream | None = None
             try:
                 async with self._dial(address, options=PEER_OPTIONS, isolated=True) as channel:
-                    async with channel.stream(
-                        _PEER[plane.value], raw=True, metadata=self._metadata(peer)
-                    ) as stream:
+                    expected = b64encode(self.expectation_of(peer.node_id).SerializeToString()).decode()
+                    metadata = self._metadata(peer) | {_EXPECTED_KEY: expected}
+                    async with channel.stream(_PEER[plane.value], raw=True, metadata=metadata) as stream:
                         peer.dialled[plane] = stream
                         peer.reached_address = address
                         if plane is Plane.DATA:
@@ -482,7 +488,7 @@ class PeerLinks:
 
     async def accept(self, plane: Plane, call: Call) -> None:
         """Serve a stream that a peer has dialed, until it ends. Raises Status for a non-member."""
-        peer = self._check_sender(call)
+        peer = self._check_sender(call, is_stream=True)
         stream = _Accepted(plane, call, call.metadata.get(_PROCESS_KEY, ""), current_time())
         peer.announced_address = call.metadata.get(_ADDRESS_KEY, "")
         peer.all_accepted.append(stream)
@@ -520,7 +526,7 @@ class PeerLinks:
             log.info("peer down", peer=f"{peer.node_id:x}", name=peer.name)
             self._broken(peer.node_id)
 
-    def _check_sender(self, call: Call) -> _Peer:
+    def _check_sender(self, call: Call, *, is_stream: bool = False) -> _Peer:
         """Return the calling peer. Raises Status unless it is a member of this cluster and addresses this
         node."""
         metadata = call.metadata
@@ -540,7 +546,8 @@ class PeerLinks:
                 raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
             raise self._refuse(removed_text(fields["sender"]), Reason.MEMBER_REMOVED)
         if fields["cluster"] != self._identity.cluster_id:
-            self.on_other_cluster(fields["cluster"])
+            if is_stream and self.is_caller_left_out(fields["cluster"], _expectation_in(metadata)):
+                raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
             raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
         if fields["receiver"] != self._identity.node_id:
             raise self._refuse(
@@ -701,6 +708,12 @@ class PeerLinks:
         self._check_sender(call)
 
 
+def _expectation_in(metadata: Mapping[str, str]) -> peer_pb2.Expectation | None:
+    with contextlib.suppress(KeyError, ValueError, DecodeError):
+        return peer_pb2.Expectation.FromString(b64decode(metadata[_EXPECTED_KEY]))
+    return None
+
+
 async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -> object:
     return await channel.unary(_PEER["Echo"], peer_pb2.Padding(padding=padding), metadata=metadata)
 
@@ -720,4 +733,4 @@ def too_old_text(name: str) -> str:
 
 
 def _left_out_text(node_id: int) -> str:
-    return f"{removed_text(node_id)}, which continues another history after --force-new-cluster"
+    return f"{removed_text(node_id)}, which has been restored or forced without it"

@@ -29,6 +29,12 @@ REMOVED_TEXT = (
     f"{log_events.MEMBER_REMOVED}: to reuse the machine, run `clientctl deliver --replace NAME`, or start "
     "with an empty data directory and run `clientctl member add`"
 )
+LEFT_OUT_TEXT = (
+    f"{log_events.MEMBER_REMOVED} by a restore or by --force-new-cluster, and may have writes that the new "
+    "cluster lacks: if the recovery was a mistake, stop the recovered node, and start this one again; "
+    "otherwise run `clientctl deliver --replace NAME`, or move the data directory aside and run `clientctl "
+    "member add`"
+)
 
 
 @dataclass(frozen=True)

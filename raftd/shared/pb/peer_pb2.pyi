@@ -769,6 +769,7 @@ class IdentifyReply(_message.Message):
     PAYLOAD_FORMAT_FIELD_NUMBER: _builtins.int
     FOUNDED_AS_FIELD_NUMBER: _builtins.int
     ONLY_JOINS_FIELD_NUMBER: _builtins.int
+    RECOVERY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     member_id: _builtins.int
     cluster_id: _builtins.int
@@ -785,6 +786,10 @@ class IdentifyReply(_message.Message):
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def recovery(self) -> Global___Recovery:
+        """Set in the reply to an enquiry if the responder's cluster has come from a restore or was forced."""
+
     def __init__(
         self,
         *,
@@ -797,11 +802,70 @@ class IdentifyReply(_message.Message):
         payload_format: _builtins.int = ...,
         founded_as: _builtins.bytes = ...,
         only_joins: _builtins.bool = ...,
+        recovery: Global___Recovery | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["recovery", b"recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "founded_as", b"founded_as", "member_id", b"member_id", "name", b"name", "only_joins", b"only_joins", "payload_format", b"payload_format", "peer_urls", b"peer_urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "founded_as", b"founded_as", "member_id", b"member_id", "name", b"name", "only_joins", b"only_joins", "payload_format", b"payload_format", "peer_urls", b"peer_urls", "recovery", b"recovery"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___IdentifyReply: _TypeAlias = IdentifyReply  # noqa: Y015
+
+@_typing.final
+class Recovery(_message.Message):
+    """The restore or --force-new-cluster that a cluster has come from."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SNAPSHOT_NAME_FIELD_NUMBER: _builtins.int
+    snapshot_name: _builtins.bytes
+    """The name of the file that the responder was restored from, without its directory; empty if there is none."""
+    def __init__(
+        self,
+        *,
+        snapshot_name: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["snapshot_name", b"snapshot_name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Recovery: _TypeAlias = Recovery  # noqa: Y015
+
+@_typing.final
+class Expectation(_message.Message):
+    """What the sender of a Control or Data stream expects at the address that it dials. It is in the stream's metadata
+    `raftd-expected`, in Base64, and tells a node of another cluster whether it has taken a member's place.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    CLIENT_URLS_FIELD_NUMBER: _builtins.int
+    HAS_LEADER_FIELD_NUMBER: _builtins.int
+    RECOVERY_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The member's name and client URLs. Both are empty until it has started."""
+    has_leader: _builtins.bool
+    """The sender's cluster has a leader, and therefore serves clients."""
+    @_builtins.property
+    def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def recovery(self) -> Global___Recovery: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        client_urls: _abc.Iterable[_builtins.str] | None = ...,
+        has_leader: _builtins.bool = ...,
+        recovery: Global___Recovery | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["recovery", b"recovery"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "has_leader", b"has_leader", "name", b"name", "recovery", b"recovery"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Expectation: _TypeAlias = Expectation  # noqa: Y015

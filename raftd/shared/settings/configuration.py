@@ -58,6 +58,7 @@ def option[T](
     *,
     default: Any = dataclasses.MISSING,
     is_secret: bool = False,
+    is_never_empty: bool = False,
 ) -> T:
     """Return the dataclass field for an option: `name: str = option("name", text, "...", default="default")`.
 
@@ -65,6 +66,9 @@ def option[T](
     variable (RAFTD_DATA_DIR). `parse` converts text to the value, or raises ValueError describing what is
     expected ("a whole number from 1"). If `parse` is `boolean`, a bare flag means true. An option without a
     default is required. The value of a secret one is never shown.
+
+    As in etcd, an empty value usually stands for the default. `is_never_empty` refuses it instead. That is
+    for options which select data, a cluster or an address: an unset shell variable must not select another.
     """
     metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
     return cast(
@@ -72,7 +76,7 @@ def option[T](
         field(
             default=default,
             repr=not is_secret,
-            metadata={**metadata, "is_secret": is_secret},
+            metadata={**metadata, "is_secret": is_secret, "is_never_empty": is_never_empty},
         ),
     )
 
@@ -208,7 +212,9 @@ class Configuration:
     """The other program's options that were given but have no effect here, with the reasons."""
     given: Mapping[str, Given] = field(default_factory=dict, compare=False, repr=False)
     """The source of each option that was given, by its flag."""
-    config_file: Path | None = option("config-file", path, "TOML file to read options from.", default=None)
+    config_file: Path | None = option(
+        "config-file", path, "TOML file to read options from.", default=None, is_never_empty=True
+    )
     log_level: str = option("log-level", log_level, f"One of {', '.join(LOG_LEVELS)}.", default="info")
     listen_metrics_urls: tuple[str, ...] = option(
         "listen-metrics-urls",
@@ -294,7 +300,9 @@ def load[C: Configuration](
         raise Answered(f"{program} {version}")
     values: dict[str, Any] = {}
     for flag, declared in fields.items():
-        if flag in given:
+        if flag in given and not given[flag].value and declared.metadata["is_never_empty"]:
+            problems.append(f"{given[flag].where} is empty; give it a value, or leave it out")
+        elif flag in given:
             try:
                 values[declared.name] = declared.metadata["parse"](given[flag].value)
             except ValueError as error:
@@ -350,8 +358,8 @@ def _fields_of(configuration: Configuration | type[Configuration]) -> _Fields:
 
 
 def _as_option(declared: dataclasses.Field[Any]) -> Option:
-    parse = declared.metadata["parse"]
-    return Option(parse, is_boolean=parse is boolean, is_secret=declared.metadata["is_secret"])
+    about = declared.metadata
+    return Option(about["parse"], about["parse"] is boolean, about["is_secret"], about["is_never_empty"])
 
 
 def _is_required(declared: dataclasses.Field[Any]) -> bool:

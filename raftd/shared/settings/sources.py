@@ -86,6 +86,7 @@ class Option:
     parse: Callable[[str], object]
     is_boolean: bool
     is_secret: bool = False
+    is_never_empty: bool = False
 
     def accepts(self, text: str) -> bool:
         try:
@@ -227,8 +228,12 @@ class Sources:
                 self._looked_up.add(f"{name}_FILE")
                 if known not in self.given and (in_file := value_in_file(f"{name}_FILE", environ)):
                     name, value = f"{name}_FILE", in_file
-            if known not in self.given and value:  # as in etcd, an empty variable counts as unset
+            # As in etcd, most empty variables count as unset.
+            if known not in self.given and value is not None and (value or self._is_never_empty(known)):
                 self.given[known] = Given(value, name, lambda other: variable(prefix, other))
+
+    def _is_never_empty(self, flag: str) -> bool:
+        return flag in self._options and self._options[flag].is_never_empty
 
     def _refuse_empty_secrets(self, environ: Mapping[str, str]) -> None:
         """Other empty variables count as unset. For a secret, that would let anybody in."""
@@ -281,7 +286,9 @@ class Sources:
                     self.problems.append(f"{setting.where} is not available: {foreign.refused[flag]}")
                 else:
                     self.ignored[source] = foreign.without_effect[flag]
-            elif foreign.prefix and flag not in foreign.lacks and not (setting.value or option.accepts("")):
+            elif setting.value or option.is_never_empty or option.accepts(""):
+                continue
+            elif foreign.prefix and flag not in foreign.lacks:
                 del self.given[flag]
                 self.ignored[source] = "it is empty, so the default applies"
 

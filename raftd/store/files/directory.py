@@ -49,7 +49,7 @@ SPLIT_OFF_FILE = "SPLIT-OFF"
 """This file exists once the member has raised `SplitOff`. It would otherwise serve again after each restart,
 until the others reach it."""
 EXPECTED_ELSEWHERE_FILE = "EXPECTED-ELSEWHERE"
-"""This file exists once a lone node has learnt that its address belongs to another cluster's member
+"""This file exists once a node has learnt that it has taken the place of another cluster's member
 (`raftd.lifecycle.former_cluster`)."""
 NO_DATA_FILE = "NO-DATA"
 """This file exists while the directory has neither a cluster nor a restored snapshot, so that `clientctl

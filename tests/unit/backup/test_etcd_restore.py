@@ -12,7 +12,7 @@ import trio
 from raftd.lifecycle.restored_cluster import refuse_overlooked_restore, with_restored_address
 from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import FormationRefused, Introductions
+from raftd.peers.bootstrap import Introductions, OtherOrigin
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Member, StoreRefused
 from tests.support.backup.snapshots import saved
@@ -105,7 +105,7 @@ async def test_a_restored_node_does_not_give_way_to_the_old_cluster(tmp_path):
         )
         restored.dialled_as("8")
         assert not restored.has_seen_cluster
-        with pytest.raises(FormationRefused, match="stop all nodes of the old cluster"):
+        with pytest.raises(OtherOrigin):
             await restored.form()
 
 

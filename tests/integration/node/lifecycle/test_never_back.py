@@ -1,7 +1,6 @@
 """A recovery happens or fails, takes no revision back, and deletes no last copy."""
 
 import lzma
-import shutil
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -9,18 +8,16 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from clientctl.client import Client
-from clientctl.errors import NotDone
 from raftd.backup import revision_bump
 from raftd.backup.restore import fill_from
 from raftd.backup.restore import restore as restore_store
 from raftd.kv import TABLES
-from raftd.lifecycle import former_cluster, offline_snapshot
+from raftd.lifecycle import offline_snapshot
 from raftd.shared.first_revision import FALLBACK_BUMP
 from raftd.store import Store
 from raftd.store.errors import StoreRefused
 from tests.integration.node.lifecycle.member_changes import CLUSTER
-from tests.integration.node.lifecycle.recoveries import crash, force, restore, save, start
+from tests.integration.node.lifecycle.recoveries import crash, force, restore, save
 from tests.support.archives import unpack
 from tests.support.nodes.growing import add
 from tests.support.nodes.serving import serving
@@ -93,50 +90,6 @@ async def test_a_joining_member_says_that_restore_was_used_only_if_it_was(tmp_pa
         restore_store(store, snapshot)
     assert "no effect" in log[-1]["event"]
     assert ("it was already applied" in log[-1]["event"]) == is_restored
-
-
-@pytest.mark.parametrize("source", [None, "this cluster", "an earlier cluster"])
-async def test_a_lone_node_without_writes_stands_aside_for_good_unless_restored_from_the_caller(
-    tmp_path, monkeypatch, source
-):
-    stands_aside = source != "this cluster"
-    monkeypatch.setattr(former_cluster, "_has_network_address", lambda _: True)
-    monkeypatch.setattr(former_cluster, "LISTEN_S", float("inf") if stands_aside else 0)
-    async with serving(tmp_path, 3) as members:
-        first, *others = members.all
-        await first.put(b"key", b"value")
-        snapshot = await save(members) if source else None
-        if source == "an earlier cluster":
-            await restore(members, snapshot, bumps=True)
-        await crash(first)
-        shutil.rmtree(first.configuration.directory)
-        await start(members, first, initial_cluster=first.configuration.initial_cluster[:1], restore=snapshot)
-        await until(lambda: first.server.core.links.counters["peer_streams_refused"])
-        assert first.node.refuses_clients == stands_aside
-        monkeypatch.setattr(former_cluster, "LISTEN_S", 0)
-        await crash(*others, first)
-        await start(members, first)
-        assert first.node.refuses_clients == stands_aside
-        if stands_aside:
-            async with Client([first.address], timeout=0.5) as client:
-                with pytest.raises(NotDone):
-                    await client.put("key", "lost")
-
-
-async def test_a_lone_node_with_writes_keeps_serving_when_another_cluster_dials_it(tmp_path):
-    async with serving(tmp_path, 3) as members:
-        first, *others = members.all
-        await crash(*members.all)
-        shutil.rmtree(first.configuration.directory)
-        await start(members, first, initial_cluster=first.configuration.initial_cluster[:1])
-        await first.put(b"key", b"value")
-        await start(members, *others)
-        for _ in ("running", "restarted"):
-            await until(lambda: first.server.core.links.counters["peer_streams_refused"])
-            assert await first.get(b"key") == b"value"
-            assert not first.node.refuses_clients
-            await crash(first)
-            await start(members, first)
 
 
 @pytest.mark.parametrize("is_left_out", [False, True])

@@ -5,6 +5,7 @@ import pytest
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import changed, load
 from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.settings.sources import variable
 
 
 @pytest.fixture(params=["alone", "beside a file"])
@@ -71,6 +72,30 @@ def test_an_unusable_password_file_stops_the_start(configured, tmp_path, content
     with pytest.raises(ConfigurationError, match="ETCD_ROOT_PASSWORD_FILE") as refused:
         configured(ETCD_ROOT_PASSWORD_FILE=f"{tmp_path}/password")
     assert "sesame" not in str(refused.value)
+
+
+@pytest.mark.parametrize("route", ["flag", "RAFTD", "ETCD", "toml", "yaml"])
+@pytest.mark.parametrize(
+    "flag",
+    [
+        *("name", "data-dir", "listen-client-urls", "listen-peer-urls", "restore"),
+        *("initial-cluster", "initial-cluster-state", "initial-cluster-token", "config-file"),
+    ],
+)
+def test_an_empty_value_selects_no_data_cluster_or_address(tmp_path, flag, route):
+    arguments, environ = [f"--{flag}", ""], {}
+    if route.isupper():
+        arguments, environ = [], {variable(route, flag): ""}
+    elif route != "flag" and flag != "config-file":
+        (file := tmp_path / f"node.{route}").write_text(f'{flag}{" =" if route == "toml" else ":"} ""\n')
+        arguments = ["--config-file", str(file)]
+    with pytest.raises(ConfigurationError, match="is empty; give it a value"):
+        load(NodeConfiguration, "raftd", "", "", arguments, environ)
+
+
+def test_an_empty_variable_that_is_overridden_or_selects_nothing_is_harmless():
+    environ = {"ETCD_NAME": "", "RAFTD_CERT_FILE": "", "ETCD_QUOTA_BACKEND_BYTES": ""}
+    assert load(NodeConfiguration, "raftd", "", "", ["--name", "n1"], environ).name == "n1"
 
 
 @pytest.mark.parametrize("suffix", ["", "_FILE"])

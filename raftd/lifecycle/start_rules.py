@@ -1,0 +1,114 @@
+"""Decides which cluster a starting node belongs to. The functions are pure, and a test enumerates their
+inputs against these invariants:
+
+- Two clusters never keep serving under one member's name and address once they can talk to each other.
+- Somebody else's mistake never stops a node that holds data.
+- A member that has lost its volume rejoins its cluster, even if it still has the flags of a recovery.
+
+`first_step` is for a data directory without a cluster. Its peers may be down then, so `answer_to_caller`
+decides later what happens if the node has bootstrapped in the place of another cluster's member.
+docs/reference/membership.md has both as tables.
+"""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+
+class RecoveryFlag(Enum):
+    """A flag that acts once, but may stay in the node's configuration for years."""
+
+    NONE = auto()
+    RESTORE = auto()
+    RESTORE_WITHOUT_FILE = auto()
+    FORCE = auto()
+
+
+class Peers(Enum):
+    """What the other members in --initial-cluster have answered."""
+
+    NO_CLUSTER = auto()
+    """None of them has a cluster, or none has been asked yet."""
+    SAME_ORIGIN = auto()
+    """They have a cluster that began from the same snapshot as this directory, or like it from none."""
+    RECOVERED = auto()
+    """They have a cluster that this node's recovery flag may have produced."""
+    OTHER_ORIGIN = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class FirstStart:
+    """What a node knows while its data directory belongs to no cluster."""
+
+    is_state_new: bool
+    lists_others: bool
+    flag: RecoveryFlag
+    is_restored: bool
+    """`snapshot restore` has filled the directory. Unlike --restore, that is lost with the volume."""
+    is_permitted: bool
+    """The directory has the file NEW-CLUSTER."""
+    is_former_member: bool
+    peers: Peers = Peers.NO_CLUSTER
+
+
+class Step(Enum):
+    BOOTSTRAP = auto()
+    """Form a cluster with all members in --initial-cluster, and wait until they all answer."""
+    JOIN = auto()
+    REFUSE_FLAG = auto()
+    """Exit, because the recovery flag has no data to act on."""
+    REFUSE_ALONE = auto()
+    """Exit, because the node may not bootstrap, and knows no member to join."""
+    REFUSE_RESTORE = auto()
+    """Exit, because joining the cluster that is running would discard a deliberate restore."""
+
+
+def first_step(start: FirstStart) -> Step:
+    if start.flag is not RecoveryFlag.NONE and start.peers is Peers.RECOVERED:
+        return Step.JOIN
+    if start.flag in (RecoveryFlag.FORCE, RecoveryFlag.RESTORE_WITHOUT_FILE):
+        return Step.REFUSE_FLAG  # or an empty cluster would replace the lost one
+    if start.is_former_member or not (start.is_state_new or start.is_restored or start.is_permitted):
+        return Step.JOIN if start.lists_others else Step.REFUSE_ALONE
+    if start.peers is Peers.NO_CLUSTER:
+        return Step.BOOTSTRAP
+    has_snapshot = start.is_restored or start.flag is RecoveryFlag.RESTORE
+    return Step.REFUSE_RESTORE if has_snapshot and start.peers is not Peers.SAME_ORIGIN else Step.JOIN
+
+
+@dataclass(frozen=True, slots=True)
+class Conflict:
+    """What a node knows when a member of another cluster dials it."""
+
+    member_ran_here: bool | None
+    """The caller expects a member that has started, and has this node's name or one of its client URLs. None
+    if the caller runs 0.5.0, which does not say."""
+    caller_has_leader: bool
+    is_lone: bool
+    """This node's cluster has never had another member."""
+    is_empty: bool
+    """This node's cluster is known to have never had a key."""
+    is_restored_from_caller: bool
+    may_be_leftover: bool
+    """This node has --restore, and that flag may have produced the caller's cluster too."""
+
+
+class Answer(Enum):
+    KEEP_SERVING = auto()
+    STOP_SERVING = auto()
+    """Refuse clients, also after a restart, and keep the data."""
+    STOP_CALLER = auto()
+    """Tell the caller that a restore has left it out. It exits, and keeps its data."""
+
+
+def answer_to_caller(conflict: Conflict) -> Answer:
+    if conflict.member_ran_here is None:
+        is_replaced = conflict.is_lone and conflict.is_empty and not conflict.is_restored_from_caller
+        return Answer.STOP_SERVING if is_replaced else Answer.KEEP_SERVING
+    if not conflict.member_ran_here:
+        return Answer.KEEP_SERVING  # a mistaken `member add` or `member update`
+    if conflict.is_restored_from_caller:
+        if not conflict.caller_has_leader:
+            return Answer.KEEP_SERVING
+        return Answer.STOP_SERVING if conflict.may_be_leftover else Answer.STOP_CALLER
+    # A caller without a leader may lack only this member. But a cluster of several was set up on purpose.
+    return Answer.STOP_SERVING if conflict.is_lone or conflict.caller_has_leader else Answer.KEEP_SERVING
