@@ -54,6 +54,11 @@ class UsageStub:
                 request_serializer=proto_dot_usage__pb2.BackupAgeReport.SerializeToString,
                 response_deserializer=proto_dot_usage__pb2.ReportResponse.FromString,
                 _registered_method=True)
+        self.FinishCompaction = channel.unary_unary(
+                '/raftd.usage.Usage/FinishCompaction',
+                request_serializer=proto_dot_usage__pb2.FinishCompactionRequest.SerializeToString,
+                response_deserializer=proto_dot_usage__pb2.FinishCompactionResponse.FromString,
+                _registered_method=True)
 
 
 class UsageServicer:
@@ -87,6 +92,14 @@ class UsageServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FinishCompaction(self, request, context):
+        """Has the running compaction finished at full speed, and returns when the size in Status shows the result. This is
+        the wait of a physical compaction, and is safe to repeat. Needs root.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_UsageServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -109,6 +122,11 @@ def add_UsageServicer_to_server(servicer, server):
                     servicer.ReportBackupAge,
                     request_deserializer=proto_dot_usage__pb2.BackupAgeReport.FromString,
                     response_serializer=proto_dot_usage__pb2.ReportResponse.SerializeToString,
+            ),
+            'FinishCompaction': grpc.unary_unary_rpc_method_handler(
+                    servicer.FinishCompaction,
+                    request_deserializer=proto_dot_usage__pb2.FinishCompactionRequest.FromString,
+                    response_serializer=proto_dot_usage__pb2.FinishCompactionResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -219,6 +237,33 @@ class Usage:
             '/raftd.usage.Usage/ReportBackupAge',
             proto_dot_usage__pb2.BackupAgeReport.SerializeToString,
             proto_dot_usage__pb2.ReportResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FinishCompaction(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftd.usage.Usage/FinishCompaction',
+            proto_dot_usage__pb2.FinishCompactionRequest.SerializeToString,
+            proto_dot_usage__pb2.FinishCompactionResponse.FromString,
             options,
             channel_credentials,
             insecure,

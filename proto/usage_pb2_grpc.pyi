@@ -39,6 +39,10 @@ class UsageStub:
     """Tells a node whom a proxy serves."""
     ReportBackupAge: _grpc.UnaryUnaryMultiCallable[_usage_pb2.BackupAgeReport, _usage_pb2.ReportResponse]
     """Tells a server how far the backup is behind. Needs root, and an administrator's certificate."""
+    FinishCompaction: _grpc.UnaryUnaryMultiCallable[_usage_pb2.FinishCompactionRequest, _usage_pb2.FinishCompactionResponse]
+    """Has the running compaction finished at full speed, and returns when the size in Status shows the result. This is
+    the wait of a physical compaction, and is safe to repeat. Needs root.
+    """
 
 @_typing.type_check_only
 class UsageAsyncStub(UsageStub):
@@ -51,6 +55,10 @@ class UsageAsyncStub(UsageStub):
     """Tells a node whom a proxy serves."""
     ReportBackupAge: _aio.UnaryUnaryMultiCallable[_usage_pb2.BackupAgeReport, _usage_pb2.ReportResponse]  # type: ignore[assignment]
     """Tells a server how far the backup is behind. Needs root, and an administrator's certificate."""
+    FinishCompaction: _aio.UnaryUnaryMultiCallable[_usage_pb2.FinishCompactionRequest, _usage_pb2.FinishCompactionResponse]  # type: ignore[assignment]
+    """Has the running compaction finished at full speed, and returns when the size in Status shows the result. This is
+    the wait of a physical compaction, and is safe to repeat. Needs root.
+    """
 
 class UsageServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -84,5 +92,15 @@ class UsageServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_usage_pb2.ReportResponse, _abc.Awaitable[_usage_pb2.ReportResponse]]:
         """Tells a server how far the backup is behind. Needs root, and an administrator's certificate."""
+
+    @_abc_1.abstractmethod
+    def FinishCompaction(
+        self,
+        request: _usage_pb2.FinishCompactionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_usage_pb2.FinishCompactionResponse, _abc.Awaitable[_usage_pb2.FinishCompactionResponse]]:
+        """Has the running compaction finished at full speed, and returns when the size in Status shows the result. This is
+        the wait of a physical compaction, and is safe to repeat. Needs root.
+        """
 
 def add_UsageServicer_to_server(servicer: UsageServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

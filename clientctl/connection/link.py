@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Protocol
 
-from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 
 from clientctl.tls import Credentials, Tls
@@ -18,6 +18,7 @@ from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.settings.networks import Networks
+lazy from raftd.shared.pb import usage_pb2
 lazy from raftd.shared.transport.client.channel import connect
 lazy from raftd.shared.transport.options import CLIENT_OPTIONS
 lazy from raftd.shared.transport.stream import MessageStream
@@ -95,7 +96,7 @@ REQUIRE_HEALTH = {**REQUIRE_LEADER, HAS_OTHER_ENDPOINTS: "true"}
 REFUSALS = frozenset({errors.UNIMPLEMENTED, errors.PERMISSION_DENIED, errors.UNAUTHENTICATED})
 """Status codes that reject every stream of a kind, so a retry would not help."""
 
-METHOD_OF: Mapping[type, MethodDescriptor] = {
+_METHOD_OF: Mapping[type, MethodDescriptor] = {
     rpc_pb2.PutRequest: KV["Put"],
     rpc_pb2.RangeRequest: KV["Range"],
     rpc_pb2.DeleteRangeRequest: KV["DeleteRange"],
@@ -106,11 +107,20 @@ METHOD_OF: Mapping[type, MethodDescriptor] = {
     rpc_pb2.LeaseTimeToLiveRequest: LEASE["LeaseTimeToLive"],
     rpc_pb2.LeaseLeasesRequest: LEASE["LeaseLeases"],
 }
-"""The unary method for each type of request."""
 _LOCAL_REQUESTS = frozenset(
     {"AuthenticateRequest", "DefragmentRequest", "HashKVRequest", "HashRequest", "StatusRequest"}
 )
 """A server answers these by itself."""
+
+
+def method_of(request: Message) -> MethodDescriptor:
+    """Return the unary method that takes this request."""
+    if (method := _METHOD_OF.get(type(request))) is not None:
+        return method
+    # Short commands do not need `usage_pb2`, and would start later for importing it.
+    assert isinstance(request, usage_pb2.FinishCompactionRequest), type(request)
+    usage: ServiceDescriptor = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
+    return usage.methods_by_name["FinishCompaction"]
 
 
 def needs_leader(request: Message) -> bool:

@@ -208,7 +208,7 @@ class Operations:
         """Execute a request as a unary call, because the session stream does not support it or is not
         available."""
         shared_link = self._driver.link if self._driver.lacks_sessions else self._side_link
-        method = links.METHOD_OF[type(request)]
+        method = links.method_of(request)
         try:
             answer = await unary.call(
                 shared_link,
@@ -222,7 +222,8 @@ class Operations:
         except KeyValueError as error:
             raise _with_cause(error, shared_link.last_error) from None
         assert isinstance(answer, type(reply))
-        self._seen.on_lineage(cast(Any, answer).header.cluster_id)
+        if (header := getattr(answer, "header", None)) is not None:
+            self._seen.on_lineage(header.cluster_id)
         return answer
 
     def _with_cause(self, error: KeyValueError) -> KeyValueError:

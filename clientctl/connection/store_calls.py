@@ -28,6 +28,9 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnResponse,
 )
 from raftd.shared.session.kinds import Kind
+lazy from clientctl.errors import NotDone, OutcomeUnknown
+lazy from raftd.shared.errors import UNIMPLEMENTED
+lazy from raftd.shared.pb.usage_pb2 import FinishCompactionRequest, FinishCompactionResponse
 
 
 class StoreCalls(ABC):
@@ -36,9 +39,26 @@ class StoreCalls(ABC):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: Duration | None = None
     ) -> CompactionResponse:
-        """Compact the history before `revision`. With `physical`, etcd waits until it is erased."""
+        """Compact the history before `revision`.
+
+        With `physical`, the old versions are removed at full speed, and the call returns once the server's
+        size in use shows that. It can take a long time, so pass a `timeout`. If only that wait fails,
+        `OutcomeUnknown` is raised, and the compaction continues.
+        """
         request = CompactionRequest(revision=revision, physical=physical)
-        return await self._write(Kind.COMPACT, request, CompactionResponse(), timeout)
+        reply = await self._write(Kind.COMPACT, request, CompactionResponse(), timeout)
+        if physical:
+            await self._finish_compaction(timeout)
+        return reply
+
+    async def _finish_compaction(self, timeout: Duration | None) -> None:
+        try:
+            await self._ask(FinishCompactionRequest(), FinishCompactionResponse(), timeout)
+        except NotDone as failed:
+            if failed.code != UNIMPLEMENTED:  # etcd has waited already
+                unfinished = OutcomeUnknown.from_status(failed.as_status())
+                unfinished.outcome_note = " (the history is compacted, but its space may not be free yet)"
+                raise unfinished from None
 
     async def lease_grant(
         self, ttl: Duration, *, lease_id: int = 0, timeout: Duration | None = None

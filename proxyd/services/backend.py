@@ -16,6 +16,7 @@ from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import SerializableReads, UnaryReads
 from proxyd.routing.writes import Writes
+from proxyd.services.usage import finish_compaction
 from raftd.serving.frontend.backend import Backend, OnRenewed
 from raftd.serving.frontend.parsing import is_slow_to_check
 from raftd.shared.errors import Status
@@ -94,6 +95,9 @@ class ClusterBackend(Backend):
 
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_leader(_LEASE["LeaseTimeToLive"], request, call)
+
+    async def finish_compaction(self, call: Call) -> None:
+        await finish_compaction(self._nodes, b"", call)
 
     async def leases(self, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_leader(_LEASE["LeaseLeases"], request, call)

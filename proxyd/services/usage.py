@@ -1,6 +1,7 @@
 """The Usage service of a proxy, and its reports to the nodes."""
 
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -14,7 +15,7 @@ from raftd.serving.frontend.backup_age import BackupAge
 from raftd.serving.transport.service import Service
 from raftd.serving.usage.registry import WINDOW_S
 from raftd.serving.usage.top import added_up
-from raftd.shared.errors import Status
+from raftd.shared.errors import UNIMPLEMENTED, Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import auth_pb2, usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopRequest, TopResponse
@@ -23,6 +24,16 @@ from raftd.shared.transport.call import Call
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
+
+
+async def finish_compaction(nodes: Nodes, request: bytes, call: Call) -> bytes:
+    """Wait at the leader, because that is whose Status a proxy returns."""
+    try:
+        return await nodes.call_leader(_USAGE.methods_by_name["FinishCompaction"], request, call, again=True)
+    except Status as failed:
+        if failed.code != UNIMPLEMENTED:  # a leader that runs 0.5.0
+            raise
+        return b""
 
 
 class UsageService:
@@ -45,8 +56,13 @@ class UsageService:
     def service(self) -> Service:
         return Service(
             _USAGE,
-            {"Top": self.top, "Sizes": self.sizes, "ReportBackupAge": self.report_backup_age},
-            raw={"Sizes"},
+            {
+                "Top": self.top,
+                "Sizes": self.sizes,
+                "ReportBackupAge": self.report_backup_age,
+                "FinishCompaction": partial(finish_compaction, self._nodes),
+            },
+            raw={"Sizes", "FinishCompaction"},
         )
 
     async def report_backup_age(self, request: BackupAgeReport, call: Call) -> ReportResponse:

@@ -300,9 +300,9 @@ class Alarms:
         self._others.pop(CLUSTER_WIDE, None)
 
     def can_compact(self, space: Space) -> bool:
-        """True if automatic compaction may still free some of this member's space."""
+        """True if a running or an automatic compaction may still free some of this member's space."""
         is_running = not self._node.tables.is_compaction_flushed
-        return self._compacts and (is_running or has_old_versions(self._node, self._store, space))
+        return is_running or (self._compacts and has_old_versions(self._node, self._store, space))
 
     def write_refused(self, space: Space) -> None:
         """See `SpaceAlarm.write_refused`."""

@@ -69,8 +69,8 @@ class SpaceAlarm:
     def update(
         self, space: Space, now: float = 0.0, *, can_compact: bool = False, is_dispensable: bool = False
     ) -> None:
-        """Update the alarm from the disk usage at the time `now`. `can_compact` means that there is history
-        which is compacted automatically, and `is_dispensable` that a healthy majority exists without this
+        """Update the alarm from the disk usage at the time `now`. `can_compact` means that a compaction is
+        running or would start by itself, and `is_dispensable` that a healthy majority exists without this
         member."""
         was_raised = self._lacks_space and not self.is_reclaiming
         if not self._lacks_space:
@@ -100,6 +100,13 @@ class SpaceAlarm:
     def headroom_bytes(self, space: Space) -> int:
         """Return how much the data can grow before the alarm is raised; negative beyond that."""
         return min(self.quota_bytes - space.used_bytes, space.available_bytes - _reserved_bytes(space))
+
+    def is_nearly_full(self, space: Space) -> bool:
+        """True if a compaction that is running should not yield to writes."""
+        used_bytes = space.used_bytes + self.wanted_bytes
+        return self._lacks_space or used_bytes > COMPACT_AT_SHARE * (
+            space.used_bytes + self.headroom_bytes(space)
+        )
 
     def needs_compaction(self, space: Space, least_bytes: int) -> bool:
         """True if history must go, or the member will soon exceed its quota or lack room for a copy of its

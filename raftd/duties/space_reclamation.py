@@ -6,6 +6,7 @@ defragment at a time, because that ends with a restart.
 """
 
 import math
+from functools import partial
 from typing import Final
 
 import trio
@@ -16,13 +17,14 @@ from raftd.duties.quota import flush_tables
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimReply, ReclaimRequest
 from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.tasks.clock import current_time
-from raftd.snapshots.defragmenter import Defragmenter
+from raftd.snapshots.defragmenter import Defragmenter, until_compacted
 from raftd.store import Space, Store
 
 log = get_logger()
@@ -30,6 +32,8 @@ RENEW_TURN_S: Final = config.DEFRAGMENT_TURN_S / 4
 """How often a member that defragments renews its turn."""
 ASK_TIMEOUT_S: Final = 2 * ATTEMPT_S
 """The timeout of a request to the leader."""
+PHYSICAL_WAIT_S: Final = 3600.0
+"""How long a physical compaction waits if its caller has set no deadline."""
 
 
 def is_fragmented(space: Space) -> bool:
@@ -67,8 +71,7 @@ class SpaceReclamation:
     async def run(self) -> None:
         """Run until cancelled. Store errors propagate and stop the node."""
         async with trio.open_nursery() as nursery:
-            if self._compacts:
-                nursery.start_soon(self._compact_when_short)
+            nursery.start_soon(self._compact_when_short)
             if self._defragment_after_s:
                 nursery.start_soon(self._defragment_when_fragmented)
 
@@ -77,6 +80,15 @@ class SpaceReclamation:
         # Operators do so right after compacting, and the defragmenter waits for that only briefly.
         await self._ask(ReclaimRequest(hurry=True))
         await self._defragmenter.defragment()
+
+    async def finish_compaction(self) -> None:
+        """Have the running compaction finished at full speed, and wait until this member's size shows the
+        result. Raises Status."""
+        with trio.move_on_after(PHYSICAL_WAIT_S):
+            # The request is repeated, because the leader may change.
+            await until_compacted(self._node, partial(self._ask, ReclaimRequest(hurry=True)))
+            return
+        raise Status(errors.DEADLINE_EXCEEDED, "raftd: the compaction has not finished yet")
 
     async def answer(self, request: ReclaimRequest) -> ReclaimReply:
         """Handle a member's request. Only the leader grants anything."""
@@ -106,12 +118,12 @@ class SpaceReclamation:
             if is_fresh:
                 measured_at, least_bytes = compacted, space.used_bytes
             least_bytes = min(least_bytes, space.used_bytes)
-            has_history = has_old_versions(self._node, self._store, space)
-            if self._alarm.needs_compaction(space, least_bytes):
-                if is_pending:
+            is_needed = self._compacts and self._alarm.needs_compaction(space, least_bytes)
+            if is_pending:
+                if is_needed or self._alarm.is_nearly_full(space):
                     await self._ask(ReclaimRequest(hurry=True))
-                elif has_history:
-                    await self._ask(ReclaimRequest(compact=True, compacted_revision=compacted))
+            elif is_needed and has_old_versions(self._node, self._store, space):
+                await self._ask(ReclaimRequest(compact=True, compacted_revision=compacted))
             await trio.sleep(self._alarm.check_after_s(space))
 
     async def _defragment_when_fragmented(self) -> None:

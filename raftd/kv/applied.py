@@ -51,3 +51,6 @@ class Applied:
     """True if a lazy deletion has rows left to remove in the background."""
     awaits_pruning: bool = False
     """See `State`."""
+    removed_bytes: int | None = None
+    """The size of the rows that the entry's compaction steps have removed from table `revisions`. None if it
+    has no such step."""

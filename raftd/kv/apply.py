@@ -96,6 +96,8 @@ class EntryApplier:
         self.highest_numbers: list[int] = []
         """See `Applied.highest_numbers`."""
         self.renewed_tokens: list[bytes] = []
+        self.removed_bytes: int | None = None
+        """See `Applied.removed_bytes`."""
         self._executed = 0
         """Number of commands executed so far."""
         self.divergence: Divergence | None = None
@@ -344,7 +346,8 @@ class EntryApplier:
         raise Status(INVALID_ARGUMENT, WRONG_SESSION_TEXT)
 
     def _compact_step(self, data: bytes) -> bytes:
-        step_compaction(self._transaction, self._state, self._limits)
+        removed_bytes = step_compaction(self._transaction, self._state, self._limits)
+        self.removed_bytes = (self.removed_bytes or 0) + removed_bytes
         return header_only(self._store.revision)
 
     def _enable_pruning(self, data: bytes) -> bytes:

@@ -75,6 +75,7 @@ class StateMachine:
         new_versions: Sequence[Mapping[bytes, bytes]] | None = ()
         deleted: tuple[bytes, bytes | None] | None = None
         renewed_tokens: Sequence[bytes] = ()
+        removed_bytes: int | None = None
         policy = None
         divergence = None
         if entry.kind is EntryKind.COMMANDS:
@@ -87,6 +88,7 @@ class StateMachine:
             highest_numbers, new_versions = applier.highest_numbers, applier.new_versions
             policy, divergence, renewed_tokens = applier.policy, applier.divergence, applier.renewed_tokens
             deleted = applier.deleted if state.revision == first_revision else None
+            removed_bytes = applier.removed_bytes
             state.save(transaction)
         elif entry.kind is EntryKind.MEMBERSHIP:
             transaction.put(STATE, MEMBERS_KEY, (entry.index, entry.term, entry.payload))
@@ -108,6 +110,7 @@ class StateMachine:
             renewed_tokens=renewed_tokens,
             is_deleting=bool(state.deletions),
             awaits_pruning=state.awaits_pruning,
+            removed_bytes=removed_bytes,
         )
 
     def is_deleting(self, reader: Reader) -> bool:

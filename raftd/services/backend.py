@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from raftd import config
+from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S, add_leases
 from raftd.kv.requests.validation import check_plain_get
 from raftd.kv.schema.tables import Reader
@@ -53,7 +54,9 @@ class NodeBackend(Backend):
         renewals: KeepAliveForwarder,
         ttl_queries: KeepAliveForwarder,
         headers: Headers,
+        reclamation: SpaceReclamation,
     ) -> None:
+        self._reclamation = reclamation
         self._node = node
         self._session_writes = session_writes
         self._gets = gets
@@ -175,6 +178,9 @@ class NodeBackend(Backend):
                 header=header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S
             ).SerializeToString()
         return reply + rpc_pb2.LeaseTimeToLiveResponse(TTL=left_s).SerializeToString()
+
+    async def finish_compaction(self, call: Call) -> None:
+        await self._reclamation.finish_compaction()
 
     async def leases(self, request: bytes, call: Call) -> bytes:
         read = Read(

@@ -13,7 +13,7 @@ from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import ATTEMPT_S, POLL_S, RETRY_S
+from raftd.shared.limits import ATTEMPT_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimRequest
 from raftd.shared.tasks.clock import current_time
@@ -33,6 +33,21 @@ COMPACTION_WAIT_S: Final = 30.0
 """How long a defragmentation waits for a compaction to finish."""
 PEERS_WAIT_S: Final = 60.0
 """How long it waits for the other members to be connected."""
+
+
+async def until_compacted(node: Node, meanwhile: Callable[[], Awaitable[object]] | None = None) -> None:
+    """Wait until the compaction in progress has freed its pages on this member, calling `meanwhile` now and
+    then. Raises Status."""
+    # This member may be behind the one that acknowledged the compaction.
+    await run_read(node.read, Read(read_nothing, internal=True))
+    # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
+    while node.tables.compaction_pending:
+        if meanwhile is not None:
+            await meanwhile()
+        await trio.sleep(RETRY_S)
+    flushed = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)
+    flushed.min_applied_index = node.tables.applied_index
+    await run_read(node.read, flushed)
 
 
 class Defragmenter:
@@ -63,7 +78,8 @@ class Defragmenter:
         An automatic defragmentation passes `has_turn`, which asks the leader whether it is still this
         member's turn. If it is not when the copy has been written, the copy is discarded.
         """
-        await self._until_compacted()
+        with trio.move_on_after(COMPACTION_WAIT_S):  # operators defragment right after compacting
+            await until_compacted(self._node)
         space = await trio.to_thread.run_sync(self._store.space)
         if space.size_bytes - space.used_bytes < config.DEFRAGMENT_GAIN_BYTES:
             return
@@ -100,20 +116,6 @@ class Defragmenter:
         """True if this node's data is about to be replaced."""
         fetcher = self._fetcher
         return fetcher.writing.locked() or fetcher.is_ready.is_set() or self._is_done.is_set()
-
-    async def _until_compacted(self) -> None:
-        """Wait until a compaction in progress has freed its pages. It works in small steps, and operators
-        defragment right after compacting."""
-        tables = self._node.tables
-        with trio.move_on_after(COMPACTION_WAIT_S):
-            # This member may be behind the one that acknowledged the compaction.
-            await run_read(self._node.read, Read(read_nothing, internal=True))
-            # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
-            while tables.compaction_pending:  # noqa: ASYNC110
-                await trio.sleep(POLL_S)
-            read = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)
-            read.min_applied_index = tables.applied_index
-            await run_read(self._node.read, read)
 
     @property
     def is_staying(self) -> bool:

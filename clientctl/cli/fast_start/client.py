@@ -162,7 +162,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
         min_revision: int = 0,
     ) -> Reply:
         def attempt() -> Reply:
-            answer = self._try(self.endpoints, links.METHOD_OF[type(request)], request)
+            answer = self._try(self.endpoints, links.method_of(request), request)
             if answer.header.revision < min_revision:
                 raise _Trouble
             return cast(Reply, answer)
@@ -173,7 +173,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
 
     async def _ask[Reply: Message](self, request: Message, reply: Reply, timeout: Duration | None) -> Reply:
         return await self._try_or_hand_over(
-            lambda: self._try(self.endpoints, links.METHOD_OF[type(request)], request),
+            lambda: self._try(self.endpoints, links.method_of(request), request),
             lambda full: full._ask(request, reply, timeout),
         )
 

@@ -15,7 +15,8 @@ from clientctl.cli.settings import Settings
 @click.option(
     "--physical",
     is_flag=True,
-    help="With etcd, wait until the compacted history has been physically removed. Has no effect on raftd.",
+    help="Remove the old versions at full speed, and wait until the size in use shows that. For a large "
+    "history, raise --timeout.",
 )
 def _compaction(settings: Settings, revision: int, physical: bool) -> int:
     """Older revisions can no longer be read or watched."""

@@ -57,16 +57,18 @@ def compaction_pending(state: State) -> bool:
     return state.compaction_main <= state.compacted_revision or bool(state.sweep_cursor)
 
 
-def step_compaction(transaction: Transaction, state: State, limits: Limits) -> None:
-    """Run the next step of the pending compaction, if there is one."""
+def step_compaction(transaction: Transaction, state: State, limits: Limits) -> int:
+    """Run the next step of the pending compaction, if there is one. Return the bytes of the versions' rows
+    that it has removed."""
     step_sweep(transaction, state, limits.compaction_step_links)
-    if state.compaction_main <= state.compacted_revision:
-        _remove_old_versions(transaction, state, limits)
+    has_versions = state.compaction_main <= state.compacted_revision
+    removed_bytes = _remove_old_versions(transaction, state, limits) if has_versions else 0
     if not compaction_pending(state):
         reset_empty_trie(transaction, state)
+    return removed_bytes
 
 
-def _remove_old_versions(transaction: Transaction, state: State, limits: Limits) -> None:
+def _remove_old_versions(transaction: Transaction, state: State, limits: Limits) -> int:
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     advance_for_compaction(transaction, state, start, limits.compaction_step_rows + 1)
     revision_keys, rows, end = _written(transaction, state, limits)
@@ -95,6 +97,7 @@ def _remove_old_versions(transaction: Transaction, state: State, limits: Limits)
     _drop(transaction, masked(transaction, state), dropped)
     prune(transaction, state, links)
     state.compaction_main, state.compaction_sub = main_and_sub(end)
+    return sum(map(len, dropped.values()))
 
 
 class _SizeLimit:

@@ -168,6 +168,7 @@ def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
         renewals=duties.renewals,
         ttl_queries=duties.ttl_queries,
         headers=core.headers,
+        reclamation=duties.reclamation,
     )
     queues = KeyQueues(calls.unary, core.state_machine, duties.publisher)
     return [
@@ -212,7 +213,7 @@ def _operator_services(core: Core, duties: Duties, unary: Unary, security: Secur
         defragment=duties.reclamation.defragment,
         warnings=security.warnings,
     )
-    usage = Usage(core.admission, unary, core.state_machine, backup_age)
+    usage = Usage(core.admission, unary, core.state_machine, backup_age, duties.reclamation)
     return [table.service(), usage.service(), maintenance.service()]
 
 

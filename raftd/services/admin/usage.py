@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.kv import StateMachine
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
@@ -29,8 +30,14 @@ class Usage:
     """Handlers of raftd.usage.Usage."""
 
     def __init__(
-        self, admission: FairAdmission, unary: Unary, state_machine: StateMachine, backup: BackupAge
+        self,
+        admission: FairAdmission,
+        unary: Unary,
+        state_machine: StateMachine,
+        backup: BackupAge,
+        reclamation: SpaceReclamation,
     ) -> None:
+        self._reclamation = reclamation
         self._backup = backup
         self._admission = admission
         self._unary = unary
@@ -40,8 +47,18 @@ class Usage:
 
     def service(self) -> Service:
         descriptor = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
-        reports: dict[str, Handler] = {"Report": self.report, "ReportBackupAge": self.report_backup_age}
-        return Service(descriptor, {"Top": self.top, "Sizes": self.sizes, **reports}, raw={"Sizes"})
+        handlers: dict[str, Handler] = {
+            "Top": self.top,
+            "Sizes": self.sizes,
+            "Report": self.report,
+            "ReportBackupAge": self.report_backup_age,
+            "FinishCompaction": self.finish_compaction,
+        }
+        return Service(descriptor, handlers, raw={"Sizes", "FinishCompaction"})
+
+    async def finish_compaction(self, request: bytes, call: Call) -> bytes:
+        await self._reclamation.finish_compaction()
+        return b""
 
     async def report_backup_age(self, request: BackupAgeReport, call: Call) -> ReportResponse:
         self._backup.record(request.age_ms, request.oldest_ms, request.missing_bytes, request.space)

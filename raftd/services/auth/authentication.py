@@ -89,7 +89,7 @@ NEEDS: Final[Mapping[str, Need]] = {
         *("UserAdd", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"),
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
-    **_rows("raftd.usage.Usage", Need.ROOT, "Top", "ReportBackupAge"),
+    **_rows("raftd.usage.Usage", Need.ROOT, "Top", "ReportBackupAge", "FinishCompaction"),
     **_rows("raftd.usage.Usage", Need.USER, "Sizes"),
     **_rows("raftd.usage.Usage", Need.NOTHING, "Report"),  # a proxy is no user
     # These reveal the leader and the node's health, but no keys.

@@ -66,6 +66,10 @@ class Backend(ABC):
         """Answer a LeaseTimeToLiveRequest."""
 
     @abstractmethod
+    async def finish_compaction(self, call: Call) -> None:
+        """Wait until the size in this server's Status shows the result of the running compaction."""
+
+    @abstractmethod
     async def leases(self, request: bytes, call: Call) -> bytes:
         """Answer a LeaseLeasesRequest."""
 

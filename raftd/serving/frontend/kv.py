@@ -8,8 +8,12 @@ from raftd.serving.admission.admission import time_as_read
 from raftd.serving.frontend.backend import Backend
 from raftd.serving.frontend.parsing import is_slow_to_check, parse
 from raftd.serving.frontend.range_stream import stream_range
+from raftd.serving.transport.local_calls import invoke
 from raftd.serving.transport.service import Service
+from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import has_leading_write, plain_get
 from raftd.shared.session.messages import Kind
@@ -29,8 +33,7 @@ class KV:
             "Put": self.put,
             "DeleteRange": partial(self._backend.write, Kind.DELETE_RANGE),
             "Txn": self.txn,
-            # `physical` is ignored: it waits for old versions to be removed, which no reader can observe.
-            "Compact": partial(self._backend.write, Kind.COMPACT),
+            "Compact": self.compact,
         }
         descriptor = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
         streams = {"RangeStream": partial(stream_range, self.range)}
@@ -46,6 +49,21 @@ class KV:
         else:
             key, serializable = get
             self._backend.get(request, key, serializable, call)
+
+    def compact(self, request: bytes, call: Call) -> None:
+        if parse(rpc_pb2.CompactionRequest, request).physical:
+            call.spawn(partial(self._compact_physically, request, call))
+        else:
+            self._backend.write(Kind.COMPACT, request, call)
+
+    async def _compact_physically(self, request: bytes, call: Call) -> Serialized:
+        """The wait is a step of its own. As a late result, it would hold up a session that others share."""
+        reply = await invoke(partial(self._backend.write, Kind.COMPACT), request, call)
+        try:
+            await self._backend.finish_compaction(call)
+        except Status as failed:
+            raise failed.with_outcome(Outcome.UNKNOWN) from None  # it must not look as if nothing was done
+        return reply
 
     def txn(self, request: bytes, call: Call) -> None:
         if has_leading_write(request):  # parsing would cost a proxy a tenth of the call

@@ -39,7 +39,7 @@ def _rows(service: str, roles: frozenset[Role], *methods: str) -> dict[str, froz
 ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
     **_rows("etcdserverpb.KV", _ALL, "Range", "RangeStream", "Put", "DeleteRange", "Txn", "Compact"),
     **_rows("raftd.keys.Keys", _ALL, "Folders", "Changed", "TakeBack"),
-    **_rows("raftd.usage.Usage", _ALL, "Sizes"),
+    **_rows("raftd.usage.Usage", _ALL, "Sizes", "FinishCompaction"),
     **_rows("raftd.usage.Usage", _ADMINS, "Top", "ReportBackupAge"),
     # Without client certificates, a proxy looks like any client.
     **_rows("raftd.usage.Usage", frozenset((Role.PROXY, Role.ETCD_CLIENT)), "Report"),

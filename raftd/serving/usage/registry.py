@@ -19,7 +19,7 @@ from raftd.shared.transport.call import Call
 WINDOW_S: Final = 5.0
 """The interval of `Clients.next_window`. Rates cover the current window and the one before it."""
 
-_SLOW_BY_DESIGN: Final = frozenset({"Defragment", "Hash", "HashKV", "Sizes"})
+_SLOW_BY_DESIGN: Final = frozenset({"Defragment", "FinishCompaction", "Hash", "HashKV", "Sizes"})
 _OTHERS: Final = "other clients"
 CLIENTS_MAX: Final = 4 * budgets.STREAMS
 """Further clients are counted together."""

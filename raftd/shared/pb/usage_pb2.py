@@ -26,7 +26,7 @@ from raftd.shared.pb import table_pb2 as proto_dot_table__pb2
 proto_dot_table__pb2.DESCRIPTOR  # loads the dependency, even if imports are lazy
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x11proto/usage.proto\x12\x0braftd.usage\x1a\x11proto/table.proto\"t\n\x0f\x42\x61\x63kupAgeReport\x12\x0e\n\x06\x61ge_ms\x18\x01 \x01(\x04\x12\x11\n\toldest_ms\x18\x02 \x01(\x04\x12\x15\n\rmissing_bytes\x18\x03 \x01(\x04\x12\'\n\x05space\x18\x04 \x01(\x0b\x32\x18.raftd.table.BackupSpace\"\x1a\n\nTopRequest\x12\x0c\n\x04rows\x18\x01 \x01(\r\"\x8d\x01\n\x0bTopResponse\x12\x0f\n\x07seconds\x18\x01 \x01(\x01\x12)\n\x07\x63lients\x18\x02 \x03(\x0b\x32\x18.raftd.usage.ClientUsage\x12*\n\x08prefixes\x18\x03 \x03(\x0b\x32\x18.raftd.usage.PrefixUsage\x12\x16\n\x0elisten_address\x18\x04 \x01(\t\"\xfc\x01\n\x0b\x43lientUsage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0b\n\x03via\x18\x03 \x03(\t\x12\x18\n\x10\x63\x61lls_per_second\x18\x04 \x01(\x01\x12!\n\x19received_bytes_per_second\x18\x05 \x01(\x01\x12\x1d\n\x15sent_bytes_per_second\x18\x06 \x01(\x01\x12\x1b\n\x13refusals_per_second\x18\x07 \x01(\x01\x12\x11\n\tin_flight\x18\x08 \x01(\r\x12\x0f\n\x07streams\x18\t \x01(\r\x12\x0f\n\x07watches\x18\n \x01(\r\x12\x13\n\x0b\x63onnections\x18\x0b \x01(\r\"\x8f\x01\n\x0bPrefixUsage\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x0e\n\x06\x63lient\x18\x02 \x01(\t\x12\x18\n\x10\x63\x61lls_per_second\x18\x03 \x01(\x01\x12\x18\n\x10\x62ytes_per_second\x18\x04 \x01(\x01\x12\x1b\n\x13refusals_per_second\x18\x05 \x01(\x01\x12\x0f\n\x07watches\x18\x06 \x01(\r\"\x10\n\x0eReportResponse\"b\n\x0cSizesRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x11\n\tseparator\x18\x02 \x01(\x0c\x12\r\n\x05\x64\x65pth\x18\x03 \x01(\r\x12\x11\n\tlive_only\x18\x04 \x01(\x08\x12\r\n\x05start\x18\x05 \x01(\x0c\"Y\n\rSizesResponse\x12(\n\x07\x66olders\x18\x01 \x03(\x0b\x32\x17.raftd.usage.FolderSize\x12\x0c\n\x04next\x18\x02 \x01(\x0c\x12\x10\n\x08progress\x18\x03 \x01(\x01\"R\n\nFolderSize\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x0c\n\x04keys\x18\x02 \x01(\x03\x12\x12\n\nlive_bytes\x18\x03 \x01(\x03\x12\x14\n\x0cstored_bytes\x18\x04 \x01(\x03\x32\x90\x02\n\x05Usage\x12\x38\n\x03Top\x12\x17.raftd.usage.TopRequest\x1a\x18.raftd.usage.TopResponse\x12>\n\x05Sizes\x12\x19.raftd.usage.SizesRequest\x1a\x1a.raftd.usage.SizesResponse\x12?\n\x06Report\x12\x18.raftd.usage.TopResponse\x1a\x1b.raftd.usage.ReportResponse\x12L\n\x0fReportBackupAge\x12\x1c.raftd.usage.BackupAgeReport\x1a\x1b.raftd.usage.ReportResponseB\x0fZ\rraftd/usagepbb\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x11proto/usage.proto\x12\x0braftd.usage\x1a\x11proto/table.proto\"\x19\n\x17\x46inishCompactionRequest\"\x1a\n\x18\x46inishCompactionResponse\"t\n\x0f\x42\x61\x63kupAgeReport\x12\x0e\n\x06\x61ge_ms\x18\x01 \x01(\x04\x12\x11\n\toldest_ms\x18\x02 \x01(\x04\x12\x15\n\rmissing_bytes\x18\x03 \x01(\x04\x12\'\n\x05space\x18\x04 \x01(\x0b\x32\x18.raftd.table.BackupSpace\"\x1a\n\nTopRequest\x12\x0c\n\x04rows\x18\x01 \x01(\r\"\x8d\x01\n\x0bTopResponse\x12\x0f\n\x07seconds\x18\x01 \x01(\x01\x12)\n\x07\x63lients\x18\x02 \x03(\x0b\x32\x18.raftd.usage.ClientUsage\x12*\n\x08prefixes\x18\x03 \x03(\x0b\x32\x18.raftd.usage.PrefixUsage\x12\x16\n\x0elisten_address\x18\x04 \x01(\t\"\xfc\x01\n\x0b\x43lientUsage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0b\n\x03via\x18\x03 \x03(\t\x12\x18\n\x10\x63\x61lls_per_second\x18\x04 \x01(\x01\x12!\n\x19received_bytes_per_second\x18\x05 \x01(\x01\x12\x1d\n\x15sent_bytes_per_second\x18\x06 \x01(\x01\x12\x1b\n\x13refusals_per_second\x18\x07 \x01(\x01\x12\x11\n\tin_flight\x18\x08 \x01(\r\x12\x0f\n\x07streams\x18\t \x01(\r\x12\x0f\n\x07watches\x18\n \x01(\r\x12\x13\n\x0b\x63onnections\x18\x0b \x01(\r\"\x8f\x01\n\x0bPrefixUsage\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x0e\n\x06\x63lient\x18\x02 \x01(\t\x12\x18\n\x10\x63\x61lls_per_second\x18\x03 \x01(\x01\x12\x18\n\x10\x62ytes_per_second\x18\x04 \x01(\x01\x12\x1b\n\x13refusals_per_second\x18\x05 \x01(\x01\x12\x0f\n\x07watches\x18\x06 \x01(\r\"\x10\n\x0eReportResponse\"b\n\x0cSizesRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x11\n\tseparator\x18\x02 \x01(\x0c\x12\r\n\x05\x64\x65pth\x18\x03 \x01(\r\x12\x11\n\tlive_only\x18\x04 \x01(\x08\x12\r\n\x05start\x18\x05 \x01(\x0c\"Y\n\rSizesResponse\x12(\n\x07\x66olders\x18\x01 \x03(\x0b\x32\x17.raftd.usage.FolderSize\x12\x0c\n\x04next\x18\x02 \x01(\x0c\x12\x10\n\x08progress\x18\x03 \x01(\x01\"R\n\nFolderSize\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x0c\n\x04keys\x18\x02 \x01(\x03\x12\x12\n\nlive_bytes\x18\x03 \x01(\x03\x12\x14\n\x0cstored_bytes\x18\x04 \x01(\x03\x32\xf1\x02\n\x05Usage\x12\x38\n\x03Top\x12\x17.raftd.usage.TopRequest\x1a\x18.raftd.usage.TopResponse\x12>\n\x05Sizes\x12\x19.raftd.usage.SizesRequest\x1a\x1a.raftd.usage.SizesResponse\x12?\n\x06Report\x12\x18.raftd.usage.TopResponse\x1a\x1b.raftd.usage.ReportResponse\x12L\n\x0fReportBackupAge\x12\x1c.raftd.usage.BackupAgeReport\x1a\x1b.raftd.usage.ReportResponse\x12_\n\x10\x46inishCompaction\x12$.raftd.usage.FinishCompactionRequest\x1a%.raftd.usage.FinishCompactionResponseB\x0fZ\rraftd/usagepbb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,24 +34,28 @@ _message_classes.define(DESCRIPTOR, 'raftd.shared.pb.usage_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z\rraftd/usagepb'
-  _globals['_BACKUPAGEREPORT']._serialized_start=53
-  _globals['_BACKUPAGEREPORT']._serialized_end=169
-  _globals['_TOPREQUEST']._serialized_start=171
-  _globals['_TOPREQUEST']._serialized_end=197
-  _globals['_TOPRESPONSE']._serialized_start=200
-  _globals['_TOPRESPONSE']._serialized_end=341
-  _globals['_CLIENTUSAGE']._serialized_start=344
-  _globals['_CLIENTUSAGE']._serialized_end=596
-  _globals['_PREFIXUSAGE']._serialized_start=599
-  _globals['_PREFIXUSAGE']._serialized_end=742
-  _globals['_REPORTRESPONSE']._serialized_start=744
-  _globals['_REPORTRESPONSE']._serialized_end=760
-  _globals['_SIZESREQUEST']._serialized_start=762
-  _globals['_SIZESREQUEST']._serialized_end=860
-  _globals['_SIZESRESPONSE']._serialized_start=862
-  _globals['_SIZESRESPONSE']._serialized_end=951
-  _globals['_FOLDERSIZE']._serialized_start=953
-  _globals['_FOLDERSIZE']._serialized_end=1035
-  _globals['_USAGE']._serialized_start=1038
-  _globals['_USAGE']._serialized_end=1310
+  _globals['_FINISHCOMPACTIONREQUEST']._serialized_start=53
+  _globals['_FINISHCOMPACTIONREQUEST']._serialized_end=78
+  _globals['_FINISHCOMPACTIONRESPONSE']._serialized_start=80
+  _globals['_FINISHCOMPACTIONRESPONSE']._serialized_end=106
+  _globals['_BACKUPAGEREPORT']._serialized_start=108
+  _globals['_BACKUPAGEREPORT']._serialized_end=224
+  _globals['_TOPREQUEST']._serialized_start=226
+  _globals['_TOPREQUEST']._serialized_end=252
+  _globals['_TOPRESPONSE']._serialized_start=255
+  _globals['_TOPRESPONSE']._serialized_end=396
+  _globals['_CLIENTUSAGE']._serialized_start=399
+  _globals['_CLIENTUSAGE']._serialized_end=651
+  _globals['_PREFIXUSAGE']._serialized_start=654
+  _globals['_PREFIXUSAGE']._serialized_end=797
+  _globals['_REPORTRESPONSE']._serialized_start=799
+  _globals['_REPORTRESPONSE']._serialized_end=815
+  _globals['_SIZESREQUEST']._serialized_start=817
+  _globals['_SIZESREQUEST']._serialized_end=915
+  _globals['_SIZESRESPONSE']._serialized_start=917
+  _globals['_SIZESRESPONSE']._serialized_end=1006
+  _globals['_FOLDERSIZE']._serialized_start=1008
+  _globals['_FOLDERSIZE']._serialized_end=1090
+  _globals['_USAGE']._serialized_start=1093
+  _globals['_USAGE']._serialized_end=1462
 # @@protoc_insertion_point(module_scope)

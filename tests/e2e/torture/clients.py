@@ -12,7 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from clientctl.client import Client
-from clientctl.connection.link import LEASE, METHOD_OF
+from clientctl.connection.link import LEASE, method_of
 from clientctl.errors import OutcomeUnknown, error_of_unary_write
 from clientctl.tls import Tls
 from clientctl.user import AUTH
@@ -86,7 +86,7 @@ class Stock:
             reply = self.method(AUTH["Authenticate"])(credentials, timeout=CALL_TIMEOUT_S)
             self._metadata = (("token", reply.token),)
         if not isinstance(request, rpc.LeaseKeepAliveRequest):
-            return self.method(METHOD_OF[type(request)])(request, timeout=CALL_TIMEOUT_S)
+            return self.method(method_of(request))(request, timeout=CALL_TIMEOUT_S)
         (response,) = self.method(LEASE["LeaseKeepAlive"])(iter([request]), timeout=CALL_TIMEOUT_S)
         return response
 
@@ -105,7 +105,7 @@ async def by_etcdctl(
     done = await trio.run_process(command, capture_stdout=True, stderr=subprocess.DEVNULL, check=False)
     if done.returncode:
         raise OutcomeUnknown(errors.UNKNOWN, "etcdctl has failed")
-    return _response_class(METHOD_OF[type(request)]).FromString(done.stdout)
+    return _response_class(method_of(request)).FromString(done.stdout)
 
 
 def _response_class(method: MethodDescriptor) -> type[Message]:

@@ -7,7 +7,7 @@ from itertools import count, cycle
 import trio
 
 from clientctl.client import Client
-from clientctl.connection.link import METHOD_OF, REQUIRE_LEADER, WATCH, Dial, Link
+from clientctl.connection.link import REQUIRE_LEADER, WATCH, Dial, Link, method_of
 from clientctl.errors import KeyValueError, LeaseLost
 from clientctl.leases import renew_once
 from clientctl.requests import compare, put_request, range_request, txn_request
@@ -172,7 +172,7 @@ class _Stock:
         if isinstance(request, rpc.LeaseKeepAliveRequest):
             return await renew_once(self._link, request.ID)
         metadata = None if getattr(request, "serializable", False) else REQUIRE_LEADER
-        return await self._link.unary(METHOD_OF[type(request)], request, metadata=metadata)
+        return await self._link.unary(method_of(request), request, metadata=metadata)
 
     async def _call(self, notes, request):
         with notes.attempt():

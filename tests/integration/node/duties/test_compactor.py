@@ -170,7 +170,6 @@ class BusyNode:
     """A slow leader with enough old versions for this many compaction steps."""
 
     applier = SimpleNamespace(is_in_memory=True)
-    gates = SimpleNamespace(lacks_space=False, write_stall=None)
 
     def __init__(self, steps: int, answer_s: float) -> None:
         self.is_leader, self.tables = True, self
@@ -200,7 +199,7 @@ class BusyNode:
         return Refusal.OVERLOADED
 
 
-@pytest.mark.parametrize(("answer_s", "together"), [(0.005, 1), (0.06, 3), (0.1, 4), (2.0, 4)])
+@pytest.mark.parametrize(("answer_s", "together"), [(0.004, 1), (0.012, 3), (0.1, 4), (2.0, 4)])
 async def test_old_versions_go_as_fast_when_answers_are_late(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, answer_s: float, together: int
 ) -> None:
