@@ -94,7 +94,6 @@ async def take_back_part(client: Keys, part: Differences) -> int:
 
     async def revert(keys: Sequence[Difference]) -> Sequence[Difference]:
         request = await reverting_txn(client, replace(part, keys=keys))
-        # Not `execute_guarded`: refusing a value of the maximum size is better than overwriting a newer one.
         if request is not None and (await client.execute_txn(request)).succeeded:
             return []
         return keys

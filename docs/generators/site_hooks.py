@@ -17,6 +17,9 @@ ROW_CHARACTERS = 75
 """A table with a longer row does not fit on a phone."""
 SEARCH_TERMS = {
     "guides/backup.md": ["backup"],
+    "guides/operate.md": ["roll back", "rollback", "upgrade"],
+    "guides/recipes.md": ["lock"],
+    "runbook.md": ["no quorum"],
     "guides/restore.md": ["restore"],
     "guides/security.md": ["TLS", "authentication"],
 }

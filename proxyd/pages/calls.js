@@ -2,6 +2,7 @@
 
 const CALL_MS = 30_000;  // a proxy that runs gives up sooner
 const USER_EMPTY = "etcdserver: user name is empty";  // etcd's errors have no reason: the text is part of its protocol.
+const OVER_GRPC_LIMIT = "grpc: received message larger than max";
 const DEADLINE_EXCEEDED = 4, PERMISSION_DENIED = 7, OUT_OF_RANGE = 11, NOT_SERVED = 12, UNAVAILABLE = 14, UNAUTHENTICATED = 16;
 
 function failure(message, properties) {
@@ -20,6 +21,8 @@ async function ask(path, body, signal) {
   const { code, message } = await response.json().catch(() => ({}));
   if (response.status === 404 && !code) throw failure("Keys are not served at this address. Open /keys on the proxy's client address (--listen-addr).", { code: NOT_SERVED });
   if (!code) throw failure(`the proxy is not responding (HTTP ${response.status})`, { code: UNAVAILABLE });  // a balancer speaks for it
+  // A request far over the limit is refused by the node's gRPC layer, which reports no outcome.
+  if (message?.startsWith(OVER_GRPC_LIMIT)) throw failure("request is too large", { code, outcome: "not-done" });
   throw failure(message, { code, outcome: response.headers.get("outcome"), reason: response.headers.get("raftd-reason")?.split("?")[0] });
 }
 

@@ -60,6 +60,7 @@ async function showAddressed() {
 }
 
 function show() {
+  resumesFocus = false;
   leaveView();
   say("");
   attempt(showAddressed);  // continues while the view is there

@@ -9,6 +9,8 @@ const REFUSED_CODES = [3, 5, 7, 9, 11, 12, 16];  // gRPC's codes for a request t
 const TOO_MANY_REQUESTS = "etcdserver: too many requests";
 const LOGGED_OUT = "You are not logged in. Try again to log in and continue.";
 
+let resumesFocus = false;  // the view is being drawn again after a change, which has removed the button that had the focus
+
 function outcomeOf(error) {  // REFUSED if no earlier copy of the request can still take effect
   if (isOutage(error) || error.message === TOO_MANY_REQUESTS) return UNKNOWN;
   return (error.outcome ? error.outcome === "not-done" : REFUSED_CODES.includes(error.code)) ? REFUSED : UNKNOWN;
@@ -48,6 +50,7 @@ function changeDialog({ act, ...options }) {
     if (location.hash === opened) {
       if (next !== opened) history.pushState(null, "", next);
       show();
+      resumesFocus = true;
     }
     say(message);
     return true;

@@ -75,6 +75,7 @@ async function showKey(key, revision) {
   const openedAt = await untilAnswered(refresh);
   currentAt = new Date();
   $("shown").replaceChildren(pathOf(key, revision), news, facts, value, actions, make("h3", { textContent: "History, newest first" }), state, past, gone);
+  if (resumesFocus && document.activeElement === document.body) actions.querySelector("button")?.focus();
   function take(change, isDeleted, shownAt) {
     if (!revision && change.mod_revision > openedAt) {
       setText(news, `This key was ${isDeleted ? "deleted" : "changed"} at revision ${number.format(change.mod_revision)}, while this page was open.`);

@@ -33,11 +33,12 @@ function patch(element, ...children) {  // as replaceChildren, but what is the s
   }
 }
 
-function withoutQuorum({ voters, answering, needed, remedy, verdict }) {
+function withoutQuorum({ voters, answering, needed, remedy, verdict, is_electing }) {
   const advice = remedy ? sentence(remedy) : "Run clientctl doctor to see why the other members are not part of the quorum.";
   if (!answering) return ["No node answers", `${status.reason ? sentence(status.reason) : "All nodes are down, or unreachable from this proxy."} ${advice}`];
   if (answering < needed) return [`${verdict.startsWith("may") ? "The quorum may be lost" : "No quorum"}: ${answering} of ${voters} voters ${answering === 1 ? "answers" : "answer"}, and ${needed} are needed`, advice];
-  return remedy ? ["No leader is known", `Requests wait for an election. If this persists, ${remedy}.`] : [`No quorum: fewer than ${needed} of ${voters} voters are keeping up`, advice];
+  if (is_electing) return ["No leader is known", `Requests wait for an election.${remedy ? ` If this persists, ${remedy}.` : ""}`];
+  return [`No quorum: fewer than ${needed} of ${voters} voters are keeping up`, advice];
 }
 
 function judgement() {
@@ -93,7 +94,7 @@ function showFacts() {
   const { counters, term, revision, cluster_id, version, proxy, quorum } = status;
   const known = (value) => (value ? `${count.format(value)}${quorum.answering ? "" : ", at last contact"}` : "unknown");
   const facts = {
-    "Quorum": quorum.verdict, "Term": known(term), "Revision": known(revision),
+    "Quorum": quorum.is_electing ? "is electing a leader" : quorum.verdict, "Term": known(term), "Revision": known(revision),
     "Leaders seen": count.format(counters.leader_changes), "Watches": count.format(counters.watches),
     "Alarms": status.alarms === null ? "unknown" : status.alarms.map((it) => it.alarm).join(" ") || "none",
     "Backup": typeof status.backup_age_s === "number" ? backupAge(status.backup_age_s) : "none reported",

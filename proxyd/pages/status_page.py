@@ -44,6 +44,8 @@ class StatusPage:
             alarms = await self._alarms()
         table, reports = self._proxy.table, self._reports.current()
         members = sorted(table.members, key=lambda member: table.name_of(member.id))
+        quorum = _quorum(reports)
+        has_majority = quorum["answering"] >= quorum["needed"] and not quorum["is_electing"]
         return {
             "proxy": self._proxy.id,
             "version": metadata.version("raftd"),
@@ -51,12 +53,12 @@ class StatusPage:
             "cluster_id": f"{table.cluster_id:x}",
             "leader": None if table.leader is None else table.name_of(table.leader.member_id),
             "reason": table.no_endpoint,
-            "quorum": _quorum(reports),
+            "quorum": quorum,
             "has_users": table.has_users,
             "plaintext_networks": self._proxy.plaintext_networks,
             "term": table.term,
             "revision": table.revision,
-            "members": [self._member(member, reports) for member in members],
+            "members": [self._member(member, reports, has_majority=has_majority) for member in members],
             "alarms": alarms,
             "backup_age_s": self._proxy.backup_age.seconds(),
             "counters": self._proxy.counters(),
@@ -74,7 +76,8 @@ class StatusPage:
             {"member": name_of(member) if member else "the cluster", "alarm": name} for member, name in raised
         ]
 
-    def _member(self, member: TableMember, reports: Reports) -> dict[str, Any]:
+    def _member(self, member: TableMember, reports: Reports, *, has_majority: bool) -> dict[str, Any]:
+        """Without a leader and a majority, no member serves linearizable reads, and the lags are unknown."""
         table, now = self._proxy.table, current_time()
         view = table.view_of(member.id)
         is_live = view is not None and view.live
@@ -86,9 +89,11 @@ class StatusPage:
             "version": version_in(reports.nodes.get(member.id, ServerReport()).release) or None,
             "role": "leader" if leads else "follower" if is_live else None,
             "state": "joining" if member.joining else table.health(view, now).value,
-            "entries_behind": table.entries_behind(view) if view is not None and is_live else None,
+            "entries_behind": table.entries_behind(view)
+            if view is not None and is_live and has_majority
+            else None,
             "round_trip_s": view.round_trip_s if view is not None and is_live else None,
-            "is_nearest": view in table.nearest,
+            "is_nearest": has_majority and view in table.nearest,
             "reads": table.reads_by_member[member.id],
             "heard_ago_s": None if view is None else now - view.heard_at,
         }
@@ -96,11 +101,15 @@ class StatusPage:
 
 def _quorum(reports: Reports) -> dict[str, Any]:
     quorum = judge_quorum(reports).among(reports.nodes.keys())
+    answering, leader = len(reports.nodes.keys() & quorum.voters), reports.leader
+    # Until a new leader has reported, the voters name the dead one, the new one or none.
+    is_leader_heard = leader is not None and leader.HasField("node")
     return {
+        "is_electing": quorum.tolerated < 0 and answering >= quorum.needed and not is_leader_heard,
         "verdict": quorum.verdict,
         "tolerated_failures": quorum.tolerated,
         "voters": len(quorum.voters),
-        "answering": len(reports.nodes.keys() & quorum.voters),
+        "answering": answering,
         "needed": quorum.needed,
         "remedy": "" if quorum.has_leader else how_to_get_a_leader(reports, quorum),
     }

@@ -5,7 +5,7 @@ from functools import partial
 
 from clientctl.config import MirrorLimits
 from clientctl.errors import InvalidRequest
-from clientctl.recipes.guarded_writes import execute_guarded, write_in_batches
+from clientctl.recipes.guarded_writes import NO_ROOM_FOR_GUARD, is_too_large, write_in_batches
 from clientctl.recipes.mirror.prefixes import printable
 from clientctl.recipes.mirror.side import Side
 from clientctl.requests import compare, range_request, txn_request
@@ -49,7 +49,13 @@ class Writer:
             changes,
             [] if put is None else [range_request(put.key)],
         )
-        reply = await self._destination.retry(partial(execute_guarded, self._destination.client, request))
+        try:
+            reply = await self._destination.retry(partial(self._destination.client.execute_txn, request))
+        except InvalidRequest as refusal:
+            if len(changes) > 1 or not is_too_large(refusal):
+                raise
+            text = f"cannot mirror {printable(changes[0].key)}: {NO_ROOM_FOR_GUARD}"
+            raise InvalidRequest(refusal.code, text) from None
         self.revision = reply.header.revision
         is_written = reply.succeeded or (put is not None and _has_value(reply, put))
         return [] if is_written else items

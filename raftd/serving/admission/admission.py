@@ -173,7 +173,7 @@ class ClientAccount(Holder):
     def on_refused(self, call: Call, status: Status) -> None:
         if errors.is_refusal(status):
             client = self._clients.named(self.client.user, call)
-            self._clients.on_refused(client, call, call.method.name, b"", status)
+            self._clients.count_refusal(client, call, call.method.name, b"", status)
 
     def count_messages(self, call: Call, received_bytes: int, sent_bytes: int) -> None:
         client = client_of(call)

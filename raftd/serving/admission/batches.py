@@ -6,6 +6,7 @@ A batch counts as finished when its last operation is. Only the metrics and the 
 import math
 import time
 from abc import abstractmethod
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -19,6 +20,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, Written
 
+_UNKNOWN: Final = ("Session", b"")
 _ABANDONED: Final = Status(errors.CANCELLED, "the stream ended, or the leader changed", Outcome.UNKNOWN)
 
 Admitted = Callable[[Batch | None, Sequence[Read], Status | None], None]
@@ -169,13 +171,21 @@ class StreamMeter:
 
     def _record(self, session: int, number: int, answer: bytes | Status) -> bool:
         """Count and audit the result of one operation. Return True if it is a refusal."""
-        operation, request = self._audited.pop((session, number), ("Session", b""))
+        audited = self._audited.pop((session, number), None)
+        operation, request = audited or _UNKNOWN
         if isinstance(answer, Status) and errors.is_refusal(answer):
+            operation, request = audited or self._operation_in_flight(session, number)
             self._clients.on_refused(self.client, self._call, operation, request, answer)
             return True
         if self._clients.audit is not None and session != READS and operation != "Session":
             self._clients.audit.add(caller_of(self.client, self._call), operation, request, answer)
         return False
+
+    def _operation_in_flight(self, session: int, number: int) -> tuple[str, bytes]:
+        for ticket in self._flights.get(session, {}).values():
+            if ticket.numbers[0] <= number <= ticket.last:
+                return ticket.operation(bisect_left(ticket.numbers, number))
+        return _UNKNOWN
 
     def _finish(self, ticket: BatchTicket, reply_bytes: int, is_refused: bool) -> None:
         """End a batch. Its last result stands for the others."""

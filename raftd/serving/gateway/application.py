@@ -146,10 +146,7 @@ class Gateway:
     async def _parsed(self, exchange: Exchange, route: Route) -> list[bytes]:
         """Read the body, and return its requests in protobuf's encoding. Raises Status."""
         body = await exchange.body()
-
-        def serialized() -> list[bytes]:
-            return [request.SerializeToString() for request in parse(body, route.request)]
-
+        serialized = partial(parse, body, route.request, is_stream=route.method.client_streaming)
         if len(body) <= PARSED_INLINE_BYTES:
             return serialized()
         try:

@@ -5,6 +5,7 @@ Unset fields are omitted, and unknown ones are ignored.
 """
 
 import json
+import re
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable
 from functools import cache, partial
@@ -24,30 +25,40 @@ NUMBER_CHARACTERS_MAX: Final = 64
 """The time to convert a number grows faster than its length, and no field has more than 20 digits."""
 DEPTH_MAX: Final = 100
 """protobuf neither encodes nor decodes messages that are nested more deeply."""
+REASON_CHARACTERS_MAX: Final = 200
+_NOT_SPACE: Final = re.compile(r"\S")
 _LONG_TYPES: Final = (FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64)
 
 
-def parse(body: bytes, kind: type[Message]) -> list[Message]:
-    """Parse the concatenated JSON objects in a request body. An empty body yields one empty message. Raises
-    Status."""
-    # Decoding cannot be interrupted, even on a thread. Base64 has none of these characters.
-    if sum(map(body.count, (b",", b"[", b"{"))) > VALUES_MAX:
-        raise errors.REQUEST_TOO_LARGE.status()
+def parse(body: bytes, kind: type[Message], *, is_stream: bool = False) -> list[bytes]:
+    """Return the request in a body, in protobuf's encoding. With `is_stream`, the body may have several, one
+    after the other. An empty body stands for one empty request. Raises Status."""
+    # Decoding a value cannot be interrupted, even on a thread, so its parts are counted first. Base64 has
+    # none of these characters.
+    values_left = VALUES_MAX - sum(map(body.count, (b",", b"[", b"{")))
+    requests: list[bytes] = []
     try:
-        text = body.decode().strip()
-        if not text:
-            return [kind()]
-        messages = []
-        position = 0
-        decoder = json.JSONDecoder(parse_int=partial(_number, int), parse_float=partial(_number, float))
+        text = body.decode()
+        position = _after_spaces(text, 0)
         while position < len(text):
-            value, position = decoder.raw_decode(text, position)
-            messages.append(_message(value, kind))
-            while position < len(text) and text[position].isspace():
-                position += 1
-    except (ValueError, TypeError, json_format.ParseError, RecursionError) as error:
-        raise Status(errors.INVALID_ARGUMENT, f"malformed request: {error}") from error
-    return messages
+            if requests and not is_stream:
+                raise ValueError("this method takes only one JSON object")
+            if len(requests) > values_left:
+                raise errors.REQUEST_TOO_LARGE.status()
+            value, end = _DECODER.raw_decode(text, position)
+            # A message takes far more memory than its encoding, so only one exists at a time.
+            requests.append(_message(value, kind).SerializeToString())
+            position = _after_spaces(text, end)
+    except (ValueError, TypeError, OverflowError, json_format.ParseError, RecursionError) as error:
+        # json_format quotes the whole value, which may be megabytes long, or half of a surrogate pair.
+        reason = str(error)[:REASON_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+        raise Status(errors.INVALID_ARGUMENT, f"malformed request: {reason}") from None
+    return requests or [b""]
+
+
+def _after_spaces(text: str, position: int) -> int:
+    found = _NOT_SPACE.search(text, position)
+    return found.start() if found else len(text)
 
 
 def render(message: Message) -> str:
@@ -102,6 +113,9 @@ def _number(convert: Callable[[str], float], literal: str) -> float:
     if len(literal) > NUMBER_CHARACTERS_MAX:
         raise ValueError(f"a number has more than {NUMBER_CHARACTERS_MAX} characters")
     return convert(literal)
+
+
+_DECODER: Final = json.JSONDecoder(parse_int=partial(_number, int), parse_float=partial(_number, float))
 
 
 def _message(value: Any, kind: type[Message]) -> Message:
@@ -174,8 +188,8 @@ def _check_enum_names(field: Any, content: Any) -> None:
         return
     items = content if isinstance(content, list) else [content]
     for item in items:
-        if isinstance(item, str) and item not in field.enum_type.values_by_name:
-            raise ValueError(f"{field.name}: no such {field.enum_type.name}: {item[:40]!r}")
+        if isinstance(item, bool) or (isinstance(item, str) and item not in field.enum_type.values_by_name):
+            raise ValueError(f"{field.name}: no such {field.enum_type.name}: {str(item)[:40]!r}")
 
 
 def _decoded(name: str, item: Any) -> bytes:

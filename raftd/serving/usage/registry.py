@@ -9,7 +9,7 @@ from raftd.serving.usage.audit_log import ACCESS_CHANGES, CHANGES, AuditLog, Cal
 from raftd.serving.usage.client import CERTIFICATE, CONNECTION, PROXY, USER, Client, address_of, host_of
 from raftd.serving.usage.operations import LOGGED_BYTES, first_keys, is_read, logged_range
 from raftd.serving.usage.samples import PrefixSamples
-from raftd.serving.usage.slow_log import UNARY_REQUEST_S, SlowLog, milliseconds
+from raftd.serving.usage.slow_log import UNARY_REQUEST_S, RateLimitedLog, SlowLog, milliseconds
 from raftd.shared import budgets, errors
 from raftd.shared.errors import Status
 from raftd.shared.metadata import PROXY_METADATA
@@ -47,6 +47,7 @@ class Clients:
         self.counted_since = self._window_began = time.monotonic()
         self.samples = PrefixSamples()
         self.slow = SlowLog("slow request", slow_s)
+        self._denials = RateLimitedLog("call denied")
         self.audit = None if audit_log is None else AuditLog(audit_log)
         self.refusals = 0
 
@@ -99,6 +100,23 @@ class Clients:
 
     def on_refused(self, client: Client, call: Call, operation: str, request: bytes, status: Status) -> None:
         """Record a request that was refused for its credentials, its permissions or a limit."""
+        self.count_refusal(client, call, operation, request, status)
+        # Limits show in the metrics, and a client whose token has expired just logs in again.
+        is_denial = status.code != errors.RESOURCE_EXHAUSTED and not errors.INVALID_AUTH_TOKEN.matches(status)
+        if is_denial and self._denials.is_due(client.name):
+            line: dict[str, object] = {
+                "client": client.name,
+                "address": address_of(call.peer),
+                "operation": operation,
+                **logged_range(first_keys(operation, request)),
+                "reason": status.text[:LOGGED_BYTES],
+            }
+            self._denials.warn(line)
+
+    def count_refusal(
+        self, client: Client, call: Call, operation: str, request: bytes, status: Status
+    ) -> None:
+        """Like `on_refused`, for a refusal that has been logged."""
         client.refusals += 1
         self.refusals += 1
         if self.audit is not None:

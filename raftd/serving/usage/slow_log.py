@@ -1,4 +1,4 @@
-"""Logs slow requests and slowly applied entries, at a limited rate."""
+"""Logs slow requests, slowly applied entries and denied calls, at a limited rate."""
 
 import math
 import time
@@ -17,12 +17,11 @@ LINES_PER_CLIENT_MAX: Final = LOG_LINES // 6
 """One client's share of the lines of an interval."""
 
 
-class SlowLog:
-    """Lines named `event`, for whatever takes longer than `threshold_s`; 0 disables it. `count` is their
-    total. No client can use up a window's lines, and the next line says how many were suppressed."""
+class RateLimitedLog:
+    """Lines named `event`; `count` is their total. No client can use up a window's lines, and the next line
+    says how many were suppressed."""
 
-    def __init__(self, event: str, threshold_s: float) -> None:
-        self.threshold_s = threshold_s or math.inf
+    def __init__(self, event: str) -> None:
         self.count = 0
         self._event = event
         self._window_began = -math.inf
@@ -30,7 +29,7 @@ class SlowLog:
         self._suppressed = 0
 
     def is_due(self, client: str) -> bool:
-        """Count a slow request, and return True if it is to be written."""
+        """Count a line, and return True if it is to be written."""
         self.count += 1
         now = time.monotonic()
         if now - self._window_began >= SLOW_INTERVAL_S:
@@ -42,10 +41,21 @@ class SlowLog:
         self._lines[client] += 1
         return True
 
-    def write(self, took_s: float, fields: dict[str, object]) -> None:
+    def warn(self, fields: dict[str, object]) -> None:
         if self._suppressed:
             fields["not_logged_before"], self._suppressed = self._suppressed, 0
-        log.warning(self._event, took_ms=milliseconds(took_s), **fields)
+        log.warning(self._event, **fields)
+
+
+class SlowLog(RateLimitedLog):
+    """A log of whatever takes longer than `threshold_s`; 0 disables it."""
+
+    def __init__(self, event: str, threshold_s: float) -> None:
+        super().__init__(event)
+        self.threshold_s = threshold_s or math.inf
+
+    def write(self, took_s: float, fields: dict[str, object]) -> None:
+        self.warn({"took_ms": milliseconds(took_s), **fields})
 
 
 def milliseconds(seconds: float) -> float:

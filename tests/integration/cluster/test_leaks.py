@@ -28,7 +28,7 @@ from raftd.services.keepalive_forwarding import _Pending
 from raftd.serving.backlog import Backlog
 from raftd.serving.transport.connection import ServedConnection
 from raftd.serving.usage.registry import Clients
-from raftd.serving.usage.slow_log import SlowLog
+from raftd.serving.usage.slow_log import RateLimitedLog, SlowLog
 from raftd.shared.pb import lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.auth_pb2 import AuthenticateRequest
@@ -192,7 +192,9 @@ def with_containers(holders):
 def is_ignored(holder):
     """A window of samples fills as time passes, and a slow log's as the machine gets busy, whatever the calls
     do."""
-    return type(holder) in (*NOT_COUNTED, SlowLog) or (type(holder) is deque and holder.maxlen is not None)
+    return type(holder) in (*NOT_COUNTED, RateLimitedLog, SlowLog) or (
+        type(holder) is deque and holder.maxlen is not None
+    )
 
 
 def census():

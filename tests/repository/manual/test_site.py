@@ -98,7 +98,14 @@ async def test_the_copy_buttons_copy_the_commands_without_prompts_or_output(orig
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize(
     ("term", "page"),
-    [("backup", "guides/backup.md"), ("restore", "guides/restore.md"), ("tls", "guides/security.md")],
+    [
+        ("backup", "guides/backup.md"),
+        ("restore", "guides/restore.md"),
+        ("tls", "guides/security.md"),
+        ("lock", "guides/recipes.md"),
+        ("roll+back", "guides/operate.md"),
+        ("no+quorum", "runbook.md"),
+    ],
 )
 async def test_the_search_finds_the_guide_first(origin, tmp_path, term, page):
     async with a_browser(tmp_path) as browser:

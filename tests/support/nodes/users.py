@@ -51,6 +51,7 @@ async def with_users(directory, via, size=1, **options):
             (await members.leader() if via == "behind" else members.all[0]).node,
             members,
         )
+        channel.served_at = address
         yield call, channel, tokens
 
 

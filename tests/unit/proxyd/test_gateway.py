@@ -115,7 +115,7 @@ def test_encoding_of_requests() -> None:
         "success": [{"requestPut": {"key": b64(b"k"), "lease": "9223372036854775807", "unknown": [1]}}],
         "failure": [{"request_txn": {"success": [{"request_range": {"key": b64(b"k")[:-1]}}]}}],
     }
-    (txn,) = parse(json.dumps(body).encode(), TxnRequest)
+    txn = TxnRequest.FromString(*parse(json.dumps(body).encode(), TxnRequest))
     assert isinstance(txn, TxnRequest)
     assert txn.compare[0].key == b"\xff\xfe"
     assert txn.compare[0].WhichOneof("target_union") == "create_revision"
@@ -258,7 +258,7 @@ async def test_several_requests_on_one_stream(autojump_clock: MockClock, setting
     body = b"".join(
         json.dumps({"create_request": {"key": b64(key)}}).encode() + b"\n" for key in (b"a", b"b")
     )
-    assert len(parse(body, WatchRequest)) == 2
+    assert len(parse(body, WatchRequest, is_stream=True)) == 2
     watch = post(setting, "/v3/watch", body)
     await until(lambda: len(watch.lines) == 2)
     assert [line["result"].get("watch_id", "0") for line in watch.lines] == ["0", "1"]

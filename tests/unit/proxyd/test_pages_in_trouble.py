@@ -287,12 +287,34 @@ async def test_a_save_whose_request_is_lost_can_be_repeated(tmp_path):
         assert await values(client) == [b"mine"]
 
 
-async def test_a_refused_save_is_not_done(tmp_path):
+@pytest.mark.parametrize("size_bytes", [2_000_000, 5_000_000])
+async def test_a_refused_save_is_not_done(tmp_path, size_bytes):
     async with over_a_network(tmp_path) as (browser, _, client):
         await browser.click("Edit")
-        await browser.fill("textarea", "x" * 2_000_000)
+        # Laying out so much text takes the browser over a minute.
+        await browser.until_true("document.querySelector('textarea')?.setAttribute('hidden', '') ?? true")
+        await browser.evaluate(f"void (document.querySelector('textarea').value = 'x'.repeat({size_bytes}))")
         await browser.click_in_dialog("Save")
         await browser.until_true(says("Nothing was saved: request is too large."))
+        assert await values(client) == [b"old"]
+
+
+async def test_the_focus_returns_to_the_keys_buttons_after_a_save(tmp_path):
+    async with over_a_network(tmp_path) as (browser, _, _):
+        await begin_to("Save", browser)
+        await browser.click_in_dialog("Save")
+        await browser.until_true(
+            f"{says('Revision 3: 4 bytes')} && document.activeElement.textContent === 'Edit'"
+        )
+
+
+async def test_a_compaction_during_a_restore_changes_nothing(tmp_path):
+    async with over_a_network(tmp_path) as (browser, _, client):
+        await begin_to("Restore", browser)
+        await browser.until_true(says("This will create 0 keys"))
+        await client.compact((await client.put("other", "v")).header.revision)
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("that revision has been compacted"))
         assert await values(client) == [b"old"]
 
 
@@ -377,6 +399,7 @@ async def test_both_pages_over_a_lost_quorum(tmp_path):
         for follower in followers:
             await follower.stop()
         await browser.until_true(says("No quorum: 1 of 3 voters answers, and 2 are needed"))
+        assert not await browser.evaluate(f"{says('serves reads')} || !!document.querySelector('.behind')")
         await browser.until_true(says(f"Start {', '.join(it.configuration.name for it in followers)};"))
         await leader.stop()
         await browser.until_true(f"{says('No node answers')} && {says('2, at last contact')}")

@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from clientctl.errors import NotDone
 from proxyd import server
 from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
+from proxyd.pages import status_page
 from proxyd.pages.member_reports import ANSWER_S, ASK_AGAIN_S
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
@@ -26,7 +28,8 @@ from raftd.serving.process.daemon import Daemon
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
-from raftd.shared.pb.table_pb2 import ReportReply, TableUpdate
+from raftd.shared.pb.table_pb2 import ReportReply, ServerReport, TableUpdate
+from raftd.shared.quorum import Reports
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import connect
 from tests.support.http import get
@@ -63,8 +66,8 @@ async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Settin
     await trio.sleep(0.5)
     assert await states(setting) == [
         ("n1", None, "unreachable", None),
-        ("n2", "leader", "leaving", 0),
-        ("n3", "follower", "silent", 7),
+        ("n2", "leader", "leaving", None),
+        ("n3", "follower", "silent", None),
     ]
     assert (await status(setting))["members"][0]["heard_ago_s"] >= 0.5
 
@@ -154,6 +157,27 @@ async def test_members_that_do_not_answer_do_not_count_although_the_leader_has_n
         setting.cluster.nodes[member].kill()
         await trio.sleep(0.5)
         assert (await status(setting))["quorum"]["verdict"] == verdict
+
+
+@pytest.mark.parametrize("named", list(product((0, 1, 2), repeat=2)))
+def test_survivors_that_disagree_about_the_leader_are_electing_one(named):
+    """Member 1 is dead, and member 2 is about to succeed it."""
+    members = [{"id": member, "name": f"n{member}"} for member in (1, 2, 3)]
+    nodes = {
+        member: ServerReport(table={"member_id": member, "leader": leader, "members": members})
+        for member, leader in zip((2, 3), named, strict=True)
+    }
+    quorum = status_page._quorum(Reports(nodes))
+    assert quorum["is_electing"] == (quorum["tolerated_failures"] < 0)
+    del nodes[3]
+    assert not status_page._quorum(Reports(nodes))["is_electing"]
+
+
+def test_a_leader_whose_followers_lag_is_not_taken_for_an_election():
+    table = {"member_id": 1, "leader": 1, "members": [{"id": member} for member in (1, 2, 3)]}
+    leader = ServerReport(table=table, node={"entries_behind": {2: 10**6, 3: 10**6}})
+    quorum = status_page._quorum(Reports({1: leader, 2: ServerReport(table={"member_id": 2, "leader": 1})}))
+    assert (quorum["is_electing"], quorum["tolerated_failures"]) == (False, -1)
 
 
 async def test_a_new_leader_is_not_judged_by_its_report_as_a_follower(autojump_clock, setting):

@@ -11,7 +11,7 @@ from clientctl.client import Client
 from clientctl.config import LeaseLimits
 from clientctl.errors import KeyValueError, NoSpace, NotDone, OutcomeUnknown
 from clientctl.handles.failures import cluster_failures
-from clientctl.recipes.guarded_writes import may_exceed_a_limit
+from clientctl.recipes.guarded_writes import NO_ROOM_FOR_GUARD, is_too_large, may_exceed_a_limit
 from clientctl.recipes.outages import Outages
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
@@ -72,7 +72,7 @@ class Calls:
                 raise
             if len(batch) > 1:
                 return None
-            raise Refused(batch[0], error.text) from None
+            raise Refused(batch[0], NO_ROOM_FOR_GUARD if is_too_large(error) else error.text) from None
 
     async def transact(self, batch: Batch, request: TxnRequest) -> TxnResponse | None:
         """Like `make_for`, for a transaction that writes nothing."""

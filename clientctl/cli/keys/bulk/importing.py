@@ -24,7 +24,7 @@ lazy from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused
 lazy from clientctl.cli.keys.bulk.comparing import State, compare_all
 lazy from clientctl.cli.keys.bulk.key_files import BadFile, Record, place_of, records_in
 lazy from clientctl.cli.keys.bulk.loading import check_batch, write_batch
-lazy from clientctl.cli.keys.bulk.preflight import check_size, put_bytes
+lazy from clientctl.cli.keys.bulk.preflight import check_size, txn_bytes
 lazy from clientctl.cli.keys.bulk.tally import Tally
 lazy from clientctl.client import Client
 lazy from clientctl.errors import KeyValueError, OutcomeUnknown
@@ -136,7 +136,7 @@ class _Import:
 
         async def check(batch: Batch) -> None:
             if due := await check_batch(calls, batch, overwrites=overwrites):
-                largest[:] = [max((*largest, *due), key=put_bytes)]
+                largest[:] = [max((*largest, *due), key=txn_bytes)]
 
         await self._for_each_batch("Checking", check)
         if largest:

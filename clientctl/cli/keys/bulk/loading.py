@@ -18,7 +18,7 @@ from clientctl.cli.keys.bulk.comparing import Found, State, compare_all
 from clientctl.cli.keys.bulk.preflight import check_order_of_jobs, check_permission
 from clientctl.cli.keys.bulk.tally import Tally
 from clientctl.errors import InvalidRequest
-from clientctl.recipes.guarded_writes import execute_guarded, write_in_batches
+from clientctl.recipes.guarded_writes import write_in_batches
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest
 
@@ -110,7 +110,7 @@ class _BatchWriter:
             request.success.add(request_put={"key": record.key, "value": record.value, "lease": lease})
         reply = await self._calls.make_for(
             [found.record for found in due],
-            partial(execute_guarded, self._calls.client, request),
+            partial(self._calls.client.execute_txn, request),
             on_unknown=partial(self._tally.doubt, due),
         )
         return reply is not None and reply.succeeded

@@ -11,14 +11,13 @@ from typing import Final
 from clientctl.cli.keys.bulk.batch_leases import random_lease_id
 from clientctl.cli.keys.bulk.calls import Batch, Calls, Refused
 from clientctl.cli.keys.bulk.key_files import Record
-from clientctl.errors import InvalidRequest
 from clientctl.recipes.guarded_writes import halves
 from clientctl.recipes.queue import positions
 from clientctl.requests import compare, put_request, range_request, txn_request
-from raftd.shared import errors
 
 _LEASE_BYTES: Final = 10
 """How much larger a put becomes with a lease from `random_lease_id`."""
+_UNREACHED_REVISION: Final = (1 << 63) - 1
 _JOB: Final = re.compile(rb"/jobs/(%b)\Z" % positions.PATTERN)
 _OVERTAKEN: Final = (
     "new jobs would overtake this one, because its position in the queue is a revision that this cluster "
@@ -26,25 +25,17 @@ _OVERTAKEN: Final = (
 )
 
 
-def put_bytes(record: Record) -> int:
-    """Return the size of a record's put, not counting the few bytes of protobuf's framing."""
-    return len(record.key) + len(record.value) + (_LEASE_BYTES if record.ttl else 0)
+def txn_bytes(record: Record) -> int:
+    """Return the size of a record's put and guard, not counting the few bytes of protobuf's framing."""
+    return 2 * len(record.key) + len(record.value) + (_LEASE_BYTES if record.ttl else 0)
 
 
 async def check_size(calls: Calls, record: Record) -> None:
-    """Check that the server accepts a put this large. Raises `Refused`.
-
-    The put names a lease that does not exist. The server looks for the lease only after it has checked size
-    and permission, so "lease not found" means that the real put would succeed.
-    """
-    # If the real put has no lease, shorten the value to make room for ours.
-    value = record.value if record.ttl else record.value[:-_LEASE_BYTES]
-    request = put_request(record.key, value, lease=random_lease_id())
-    try:
-        await calls.make_for([record], partial(calls.client.execute_put, request))
-    except InvalidRequest as error:
-        if not errors.LEASE_NOT_FOUND.matches(error):
-            raise
+    """Check that the server accepts this record's put with its guard. Raises `Refused`."""
+    put = put_request(record.key, record.value, lease=random_lease_id() if record.ttl else 0)
+    # It is never true, and as long as the longest real guard.
+    guard = compare(record.key, "mod", "=", _UNREACHED_REVISION)
+    await calls.transact([record], txn_request([guard], [put]))
 
 
 async def check_permission(calls: Calls, batch: Batch) -> None:
@@ -53,10 +44,6 @@ async def check_permission(calls: Calls, batch: Batch) -> None:
     The server checks the permissions for both branches of a transaction, so the puts go into a branch that
     never runs.
     """
-    if len(batch) == 1:
-        # A transaction would name the key twice, which may exceed the size limit.
-        await check_size(calls, batch[0]._replace(value=b"", ttl=0))
-        return
     never_true = compare(batch[0].key, "mod", "<", 0)
     puts = [put_request(record.key, b"") for record in batch]
     if await calls.transact(batch, txn_request([never_true], puts)) is None:

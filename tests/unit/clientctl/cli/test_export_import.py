@@ -112,7 +112,8 @@ def intercept(clientctl, monkeypatch, before):
         if method == "Txn":
             puts = [operation.request_put for operation in request.success]
             if any(put.key for put in puts):
-                before(puts, request.compare[0].result == rpc.Compare.EQUAL)
+                guard = request.compare[0]
+                before(puts, guard.result == rpc.Compare.EQUAL and guard.mod_revision < 1 << 62)
         elif method == "Put":
             before([request], not request.lease)
         return unary(method, request)
@@ -508,22 +509,28 @@ def test_no_unused_lease_stays_behind(clientctl, leases, monkeypatch, trouble):
 
 @pytest.mark.parametrize("large", ["key", "value", "leased value"])
 @pytest.mark.parametrize("excess", [0, 1])
-def test_whatever_a_put_takes_is_imported(clientctl, leases, monkeypatch, large, excess):
+def test_a_record_is_written_with_its_guard_or_nothing_is(clientctl, leases, monkeypatch, large, excess):
     key, value = ("z" * 600_000, "v" * 20) if large == "key" else ("z", "v" * 600_000)
     ttl = 5 if large == "leased value" else None
-    limit = (
-        rpc.PutRequest(key=key.encode(), value=value.encode(), lease=2**62 if ttl else 0).ByteSize() - excess
+    guarded = rpc.TxnRequest(
+        compare=[{"key": key.encode(), "target": "MOD", "mod_revision": 2**62}],
+        success=[
+            {"request_put": {"key": key.encode(), "value": value.encode(), "lease": 2**62 if ttl else 0}}
+        ],
     )
+    limit = guarded.ByteSize() - excess
     unary = clientctl.node.unary
 
     def limited(method, request):
         if request.ByteSize() > limit:
             raise errors.REQUEST_TOO_LARGE.status()
+        assert not isinstance(request, rpc.PutRequest), "a put without a guard"
         return unary(method, request)
 
     monkeypatch.setattr(clientctl.node, "unary", limited)
     file = lines(a="1") + json.dumps({"key": key, "value": value, "ttl": ttl}).encode()
     assert clientctl("import", "-", stdin=file)[0] == 3 * excess
+    assert ("--max-request-bytes" in clientctl.stderr) == bool(excess)
     assert values(clientctl) == ({} if excess else {"a": "1", key: value})
 
 

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,7 +18,7 @@ from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.main import run
 from clientctl.mirror import Mirror
-from clientctl.recipes.mirror.writer import combined
+from clientctl.recipes.mirror.writer import Writer, combined
 from clientctl.requests import delete_request, put_request
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -204,6 +205,20 @@ async def test_clusters_that_do_not_answer_at_the_start(node: Node, autojump_clo
     node.kill()
     with pytest.raises(NotDone, match="refused"):
         await mirrored(Source([page(7, a="1")]), node)
+
+
+async def test_a_value_without_room_for_its_guard_is_refused(
+    node: Node, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def too_large(*_: object) -> None:
+        raise InvalidRequest(*errors.REQUEST_TOO_LARGE)
+
+    async with Client(["n:1"], dial=Network({"n:1": node}).dial) as client:
+        monkeypatch.setattr(client, "execute_txn", too_large)
+        destination = SimpleNamespace(client=client, retry=lambda call: call())
+        with pytest.raises(InvalidRequest, match=r"cannot mirror .*large.*--max-request-bytes"):
+            await Writer(destination, MirrorLimits()).write([put_request("large", "v")])
+    assert await contents(node) == {}
 
 
 async def test_a_compacted_source(node: Node, autojump_clock: MockClock) -> None:

@@ -13,6 +13,7 @@ from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError
 from clientctl.requests import compare, delete_request, put_request, range_request
 from raftd.kv.requests import sizes
+from raftd.serving.usage import slow_log
 from raftd.serving.usage.audit_log import AuditLog, Caller
 from raftd.serving.usage.options import check_audit_log
 from raftd.serving.usage.top import _merge
@@ -265,3 +266,32 @@ def test_top_shows_the_way_that_most_calls_of_a_user_take(direct_rate, address, 
     report = TopResponse(clients=[ClientUsage(name="user ann", address="proxied:1", calls_per_second=20)])
     _merge(rows, {}, {"proxy p1": report})
     assert (rows["user ann"].address, list(rows["user ann"].via)) == (address, via)
+
+
+@both
+@pytest.mark.parametrize("caller", ["stock client", "library"])
+async def test_denied_calls_are_logged_at_a_bounded_rate_without_an_audit_log(
+    tmp_path, monkeypatch, via, caller
+):
+    monkeypatch.setattr(slow_log, "SLOW_INTERVAL_S", 1e6)
+    monkeypatch.setattr(slow_log, "LINES_PER_CLIENT_MAX", 3)
+    async with with_users(tmp_path, via) as (call, channel, _):
+        async with Client([channel.served_at], user="ann", password="of ann", timeout=BOUND_S) as client:
+
+            async def send(request):
+                execute = client.execute_put if isinstance(request, rpc.PutRequest) else client.execute_range
+                await (execute(request) if caller == "library" else call("ann", request))
+
+            with capture_logs() as log:
+                await send(rpc.PutRequest(key=b"a/k", value=b"secret"))
+                for request in (
+                    rpc.RangeRequest(key=b"b/k"),
+                    *[rpc.PutRequest(key=b"b/k", value=b"secret")] * 9,
+                ):
+                    with pytest.raises((Status, KeyValueError)):
+                        await send(request)
+    lines = [line for line in log if line["event"] == "call denied" and line["client"] == "user ann"]
+    assert {(line["operation"], line["key"]) for line in lines} == {("Range", "b/k"), ("Put", "b/k")}
+    assert len(lines) == 3 * (2 if via == "proxy" else 1), "a node logs what a proxy passes on"
+    assert all(line["address"].startswith("127.0.0.1:") for line in lines)
+    assert "secret" not in str(lines)
