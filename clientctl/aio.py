@@ -15,6 +15,7 @@ election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 """
 
 import asyncio
+import contextvars
 import math
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -34,8 +35,10 @@ from clientctl.arguments.endpoints import listed
 from clientctl.arguments.key_ranges import name_of
 from clientctl.config import (
     ELECTION_TTL_S,
+    JOB_ATTEMPTS,
     JOB_RETRY_DELAY_MAX_S,
     JOB_RETRY_DELAY_S,
+    JOBS_LISTED,
     LEAD_TTL_S,
     LOCK_TTL_S,
     STALE_AFTER_S,
@@ -72,6 +75,8 @@ from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+lazy from clientctl.recipes.queue.inspection import JobState
+lazy from clientctl.recipes.queue.worker import Finish, WorkOptions
 
 __all__ = [
     "Cache",
@@ -263,8 +268,7 @@ class _Block[T](Deferred[holds.Hold[T]], AsyncGuard):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
         try:
-            if error is None:
-                self._source.on_success(self._value)
+            self._source.on_exit(self._value, error)
             return await self._body.end(error)
         finally:
             self._end()
@@ -642,6 +646,46 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncGuard):
         return release(Caller.of_method(self._runner()))
 
 
+class _Handlers:
+    """Runs the handler of `Queue.work` in tasks of the current event loop."""
+
+    def __init__(self, handler: Callable[[Job], Awaitable[object]]) -> None:
+        self._handler = handler
+        self._loop, self._context = asyncio.get_running_loop(), contextvars.copy_context()
+        self._tasks: dict[Job, asyncio.Task[None]] = {}
+
+    def start(self, job: Job, finish: Finish) -> Callable[[], None]:
+        """Called on the client's thread."""
+        self._call_soon(self._begin, job, finish)
+        return partial(self._call_soon, self._cancel, job)
+
+    def _call_soon(self, function: Callable[..., None], *arguments: object) -> None:
+        with suppress(RuntimeError):  # the loop is closed, so `work` has been cancelled
+            self._loop.call_soon_threadsafe(function, *arguments)
+
+    def _begin(self, job: Job, finish: Finish) -> None:
+        async def handle() -> None:
+            await self._handler(job)
+
+        def on_done(task: asyncio.Task[None]) -> None:
+            del self._tasks[job]
+            finish(asyncio.CancelledError() if task.cancelled() else task.exception())
+
+        self._tasks[job] = self._loop.create_task(handle(), context=self._context.copy())
+        self._tasks[job].add_done_callback(on_done)
+
+    def _cancel(self, job: Job) -> None:
+        if (task := self._tasks.get(job)) is not None and not task.cancelling():
+            task.cancel()
+
+    async def close(self) -> None:
+        """Cancel the handlers that are left, and give them a moment to clean up."""
+        for job in self._tasks:
+            self._cancel(job)
+        if self._tasks:
+            await asyncio.wait(self._tasks.values(), timeout=TIMEOUT_S)
+
+
 class Queue(QueueHandle):
     """Returned by `Client.queue`. Any number of tasks may share it."""
 
@@ -661,6 +705,49 @@ class Queue(QueueHandle):
     @documented_as(job_queue.Queue.length)
     async def length(self, *, timeout: Duration | None = None) -> int:
         return await _wait(self._client.thread, partial(self._queue.length, timeout=timeout))
+
+    @documented_as(job_queue.Queue.status)
+    async def status(self, *, timeout: Duration | None = None) -> job_queue.QueueStatus:
+        return await _wait(self._client.thread, partial(self._queue.status, timeout=timeout))
+
+    @documented_as(job_queue.Queue.jobs)
+    async def jobs(
+        self,
+        state: JobState | None = None,
+        *,
+        limit: int = JOBS_LISTED,
+        after: str = "",
+        timeout: Duration | None = None,
+    ) -> list[job_queue.JobInfo]:
+        jobs = partial(self._queue.jobs, state, limit=limit, after=after, timeout=timeout)
+        return await _wait(self._client.thread, jobs)
+
+    @documented_as(job_queue.Queue.retry)
+    async def retry(self, id: str, *, timeout: Duration | None = None) -> bool:
+        return await _wait(self._client.thread, partial(self._queue.retry, id, timeout=timeout))
+
+    @documented_as(job_queue.Queue.remove)
+    async def remove(self, id: str, *, timeout: Duration | None = None) -> bool:
+        return await _wait(self._client.thread, partial(self._queue.remove, id, timeout=timeout))
+
+    @documented_as(job_queue.Queue.work)
+    async def work(
+        self,
+        handler: Callable[[Job], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        max_attempts: int | None = JOB_ATTEMPTS,
+        job_timeout: Duration | None = None,
+    ) -> None:
+        options = WorkOptions.of(concurrency, max_attempts, job_timeout)
+        refuse_generator(handler)
+        handlers = _Handlers(handler)
+        try:
+            await _wait(
+                self._client.thread, partial(self._queue.run_worker, handlers.start, options, self._working)
+            )
+        finally:
+            await handlers.close()
 
     @documented_as(job_queue.Queue.take)
     def take(self, *, timeout: Duration | None = None) -> _Block[Job]:

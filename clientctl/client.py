@@ -181,7 +181,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
-        self.update_turns = UpdateTurns()
+        self.update_turns = UpdateTurns(self._timeout)
         self.outages = Outages(self._is_worth_waiting, self._lease_limits, failures)
         self.held_keys = HeldKeys(self.execute_txn, self._open_nursery, self.outages)
         self.revocations = Revocations(
@@ -440,15 +440,17 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         timeout: Duration | None = None,
     ) -> bytes:
         """Atomically replace the value of `key` with `function(value)`, and return the new value. The
-        function gets None if there is no such key. An existing key keeps its lease. A key that this call
-        creates expires after `ttl`, if given, which is useful for counting events in a time window.
+        function gets None if there is no such key. A key that has a lease keeps it. With `ttl`, any other key
+        expires after that many whole seconds, which is useful for counting events in a time window. If the
+        server would lengthen the `ttl`, as it does below two seconds, ValueError is raised.
 
-        Updates of the same key from the same client run one at a time, unless one of them stalls for two
-        seconds. If another writer changes the key first, the function is called again, so it should have no
-        side effects. If it raises an exception, nothing is changed. The update is applied exactly once, or at
-        most once if it raises `OutcomeUnknown`. `timeout` bounds all attempts together, and `WaitTimeout` is
-        raised if the function and the retries after conflicts exceed it. By default, each call to a server
-        has the client's timeout, and `NotDone` is raised after about two minutes of conflicts.
+        Updates of the same key from the same client run one at a time. An update stops waiting for its turn
+        after the client's timeout, or if the others stall for two seconds. If another writer changes the key
+        first, the function is called again, so it should have no side effects. If it raises an exception,
+        nothing is changed. The update is applied exactly once, or at most once if it raises `OutcomeUnknown`.
+        `timeout` bounds all attempts together, and `WaitTimeout` is raised if the function and the retries
+        after conflicts exceed it. By default, each call to a server has the client's timeout, and `NotDone`
+        is raised after about two minutes of conflicts.
         """
         update = Update(self, self.update_turns, key, ttl, timeout)
         try:
@@ -607,7 +609,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         `ttl` if someone deletes or overwrites it. `set_value` changes its value.
 
         A new registration takes over the key from an earlier one, which logs a warning and waits until the
-        key is free again.
+        key is free again. When the block ends, the key is deleted unless another registration has it.
         """
         registration = Registration(self, to_bytes(key), to_bytes(value), ttl_of(ttl))
         async with registration.running(self._open_nursery()):

@@ -114,6 +114,10 @@ LEAD_TTL_S: Final = 5
 """Seconds until a crashed leader of `Client.lead` is replaced. It outlasts an election among the nodes."""
 
 
+JOB_ATTEMPTS: Final = 5
+"""How often `Queue.work` tries a job by default."""
+JOBS_LISTED: Final = 100
+"""The default size of a page of `Queue.jobs`."""
 JOB_RETRY_DELAY_S: Final = 1
 JOB_RETRY_DELAY_MAX_S: Final = 600
 """By default, a failed job waits for a time that doubles with each attempt, between these two."""

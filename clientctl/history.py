@@ -62,7 +62,7 @@ _FIRST_SPAN = 8
 _SPAN_GROWTH = 4
 """`history` reads backwards in spans of revisions, each this many times as long as the last."""
 
-_Follow = Callable[[int, int, Callable[[Event], None]], Awaitable[None]]
+Follow = Callable[[int, int, Callable[[Event], None]], Awaitable[None]]
 
 _NESTED_OPERATIONS = TXN_OPERATIONS // 2
 """Operations per nested transaction. Servers add a nested transaction's operations to its parent's when they
@@ -113,7 +113,7 @@ async def history(
     replay = Replay(client, (start, end), timeout, deletions_only=deletions_only)
     events = deque[Event]()
 
-    async def read(oldest: int, latest: int, follow: _Follow) -> None:
+    async def read(oldest: int, latest: int, follow: Follow) -> None:
         events.clear()
         until, span = latest, _FIRST_SPAN
         while until > oldest and len(events) < limit:
@@ -151,13 +151,13 @@ class Replay:
         """Call `begin` with the oldest revision, and `on_event` with each event after it; both again if a
         compaction overtakes them. Return the latest revision and the oldest. Raises `NotDone`."""
 
-        async def read(oldest: int, latest: int, follow: _Follow) -> None:
+        async def read(oldest: int, latest: int, follow: Follow) -> None:
             await begin(oldest)
             await follow(oldest + 1, latest, on_event)
 
         return await self.run_with(read)
 
-    async def run_with(self, read: Callable[[int, int, _Follow], Awaitable[None]]) -> tuple[int, int]:
+    async def run_with(self, read: Callable[[int, int, Follow], Awaitable[None]]) -> tuple[int, int]:
         """Like `run`, but `read` chooses the events. It gets the oldest revision, the latest, and a function
         that passes on the events from one revision through another."""
         latest, oldest = await self._check_retained(0), 1

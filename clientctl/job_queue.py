@@ -2,96 +2,49 @@
 lease, and removes it when the job is done."""
 
 import math
-import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import Final
+from functools import partial
+from typing import get_args
 
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
+from clientctl.config import (
+    JOB_ATTEMPTS,
+    JOB_RETRY_DELAY_MAX_S,
+    JOB_RETRY_DELAY_S,
+    JOBS_LISTED,
+    LeaseLimits,
+)
 from clientctl.errors import KeyValueError
 from clientctl.handles.blocks import trio_block
-from clientctl.leases import Lease, lease_lost
-from clientctl.recipes.held_keys import HeldKey
+from clientctl.handles.decorators import refuse_generator
+from clientctl.handles.program_code import log
+from clientctl.handles.waits import Waits
+from clientctl.leases import Lease
 from clientctl.recipes.outages import is_loss
-from clientctl.requests import Data, Operation, range_request, to_bytes, txn_request
+from clientctl.recipes.queue.job import Job, delay_of, error_text
+from clientctl.requests import Data, range_request, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
-from raftd.shared.pb.kv_pb2 import KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare
-lazy from clientctl.recipes.queue.dispatcher import WorkerClient, now_ms
-lazy from clientctl.recipes.queue.keys import Attempts, JobKeys, is_held
-lazy from clientctl.recipes.queue.positions import delayed_position, ready_position
+lazy from clientctl.recipes.queue.dispatcher import JobDispatcher, WorkerClient, now_ms
+lazy from clientctl.recipes.queue.inspection import Inspection, JobInfo, JobState, QueueStatus
+lazy from clientctl.recipes.queue.keys import Attempts, Claim, JobKeys
+lazy from clientctl.recipes.queue.positions import (
+    FAILED_DUE_MS,
+    delayed_position,
+    first_due_at,
+    ready_position,
+)
+lazy from clientctl.recipes.queue.worker import Start, Worker, WorkOptions, start_on_trio
 
-__all__ = ["Job", "Queue"]
-
-JOB_DELAY_MAX_S: Final = 100 * 366 * 24 * 3600
-"""The longest delay of a job."""
-
-
-def _delay_of(delay: Duration, name: str) -> float:
-    """Return the seconds of a delay. Raises TypeError or ValueError."""
-    if not 0 <= (delay_s := seconds_of(delay, name)) <= JOB_DELAY_MAX_S:
-        raise ValueError(f"{name} must be between 0 and a hundred years, but is {delay_s:g} s")
-    return delay_s
+__all__ = ["Job", "JobInfo", "Queue", "QueueStatus"]
 
 
-class Job:
-    """A job that this worker has claimed. It is the value of a `with queue.take()` block.
-
-    `value` is what was put, and `id` is what `Queue.put` returned. `attempts` counts how many times the job
-    has been taken, so it is 1 the first time. An attempt whose worker has died counts too.
-    """
-
-    def __init__(self, job_id: str, job: KeyValue, claim: KeyValue, lease: Lease, recorded: int = 0) -> None:
-        self.id = job_id
-        self.value = job.value
-        # Workers from before 0.1.0 did not record their attempts, but rewrote the job.
-        self.attempts = recorded + job.version - 1
-        # The rest is for the queue.
-        self.key = job.key
-        self.lease = lease
-        self.operations: list[Operation] = []
-        self.is_done = self.has_ended = False
-        self.retry_delay_s: float | None = None
-        self._claim = HeldKey(is_held(claim), lease)
-        self._process_id = os.getpid()
-
-    def __repr__(self) -> str:
-        return f"<Job {self.id}, attempt {self.attempts}, {len(self.value)} bytes>"
-
-    @property
-    def held(self) -> Compare:
-        """A condition for `Client.txn` that is true only while this worker has the job."""
-        return self._claim.condition
-
-    @property
-    def lost(self) -> bool:
-        """True if the block has ended, or the job's lease or claim is lost. Always true in a forked child,
-        because the job belongs to the parent."""
-        return self.has_ended or os.getpid() != self._process_id or self._claim.is_deleted or self.lease.lost
-
-    def on_success(self, *operations: Operation) -> None:
-        """Add writes, built with `clientctl.requests`, to the transaction that removes the job when its block
-        ends without an exception. They happen exactly once, however many times the job is attempted.
-
-        Raises `LeaseLost` if the job is lost.
-        """
-        self._check()
-        txn_request([], operations)  # a wrong argument raises here, not at the end of the block
-        self.operations += operations
-
-    def retry_after(self, delay: Duration) -> None:
-        """Return the job to the queue when its block ends, with or without an exception, and make it
-        available again after `delay`. The writes of `on_success` are dropped. Raises `LeaseLost` if the job
-        is lost."""
-        self._check()
-        self.retry_delay_s = _delay_of(delay, "delay")
-
-    def _check(self) -> None:
-        if self.lost:
-            raise lease_lost(self.lease.id)
+def _encoded_id(job_id: object) -> bytes:
+    if not (isinstance(job_id, str) and job_id):
+        raise (ValueError if job_id == "" else TypeError)("id must be a non-empty string")
+    return job_id.encode()
 
 
 class Queue:
@@ -111,8 +64,9 @@ class Queue:
         self._client = client
         self._keys = JobKeys(name)
         self._limits = limits
-        self._first_delay_s = _delay_of(retry_delay, "retry_delay")
-        self._longest_delay_s = max(self._first_delay_s, _delay_of(max_retry_delay, "max_retry_delay"))
+        self._working = Waits()
+        self._first_delay_s = delay_of(retry_delay, "retry_delay")
+        self._longest_delay_s = max(self._first_delay_s, delay_of(max_retry_delay, "max_retry_delay"))
 
     def __repr__(self) -> str:
         return f"<Queue {quoted(self.name)}>"
@@ -128,16 +82,15 @@ class Queue:
     ) -> str:
         """Add a job to the end of the queue, and return its id. No worker gets it before `delay` has passed.
 
-        If you choose an `id`, nothing is added while the queue has an unfinished job with that id. With
-        `unique_for`, such calls add the job only once within that time, even if it finishes in the meantime.
-        Only then is it safe to retry a call that raised `OutcomeUnknown`.
+        If you choose an `id`, nothing is added while the queue has an unfinished or failed job with that id.
+        With `unique_for`, such calls add the job only once within that time, even if it finishes in the
+        meantime. Only then is it safe to retry a call that raised `OutcomeUnknown`.
         """
-        value, delay_s = to_bytes(value), _delay_of(delay, "delay")
-        if id is not None and not (isinstance(id, str) and id):
-            raise (ValueError if id == "" else TypeError)("id must be a non-empty string")
-        if (unique_s := _delay_of(unique_for, "unique_for")) and id is None:
+        value, delay_s = to_bytes(value), delay_of(delay, "delay")
+        name = b"" if id is None else _encoded_id(id)
+        if (unique_s := delay_of(unique_for, "unique_for")) and id is None:
             raise ValueError("unique_for must be given together with an id")
-        name, deadline = (id or "").encode(), trio.current_time() + timeout_of(timeout)
+        deadline = trio.current_time() + timeout_of(timeout)
 
         def remaining_s() -> float | None:
             return None if timeout is None else max(0.0, deadline - trio.current_time())
@@ -180,9 +133,101 @@ class Queue:
         return None
 
     async def length(self, *, timeout: Duration | None = None) -> int:
-        """Return the number of unfinished jobs, including those that are delayed or being worked on."""
-        request = range_request(self._keys.jobs, prefix=True, count_only=True)
+        """Return the number of unfinished jobs, including those that are delayed or being worked on. Failed
+        jobs do not count."""
+        jobs = self._keys.jobs
+        request = range_request(jobs, jobs + first_due_at(FAILED_DUE_MS), count_only=True)
         return (await self._client.execute_range(request, timeout=timeout)).count
+
+    async def status(self, *, timeout: Duration | None = None) -> QueueStatus:
+        """Count the jobs in each state, without reading their values. `timeout` applies to each of the calls
+        that this takes."""
+        return await self._inspection(timeout).status()
+
+    async def jobs(
+        self,
+        state: JobState | None = None,
+        *,
+        limit: int = JOBS_LISTED,
+        after: str = "",
+        timeout: Duration | None = None,
+    ) -> list[JobInfo]:
+        """Return up to `limit` jobs, or only those in `state`: "ready", "delayed", "running" or "failed".
+
+        For the next page, pass the `position` of the last job as `after`. A job that is put back in the
+        meantime may appear twice, or not at all.
+        """
+        if state not in (None, *get_args(JobState)):
+            raise ValueError(f"state must be one of {', '.join(get_args(JobState))}, not {state!r}")
+        if limit < 1:
+            raise ValueError(f"limit must be at least 1, but is {limit}")
+        return await self._inspection(timeout).jobs(state, limit, to_bytes(after))
+
+    async def retry(self, id: str, *, timeout: Duration | None = None) -> bool:
+        """Return a failed job to the end of the queue, with a fresh count of attempts. Return False, and
+        change nothing, if there is no failed job with this id."""
+        return await self._inspection(timeout).retry(_encoded_id(id))
+
+    async def remove(self, id: str, *, timeout: Duration | None = None) -> bool:
+        """Cancel a job in any state, and delete all its keys. Return False if there is no such job.
+
+        If the job is running, its worker loses the claim, so the writes of its `on_success` never happen.
+        """
+        return await self._inspection(timeout).remove(_encoded_id(id))
+
+    def _inspection(self, timeout: Duration | None) -> Inspection:
+        return Inspection(self._client, self._keys, None if timeout is None else seconds_of(timeout))
+
+    async def work(
+        self,
+        handler: Callable[[Job], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        max_attempts: int | None = JOB_ATTEMPTS,
+        job_timeout: Duration | None = None,
+    ) -> None:
+        """Call `handler(job)` for each job, for up to `concurrency` jobs at a time, until `stop` is called.
+        With the blocking client, handlers are plain functions and run on threads of their own.
+
+        A job is removed when its handler returns. If the handler raises an exception, that is logged, and
+        the job is retried. A job that has failed `max_attempts` times, also by the death of its worker, is
+        kept as failed with its last error, until you `retry` or `remove` it. None retries it forever.
+
+        After `job_timeout`, the job is released, and the attempt counts as failed. An asynchronous handler is
+        cancelled then, and also if its claim is lost. A blocking handler cannot be interrupted: it sees
+        `job.lost`, and after the timeout another thread takes its place.
+
+        Outages are waited out. This raises an error only if the client is closed, or if the very first job
+        cannot be taken, because no server has ever been reached or a permission is missing.
+        """
+        options = WorkOptions.of(concurrency, max_attempts, job_timeout)
+        refuse_generator(handler)
+        failure: Exception | None = None
+        async with trio.open_nursery() as handlers:
+            try:
+                await self.run_worker(partial(start_on_trio, handlers, handler), options, self._working)
+            except (KeyValueError, trio.ClosedResourceError) as error:
+                failure = error  # raised outside the nursery, which would wrap it in a group
+        if failure is not None:
+            raise failure
+
+    def stop(self) -> None:
+        """Make `work` on this object take no more jobs, and return once its running jobs have ended. Later
+        calls of `work` return at once. This is safe to call from any thread or from a signal handler."""
+        self._working.cancel()
+
+    async def run_worker(self, start: Start, options: WorkOptions, waits: Waits) -> None:
+        """Do the work of `work`, until `waits` is cancelled.
+
+        :meta private:
+        """
+
+        async def pause(seconds: float) -> None:
+            with waits.wait():
+                await trio.sleep(seconds)
+
+        claim = partial(self.claim, None, waits, options.max_attempts)
+        await Worker(self.name, claim, start, options, pause).run()
 
     @trio_block
     async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Job]:
@@ -200,16 +245,20 @@ class Queue:
             job.is_done = True
 
     @asynccontextmanager
-    async def claim(self, timeout: Duration | None) -> AsyncIterator[Job]:
-        """Like `take`, but the job is removed only if the block sets its `is_done`.
+    async def claim(
+        self, timeout: Duration | None, waits: Waits | None = None, max_attempts: float = math.inf
+    ) -> AsyncIterator[Job]:
+        """Like `take`, but the job is removed only if the block sets its `is_done`. Otherwise the block may
+        set its `error`.
 
         :meta private:
         """
-        timeout_s = timeout_of(timeout)
         dispatcher = self._client.job_dispatchers.of(self._keys, self.ttl, self._limits)
-        claim, lease = await dispatcher.wait(timeout_s)
-        job_id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
-        job, is_finished = Job(job_id, claim.job, claim.pair, lease, claim.attempts.begun), False
+        if waits is None:
+            claim, lease = await dispatcher.wait(timeout_of(timeout))
+        else:
+            claim, lease = await self._next_within_attempts(dispatcher, waits, max_attempts)
+        job, is_finished = Job(claim, lease), False
         try:
             with lease.guard(), self._client.held_keys.guard(job._claim):
                 yield job
@@ -218,14 +267,43 @@ class Queue:
             if job.is_done and job.retry_delay_s is None:
                 await dispatcher.claims.finish(claim, lease, job.operations, job.id)
                 is_finished = True
+        except BaseException as error:
+            job.is_done, job.error = False, job.error or error_text(error)
+            raise
         finally:
             job.has_ended = True
             if is_finished:
                 dispatcher.on_finished(claim.position)
             else:
-                await dispatcher.release(claim, lease, self._retry_delay_s(job))
+                await self._put_back(dispatcher, claim, job, max_attempts)
+
+    async def _next_within_attempts(
+        self, dispatcher: JobDispatcher, waits: Waits, max_attempts: float
+    ) -> tuple[Claim, Lease]:
+        """Wait for a job that has attempts left. Others, whose last worker has died, are marked as failed."""
+        while True:
+            with waits.wait():
+                claim, lease = await dispatcher.wait(math.inf)
+            if (job := Job(claim, lease)).failures < max_attempts:
+                return claim, lease
+            self._log_failed(job)
+            await dispatcher.release(claim.unused(), lease, math.inf)
+
+    async def _put_back(self, dispatcher: JobDispatcher, claim: Claim, job: Job, max_attempts: float) -> None:
+        outcome, delay_s = claim.outcome, self._retry_delay_s(job)
+        if job.is_done:
+            outcome = outcome._replace(postponed=outcome.postponed + 1)
+        else:
+            outcome = outcome._replace(error=job.error or "the block was abandoned")
+            if job.failures + 1 >= max_attempts and not (job.lease.has_ended or job._claim.is_deleted):
+                self._log_failed(job)
+                delay_s = math.inf
+        await dispatcher.release(claim._replace(outcome=outcome), job.lease, delay_s)
+
+    def _log_failed(self, job: Job) -> None:
+        log("job %r of %s has used up its attempts, and is kept as failed", job.id, quoted(self.name))
 
     def _retry_delay_s(self, job: Job) -> float:
         if job.retry_delay_s is not None:
             return job.retry_delay_s
-        return min(self._first_delay_s * 2.0 ** min(job.attempts - 1, 64), self._longest_delay_s)
+        return min(self._first_delay_s * 2.0 ** min(job.failures, 64), self._longest_delay_s)

@@ -164,6 +164,15 @@ def log_loss(what: str, error: Exception) -> None:
         log("%s is lost: %s", what, error)
 
 
+_keepers: Final[set[LeaseKeeper]] = set()
+"""The keepers that are running."""
+
+
+def kept_in_this_process() -> list[int]:
+    """Return the ids of the leases that this process's clients keep alive. Any thread may call it."""
+    return [lease_id for keeper in _keepers.copy() for lease_id in keeper._leases.copy()]
+
+
 class LeaseKeeper:
     """Renews all leases of a client from one task, `run`. Lease holders use `kept`."""
 
@@ -218,6 +227,13 @@ class LeaseKeeper:
 
     async def run(self) -> None:
         """Renew leases when they are due, until cancelled."""
+        _keepers.add(self)
+        try:
+            await self._keep_renewing()
+        finally:
+            _keepers.discard(self)
+
+    async def _keep_renewing(self) -> None:
         while True:
             while not self._leases:
                 self._work = trio.Event()

@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
@@ -23,6 +23,7 @@ from clientctl.handles.dropping import unreleasable, warn_of_drop, when_dropped
 from clientctl.handles.waits import Waits
 from clientctl.leases import Lease, log_loss
 from clientctl.recipes.callers import Caller
+from clientctl.recipes.holders import own_description
 from clientctl.recipes.wait_queue import KeyQueue, QueueClient, Turn
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
@@ -225,8 +226,11 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
     ) -> None:
         super().__init__(timeout, name)
         self._hold = partial(hold, client, name, ttl, lease, limits, holders=holders)
-        self.value = b""
-        """What the holder's key holds. `clientctl lock` describes itself there."""
+        self.describe: Callable[[], bytes] = partial(own_description, limit=holders if holders > 1 else None)
+        """Returns the value of the holder's key.
+
+        :meta private:
+        """
         self._client = client
         # Keeps this object's next user out until the last one has released it, even after a loss.
         self._turn = trio.Semaphore(1)
@@ -300,7 +304,7 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(quoted(self.name), timeout_s) from None
             timeout_s = waiting.deadline - trio.current_time()
-        return self._hold(timeout_s, waits=self._waits, value=self.value)
+        return self._hold(timeout_s, waits=self._waits, value=self.describe())
 
     def _end_turn(self) -> None:
         self._lock = None

@@ -2,11 +2,12 @@
 
 The key is attached to a lease, and checked like the key of a lock. Whenever the key or the lease is gone, a
 task writes it again. Only a new registration takes a key from another one, so two of them never fight over
-it.
+it. Registrations recognize each other by the first bits of their lease ids, because the value is the user's.
 """
 
+import secrets
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
 import trio
@@ -18,7 +19,7 @@ from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.held_keys import HeldKey
 from clientctl.recipes.outages import is_loss, is_temporary
-from clientctl.requests import Data, compare, put_request, range_request, to_bytes
+from clientctl.requests import Data, compare, delete_request, put_request, range_request, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 
@@ -26,6 +27,15 @@ __all__ = ["Registration"]
 
 REGISTER_AGAIN_S: Final = 0.5
 """The pause before a failed or lost registration is repeated."""
+DELETE_WAIT_S: Final = 1.0
+"""How long the end of a block waits to check that the key is gone."""
+_LEASE_PREFIX: Final = 0x726567
+"""The ids of registrations' leases begin with these 24 bits: "reg" in ASCII."""
+_RANDOM_BITS: Final = 40
+
+
+def _is_registrations(lease_id: int) -> bool:
+    return lease_id >> _RANDOM_BITS == _LEASE_PREFIX
 
 
 class Registration:
@@ -99,6 +109,8 @@ class Registration:
             self._running.cancel()
             with trio.CancelScope(shield=True):  # revoking the lease has its own timeout
                 await self._has_ended.wait()
+            with trio.move_on_after(DELETE_WAIT_S, shield=True), suppress(trio.ClosedResourceError):
+                await self._delete_foreign_version()
 
     async def _run(self, task_status: trio.TaskStatus[None]) -> None:
         try:
@@ -114,7 +126,7 @@ class Registration:
                 while True:
                     await trio.sleep(REGISTER_AGAIN_S)
                     try:
-                        async with self._client.lease(self._ttl) as self.lease:
+                        async with self._new_lease() as self.lease:
                             await self._keep_key()
                     except KeyValueError as error:
                         self._attempts.failed(error.text)
@@ -122,11 +134,31 @@ class Registration:
             self._has_key = False
             self._has_ended.set()
 
+    def _new_lease(self) -> AbstractAsyncContextManager[Lease]:
+        lease_id = _LEASE_PREFIX << _RANDOM_BITS | secrets.randbits(_RANDOM_BITS)
+        return self._client.lease(self._ttl, lease_id=lease_id)
+
+    async def _delete_foreign_version(self) -> None:
+        """Delete the key if a put has just detached it from this registration's lease, which has ended."""
+        try:
+            while (found := (await self._client.get(self.key, keys_only=True)).kvs) and not _is_registrations(
+                found[0].lease
+            ):
+                unchanged = compare(self.key, "mod", "=", found[0].mod_revision)
+                if await self._client.txn([unchanged], [delete_request(self.key)]):
+                    return
+        except KeyValueError as error:
+            log(
+                "the registration of %s could not check that its key is gone: %s",
+                quoted(self.key),
+                error.text,
+            )
+
     async def _take_key(self) -> AsyncExitStack:
         """Take the key, whoever has it: that is most likely a predecessor that has crashed. Returns the open
         block of the key's lease."""
         async with AsyncExitStack() as stack:
-            self.lease = await stack.enter_async_context(self._client.lease(self._ttl))
+            self.lease = await stack.enter_async_context(self._new_lease())
             put = put_request(self.key, self.value, lease=self.lease.id)
             # The read refuses a user with only write permission now, instead of at the first repair.
             reply = await self._client.txn([], [range_request(self.key, count_only=True), put])
@@ -162,7 +194,7 @@ class Registration:
         """Give the key this registration's value and lease, unless it belongs to another registration."""
         reply = await self._client.get(self.key)
         found = reply.kvs[0] if reply.kvs else KeyValue()
-        if found.lease not in (0, lease.id, self._last_lease_id):
+        if _is_registrations(found.lease) and found.lease not in (lease.id, self._last_lease_id):
             self._note(lease, found.mod_revision, has_key=False)
             self._attempts.failed("another registration has taken the key", is_lasting=True)
         elif (found.lease, found.value) == (lease.id, self.value):

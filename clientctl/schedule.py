@@ -121,8 +121,15 @@ class Schedule(Reader[Tick]):
                 raise
             if revision:
                 self._claimed = claim.due
+                self._log_skipped(claim)
                 due = claim.due.astimezone(self._times.timezone)
                 return Tick(due, revision, compare(self._key, "mod", "=", revision))
+
+    def _log_skipped(self, claim: _Claim) -> None:
+        """Only the worker that gets the tick reports the ones before it, so each gap is logged once."""
+        if (first := self._times.after(self._time_of(claim.last))) < claim.due:
+            text = "schedule %s: skipped the ticks from %s until before %s, because no worker was waiting"
+            log(text, quoted(self._key), first, claim.due)
 
     def close(self) -> None:
         super().close()

@@ -15,6 +15,7 @@ Threads may share a client. Ctrl-C cancels the current operation. A lost lease c
 leaving the block raises `LeaseLost`, and `lost` can be polled before that.
 """
 
+import contextvars
 import math
 import threading
 import weakref
@@ -33,8 +34,10 @@ from clientctl.arguments.durations import Duration
 from clientctl.arguments.key_ranges import name_of
 from clientctl.config import (
     ELECTION_TTL_S,
+    JOB_ATTEMPTS,
     JOB_RETRY_DELAY_MAX_S,
     JOB_RETRY_DELAY_S,
+    JOBS_LISTED,
     LEAD_TTL_S,
     LOCK_TTL_S,
     STALE_AFTER_S,
@@ -68,6 +71,8 @@ from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+lazy from clientctl.recipes.queue.inspection import JobState
+lazy from clientctl.recipes.queue.worker import WorkOptions, start_on_thread
 
 __all__ = [
     "Cache",
@@ -189,10 +194,9 @@ class _Block[T](Deferred[holds.Hold[T]], Guard):
             self._end()
             raise
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, *_: object) -> None:
         try:
-            if kind is None:
-                self._source.on_success(self._value)
+            self._source.on_exit(self._value, error)
             _leave(self._context, has_failed=kind is not None)
         except BaseException:
             self._context.abandon()
@@ -527,6 +531,50 @@ class Queue(QueueHandle):
     @documented_as(job_queue.Queue.length)
     def length(self, *, timeout: Duration | None = None) -> int:
         return self._client.thread.wait(partial(self._queue.length, timeout=timeout))
+
+    @documented_as(job_queue.Queue.status)
+    def status(self, *, timeout: Duration | None = None) -> job_queue.QueueStatus:
+        return self._client.thread.wait(partial(self._queue.status, timeout=timeout))
+
+    @documented_as(job_queue.Queue.jobs)
+    def jobs(
+        self,
+        state: JobState | None = None,
+        *,
+        limit: int = JOBS_LISTED,
+        after: str = "",
+        timeout: Duration | None = None,
+    ) -> list[job_queue.JobInfo]:
+        jobs = partial(self._queue.jobs, state, limit=limit, after=after, timeout=timeout)
+        return self._client.thread.wait(jobs)
+
+    @documented_as(job_queue.Queue.retry)
+    def retry(self, id: str, *, timeout: Duration | None = None) -> bool:
+        return self._client.thread.wait(partial(self._queue.retry, id, timeout=timeout))
+
+    @documented_as(job_queue.Queue.remove)
+    def remove(self, id: str, *, timeout: Duration | None = None) -> bool:
+        return self._client.thread.wait(partial(self._queue.remove, id, timeout=timeout))
+
+    @documented_as(job_queue.Queue.work)
+    def work(
+        self,
+        handler: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        max_attempts: int | None = JOB_ATTEMPTS,
+        job_timeout: Duration | None = None,
+    ) -> None:
+        options = WorkOptions.of(concurrency, max_attempts, job_timeout)
+        refuse_async(handler)
+        refuse_generator(handler)
+        context = contextvars.copy_context()
+
+        def handle(job: Job) -> None:
+            finished(handler, context.copy().run(handler, job))
+
+        start = partial(start_on_thread, handle)
+        self._client.thread.wait(partial(self._queue.run_worker, start, options, self._working))
 
     @documented_as(job_queue.Queue.take)
     def take(self, *, timeout: Duration | None = None) -> _Block[Job]:

@@ -26,10 +26,12 @@ SUBJECTS: Final = {
         ),
         "import": Entry("keys.bulk.importing", "Write the keys in FILE to the cluster; - is standard input."),
     },
-    "Leases and locks": {
+    "Leases, locks and queues": {
         "lease": Entry("locks.lease", "Manage leases, which delete their keys when they expire."),
         "lock": Entry("locks.lock", "Hold the lock NAME until interrupted, or while a command runs."),
         "elect": Entry("locks.lock", "Campaign in the election NAME, or show its leader."),
+        "locks": Entry("locks.listing", "Show the locks, elections and semaphores, and who holds them."),
+        "queue": Entry("queue", "Inspect a job queue of the Python library, and retry or remove its jobs."),
     },
     "Diagnosis": {
         "doctor": Entry("diagnosis.doctor", "Check the cluster, and print each problem with its remedy."),

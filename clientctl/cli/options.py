@@ -121,6 +121,13 @@ def parse_text(context: click.Context, parameter: click.Parameter, value: str | 
     return value
 
 
+def parse_name(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes | None:
+    """Like `parse_bytes`, for a name that an unset shell variable must not stand for."""
+    if value == "":
+        raise click.BadParameter("it is empty", context, parameter)
+    return parse_bytes(context, parameter, value)
+
+
 def parse_lease_id(context: click.Context, parameter: click.Parameter, value: str) -> int:
     """Parse a lease id, which etcdctl always writes in hexadecimal."""
     try:

@@ -8,7 +8,7 @@ a value that only just fits into a plain put is refused.
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from clientctl.errors import InvalidRequest, NotDone
+from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.errors import Status
 
@@ -51,12 +51,6 @@ def may_exceed_a_limit(refusal: NotDone | Status) -> bool:
     """True if the server might accept a request with fewer keys."""
     is_full = errors.NO_SPACE.matches(refusal)
     return refusal.code in (errors.INVALID_ARGUMENT, errors.RESOURCE_EXHAUSTED) and not is_full
-
-
-def is_too_large(refusal: NotDone) -> bool:
-    """True if the request exceeds the server's limit, or that of its gRPC layer."""
-    is_refused_by_grpc = isinstance(refusal, InvalidRequest) and refusal.code == errors.RESOURCE_EXHAUSTED
-    return is_refused_by_grpc or errors.REQUEST_TOO_LARGE.matches(refusal)
 
 
 def halves[Item](items: Sequence[Item]) -> list[Sequence[Item]]:

@@ -42,6 +42,12 @@ def timeout_error(trouble: KeyValueError) -> NotDone:
     return WaitTimeout.from_status(timeout.because(trouble.as_status()))
 
 
+def is_too_large(refusal: NotDone) -> bool:
+    """True if the request exceeds the server's limit, or that of its gRPC layer."""
+    is_refused_by_grpc = isinstance(refusal, InvalidRequest) and refusal.code == errors.RESOURCE_EXHAUSTED
+    return is_refused_by_grpc or errors.REQUEST_TOO_LARGE.matches(refusal)
+
+
 def is_loss(error: KeyValueError) -> bool:
     """True if an operation failed because its lease has ended."""
     return isinstance(error, LeaseLost) or errors.LEASE_NOT_FOUND.matches(error)

@@ -37,9 +37,10 @@ UPDATE_STALL_S: Final = 2.0
 
 class UpdateTurns:
     """The queues of one client's updates, by key. They only save conflicts, so an update may leave its queue
-    and go ahead at any time."""
+    and go ahead at any time. It does so after `timeout_s` at the latest."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout_s: float) -> None:
+        self.timeout_s = timeout_s
         self._queues: dict[bytes, _Queue] = {}
 
     async def wait(self, key: bytes, update: Update, deadline: float) -> None:
@@ -103,8 +104,8 @@ class Update:
         if self._needs_turn:
             self._needs_turn, remaining_s = False, self._remaining_s()
             # Half of its time is left for the update itself.
-            deadline = math.inf if remaining_s is None else trio.current_time() + remaining_s / 2
-            await self._turns.wait(self._key, self, deadline)
+            wait_s = self._turns.timeout_s if remaining_s is None else remaining_s / 2
+            await self._turns.wait(self._key, self, trio.current_time() + wait_s)
         request = range_request(self._key)
         reply = await self._call(lambda: self._client.execute_range(request, timeout=self._remaining_s()))
         self._found = reply.kvs[0] if reply.kvs else KeyValue()
@@ -118,7 +119,7 @@ class Update:
         self.value = to_bytes(value)
         unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
         put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
-        if self._ttl is not None and not self._found.mod_revision:
+        if self._ttl is not None and not self._found.lease:
             put.lease = await self._call(partial(self._grant, self._ttl))
         try:
             self.is_written = await self._call(lambda: self._transact(txn_request([unchanged], [put])))
@@ -137,9 +138,16 @@ class Update:
 
     async def _grant(self, ttl: int) -> int:
         try:
-            return (await self._client.lease_grant(ttl, timeout=self._remaining_s())).ID
+            grant = await self._client.lease_grant(ttl, timeout=self._remaining_s())
         except OutcomeUnknown as error:  # the key is certainly unchanged
             raise NotDone.from_status(error.as_status()) from error
+        if ttl < grant.TTL:
+            await self._revoke(grant.ID)
+            raise ValueError(
+                f"ttl must be at least {grant.TTL} s, the server's shortest; for a shorter window, put its "
+                "number into the key"
+            )
+        return grant.ID
 
     async def _revoke(self, lease_id: int) -> None:
         if lease_id:

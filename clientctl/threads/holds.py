@@ -9,7 +9,7 @@ from typing import Any
 
 from clientctl import election
 from clientctl.arguments.durations import Duration
-from clientctl.job_queue import Job
+from clientctl.recipes.queue.job import Job, error_text
 from clientctl.requests import Data, to_bytes
 from clientctl.threads.thread_safe_handles import (
     ElectionHandle,
@@ -27,13 +27,13 @@ from raftd.shared.etcd.lock_recipe import quoted
 @dataclass(frozen=True, slots=True)
 class Hold[T]:
     """`what` is held, by a context from `new_context`. `value_of` takes that context's value and the context,
-    and returns the block's value, and the lease whose loss ends the block. `on_success` is called if the body
-    raises nothing."""
+    and returns the block's value, and the lease whose loss ends the block. `on_exit` is called with that
+    value and the body's exception, if any."""
 
     what: str
     new_context: Callable[[], HeldContext[Any]]
     value_of: Callable[[Any, HeldContext[Any]], tuple[T, Lease | None]]
-    on_success: Callable[[T], None] = lambda value: None
+    on_exit: Callable[[T, BaseException | None], None] = lambda value, error: None
 
 
 def _held[T](
@@ -90,7 +90,7 @@ def of_job(handle: QueueHandle, timeout: Duration | None) -> Hold[Job]:
     def value_of(job: Job, context: HeldContext[Any]) -> tuple[Job, Lease]:
         return job, Lease(job.lease, context)
 
-    def on_success(job: Job) -> None:
-        job.is_done = True
+    def on_exit(job: Job, error: BaseException | None) -> None:
+        job.is_done, job.error = error is None, "" if error is None else error_text(error)
 
-    return Hold(f"a job of {quoted(handle.name)}", new_context, value_of, on_success)
+    return Hold(f"a job of {quoted(handle.name)}", new_context, value_of, on_exit)

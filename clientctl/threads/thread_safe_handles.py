@@ -19,10 +19,12 @@ from clientctl.client import Client
 from clientctl.config import JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S
 from clientctl.election import Election, Leadership
 from clientctl.errors import KeyValueError
+from clientctl.handles.waits import Waits
 from clientctl.job_queue import Queue
 from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex, describe_holder
 from clientctl.lock import Lock as LockOnTrio
 from clientctl.requests import Data
+from clientctl.threads.background_client import documented_as
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 from raftd.shared.pb.rpc_pb2 import Compare
 lazy from clientctl.registration import Registration
@@ -256,9 +258,14 @@ class QueueHandle:
         self._client = client
         self._options = {"ttl": ttl, "retry_delay": retry_delay, "max_retry_delay": max_retry_delay}
         self._cached = _QueueOfClient(client.on_trio, client.on_trio.queue(name, **self._options))
+        self._working = Waits()
 
     def __repr__(self) -> str:
         return repr(self._queue)
+
+    @documented_as(Queue.stop)
+    def stop(self) -> None:
+        self._working.cancel()
 
     @property
     def _queue(self) -> Queue:

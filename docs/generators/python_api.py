@@ -17,6 +17,7 @@ from docs.generators.markup import table, text
 MODULES = (
     "clientctl.sync",
     "clientctl.cache",
+    "clientctl.job_queue",
     "clientctl.schedule",
     "clientctl.requests",
     "clientctl.errors",
@@ -44,7 +45,7 @@ ON_TRIO = {
 }
 """The classes that each of the three clients has, with the module of Trio's. Only the blocking ones are
 described."""
-NOT_CONSTRUCTED = {*ON_TRIO, "Snapshot", "Member"} - {"Client"}
+NOT_CONSTRUCTED = {*ON_TRIO, "Snapshot", "Member", "JobInfo", "QueueStatus"} - {"Client"}
 """Programs get these from a method, so their constructors are not public."""
 WITH_INTRODUCTION = (
     "clientctl.requests",

@@ -127,6 +127,12 @@ class Leases:
         waiting = set(pending)
         return [PENDING_TTL if lease_id in waiting else ttl for lease_id, ttl in zip(ids, ttls, strict=True)]
 
+    def renew_now(self, ids: Sequence[int]) -> None:
+        """Restart these countdowns without confirming the leadership. Only for tests that skip time."""
+        if (clock := self._clock_of(self._term)) is not None:
+            for lease_id in ids:
+                clock.renew(lease_id, self._countdown_time_ms())
+
     @property
     def is_settled(self) -> bool:
         """True if this node counts the leases down, and has revoked all that have run out."""

@@ -12,10 +12,12 @@ from typing import Any, Self
 
 import trio
 
+from clientctl.leases import kept_in_this_process
 from clientctl.recipes import skipped_time
 from clientctl.threads.greenlets import are_threads_replaced
 from clientctl.threads.trio_thread import TrioThread
 from raftd import config
+from raftd.duties.leases import Leases
 from raftd.lifecycle import startup
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.options import NodeConfiguration
@@ -25,6 +27,7 @@ from raftd.shared.errors import without_groups
 from raftd.shared.log import embedded_context
 from raftd.shared.ports import PortGuard
 from raftd.shared.settings.hosts import split_address
+from raftd.shared.tasks.clock import current_time
 from raftd.testing.steady_clock import SteadyClock
 lazy from clientctl.sync import Client  # not needed by tests that use another client
 
@@ -147,7 +150,7 @@ class Member:
             for account in list(program.admission.accounts):
                 account.connection.close()
 
-    async def advance_clock(self, seconds: float) -> None:
+    async def advance_clock(self, seconds: float, expire_held: bool) -> None:
         """Do the leader's part of `Cluster.advance_clock`, on the cluster's thread.
 
         :meta private:
@@ -155,14 +158,23 @@ class Member:
         # A lease is counted down only once its grant is applied, which may be after the reply.
         await run_read(self._node.read, Read(read_nothing, internal=True))
         await self._until_leases_settle()
+        held = [] if expire_held else kept_in_this_process()
         self._node.advance_cluster_time(int(seconds * 1000))
+        self._leases.renew_now(held)  # before any task can see that their time is up
         await self._until_leases_settle()
+        # A new leader would count a long lease from its last recorded renewal.
+        await self._leases.times(held, renew=True, deadline=current_time() + START_S)
 
-    async def _until_leases_settle(self) -> None:
+    @property
+    def _leases(self) -> Leases:
         assert self._daemon is not None
         program: Any = self._daemon.program
+        leases: Leases = program.duties.leases
+        return leases
+
+    async def _until_leases_settle(self) -> None:
         with trio.move_on_after(START_S):
-            while not program.duties.leases.is_settled:  # noqa: ASYNC110 (only tests wait for it)
+            while not self._leases.is_settled:  # noqa: ASYNC110 (only tests wait for it)
                 await trio.sleep(SETTLE_POLL_S)
             return
         raise TimeoutError(f"node {self.name} could not expire its leases; has the cluster lost its quorum?")
@@ -262,12 +274,16 @@ class Cluster:
         self._clients.append(Client(self.endpoints, **options))
         return self._clients[-1]
 
-    def advance_clock(self, seconds: float) -> None:
+    def advance_clock(self, seconds: float, *, expire_held: bool = False) -> None:
         """Advance the cluster's time, and return once the leases that run out within that time have expired
         with their keys. The ticks of `Client.every` that fall within it become due for all clients in this
-        process. Leases do not age while the cluster has no quorum."""
+        process. Leases do not age while the cluster has no quorum.
+
+        A lease that a client in this process keeps alive survives, as it would survive real time. So do its
+        locks, registrations and jobs. With `expire_held`, it expires too, as if its holder had been paused.
+        """
         if 2 * sum(member.is_running for member in self.members) > len(self.members):
-            self.thread.wait(partial(self.leader.advance_clock, seconds))
+            self.thread.wait(partial(self.leader.advance_clock, seconds, expire_held))
         skipped_time.skip(self._id, seconds)
 
     def close(self) -> None:

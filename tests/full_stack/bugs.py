@@ -174,6 +174,10 @@ BUGS = {
     "finished-job-drops-its-writes": Bug(
         "clientctl", "request.MergeFrom(txn_request([], operations))", "pass"
     ),
+    "timed-out-job-counts-as-done": Bug(
+        "clientctl", 'job.error = f"timed out after', 'job.is_done, job.error = True, f"timed out after'
+    ),
+    "running-job-is-only-withdrawn": Bug("clientctl", ").succeeded and not job.is_claimed:", ").succeeded:"),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),

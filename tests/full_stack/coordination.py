@@ -2,7 +2,7 @@
 what they are told in the `Ledger`."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 
 import trio
@@ -76,9 +76,62 @@ class CoordinatingClient(RecipeClient):
     async def fail_at_a_job(self, ms: int) -> None:
         await self.work(1, ms, fails=True)
 
+    @means("runs a worker for {seconds} s with a timeout of {ms} ms", 4, FEATURE)
+    async def run_worker(self, seconds: float, ms: int) -> None:
+        """By the number of its token, an attempt succeeds, fails, or ends around its timeout."""
+
+        async def handle(job) -> None:
+            number = next(self._known.numbers)
+            token, ledger = b"t%d" % number, self._known.ledger
+            self.story.tell(f"{self.name} handles the job {job.value.decode()} with {token.decode()}")
+            ledger.attempts[job.held.mod_revision], ledger.outcomes[token] = job.attempts, False
+            job.on_success(put_request(RESULT, token))
+            with self._known.beliefs.held(self.cluster, self.name, b"job " + job.value, lambda: not job.lost):
+                await trio.sleep(ms / 1000 * (0.1, 0.1, 1, 2)[number % 4])
+            if number % 4 == 0:
+                raise _JobFailed
+            ledger.outcomes[token] = None
+
+        async def stop() -> None:
+            await trio.sleep(seconds)
+            queue.stop()
+
+        if isinstance(self.connection, Library):
+            await self.connection.credentials()
+            queue = self._queue(QUEUE)
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(stop)
+                with suppress(KeyValueError):
+                    await queue.work(handle, concurrency=2, max_attempts=2, job_timeout=ms / 1000)
+
+    @means("retries the failed jobs", 3, FEATURE)
+    async def retry_jobs(self) -> None:
+        if isinstance(self.connection, Library):
+            await self.connection.credentials()
+            queue = self._queue(QUEUE)
+            with suppress(KeyValueError):
+                for job in await queue.jobs("failed", timeout=TIMEOUT_S):
+                    if await queue.retry(job.id, timeout=TIMEOUT_S):
+                        self.story.count("jobs retried")
+                        self.story.tell(f"{self.name} has retried the job {job.value.decode()}")
+
+    @means("removes {size} jobs", 3, FEATURE)
+    async def remove_jobs(self, size: int) -> None:
+        if isinstance(self.connection, Library):
+            await self.connection.credentials()
+            queue, removals = self._queue(QUEUE), self._known.ledger.removals
+            with suppress(KeyValueError):
+                for job in await queue.jobs(limit=size, timeout=TIMEOUT_S):
+                    removals.setdefault(job.value, False)
+                    if await queue.remove(job.id, timeout=TIMEOUT_S):
+                        removals[job.value] = True
+                        self.story.count("jobs removed")
+                        self.story.tell(f"{self.name} has removed the job {job.value.decode()}")
+
     async def drain_queue(self) -> None:
         queue = self._queue(QUEUE)
         while self._known.ledger.stored(JOBS):
+            await self.retry_jobs()
             await self._work_on_one(queue, 0, fails=False)
             await trio.sleep(RETRY_S)
 

@@ -261,6 +261,25 @@ def test_a_broken_recipe_is_noticed(bug: str, failure: str) -> None:
 
 
 @pytest.mark.slow
+def test_repairs_race_with_workers_over_a_failover() -> None:
+    story = simulate("--replay", STORIES / "repairs.txt")
+    assert "has removed the job" in story
+    assert "has retried the job" in story
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "failure"),
+    [
+        ("timed-out-job-counts-as-done", "a recipe misreports its write"),
+        ("running-job-is-only-withdrawn", "a removed job has run to its end"),
+    ],
+)
+def test_a_broken_repair_is_noticed(bug: str, failure: str) -> None:
+    assert f"FAILED: {failure}" in simulate("--replay", STORIES / "repairs.txt", "--bug", bug, status=1)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 import click
@@ -10,19 +11,20 @@ lazy from trio import sleep_forever
 
 from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.global_flags import typed_flags
-from clientctl.cli.options import TTL, Quantity, parse_bytes
+from clientctl.cli.options import TTL, Quantity, parse_bytes, parse_name
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, WAIT_EXPIRED, Interrupted, say_error
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
 lazy from clientctl.cli.jobs.supervisor import KILL_AFTER_S, Supervisor
-lazy from clientctl.cli.locks.waiting import WaitExpired, after_wait, own_description
+lazy from clientctl.cli.locks.waiting import WaitExpired, after_wait
 lazy from clientctl.cli.output import replies
 lazy from clientctl.client import Client
 lazy from clientctl.config import SUSPENSION_CHECK_S
 lazy from clientctl.errors import LeaseLost
 lazy from clientctl.leases import Lease
+lazy from clientctl.recipes.holders import own_description
 lazy from raftd.shared.errors import UNAVAILABLE
 lazy from raftd.shared.pb.rpc_pb2 import RangeResponse
 
@@ -40,13 +42,7 @@ _KILL_MARGIN_S: Final = 0.25
 _ADVICE = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
 
 
-def _parse_name(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes | None:
-    if value == "":
-        raise click.BadParameter("it is empty", context, parameter)
-    return parse_bytes(context, parameter, value)
-
-
-_NAME = click.argument("name", callback=_parse_name)
+_NAME = click.argument("name", callback=parse_name)
 _WAIT = click.option(
     "--wait",
     type=Quantity("s", click.FloatRange(min=0)),
@@ -79,7 +75,7 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wai
     async def hold(client: Client) -> None:
         nonlocal status
         mutex = client.lock(name, ttl=ttl, timeout=wait)
-        mutex.value = b"" if settings.as_etcdctl else own_description(command)
+        mutex.describe = bytes if settings.as_etcdctl else partial(own_description, _program_of(command))
         async with after_wait(mutex, client, name, "the lock", is_quiet=settings.as_etcdctl) as lock:
             if not command:
                 status = DONE  # a signal is the regular way to release it
@@ -103,6 +99,12 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wai
         return status
 
     return _run(settings, hold_until_signal)
+
+
+def _program_of(command: Sequence[str]) -> str:
+    # A command that was quoted by mistake has its arguments, which may be secrets, in its first word.
+    words = command[0].split() if command else []
+    return os.path.basename(words[0]) if words else "clientctl"
 
 
 async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:

@@ -1,9 +1,6 @@
 """Waiting in `lock` and `elect`: the time limit, and the message that names the current holder."""
 
-import json
-import os
-import socket
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
@@ -14,25 +11,16 @@ from clientctl.cli.output.streams import say
 from clientctl.cli.output.tables import printable
 from clientctl.client import Client
 from clientctl.errors import KeyValueError, WaitTimeout
+from clientctl.recipes.holders import holder_in
 from raftd.shared.etcd import lock_recipe
 from raftd.shared.pb.kv_pb2 import KeyValue
 
 ANNOUNCE_AFTER_S: Final = 0.2
 """A shorter wait is not worth a message, nor the call that finds the holder."""
-DESCRIPTION_BYTES_MAX: Final = 1024
 
 
 class WaitExpired(Exception):
     """Somebody else was still ahead when --wait ran out."""
-
-
-def own_description(command: Sequence[str]) -> bytes:
-    """Return the value of this process's key in a lock. It leaves out the command's arguments, which may be
-    secrets."""
-    # A command that was quoted by mistake has its arguments in its first word.
-    words = command[0].split() if command else []
-    program = os.path.basename(words[0]) if words else "clientctl"
-    return json.dumps({"host": socket.gethostname(), "pid": os.getpid(), "program": program}).encode()
 
 
 @asynccontextmanager
@@ -76,9 +64,6 @@ async def _holder_of(client: Client, name: bytes) -> str:
     return ""
 
 
-def _described(holder: KeyValue) -> str:
-    with suppress(ValueError, LookupError, TypeError, RecursionError):  # another client's key has any value
-        fields = json.loads(holder.value[:DESCRIPTION_BYTES_MAX])
-        text = f"{fields['program']} (process {fields['pid']} on {fields['host']})"
-        return printable(text.encode(errors="replace"))
-    return quoted(holder.key)
+def _described(first: KeyValue) -> str:
+    holder = holder_in(first.value)
+    return printable(str(holder).encode(errors="replace")) if holder else quoted(first.key)

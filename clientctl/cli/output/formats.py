@@ -10,6 +10,7 @@ from clientctl.cli.output.streams import write
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.output import replies
 lazy from clientctl.cli.output.fields_format import field_lines
+lazy from clientctl.cli.output.tables import columns
 
 
 class UnsupportedFormat(click.UsageError):
@@ -55,6 +56,24 @@ def write_reply(
             write(table())
         case _:
             write(simple())
+
+
+def write_columns(
+    settings: Settings,
+    headings: Sequence[str],
+    rows: Sequence[Sequence[str]],
+    *,
+    text_from: int,
+    json: Callable[[], Any],
+) -> None:
+    """Write tabular data as JSON, as a table, or in the simple format as plain `columns`."""
+    match settings.write_out:
+        case "json":
+            write(replies.json_line(json()))
+        case "table":
+            write(replies.table(headings, rows))
+        case _:
+            write(columns(headings, rows, text_from=text_from).encode())
 
 
 def write_rows(

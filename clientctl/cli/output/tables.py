@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterable, Sequence
+lazy from datetime import datetime
 
 _PADDED_WIDTH_MAX = 40
 
@@ -81,3 +82,8 @@ def _centred(text: str, width: int) -> str:
 def utc_time(time_s: int | None) -> str:
     """Format the time of a revision, in seconds since 1970. No node may remember it."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(time_s)) if time_s else "time unknown"
+
+
+def iso_time(moment: datetime | None) -> str | None:
+    """Format a time in UTC for JSON, or for a column without spaces."""
+    return None if moment is None else moment.strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -5,9 +5,10 @@ from functools import partial
 
 from clientctl.config import MirrorLimits
 from clientctl.errors import InvalidRequest
-from clientctl.recipes.guarded_writes import NO_ROOM_FOR_GUARD, is_too_large, write_in_batches
+from clientctl.recipes.guarded_writes import NO_ROOM_FOR_GUARD, write_in_batches
 from clientctl.recipes.mirror.prefixes import printable
 from clientctl.recipes.mirror.side import Side
+from clientctl.recipes.outages import is_too_large
 from clientctl.requests import compare, range_request, txn_request
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnResponse

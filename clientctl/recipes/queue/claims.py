@@ -10,14 +10,15 @@ from typing import Final
 import trio
 
 from clientctl.config import LeaseLimits
-from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
+from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.outages import is_loss, is_outage, is_temporary
-from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys
-from clientctl.requests import Operation
+from clientctl.recipes.outages import is_loss, is_outage, is_temporary, is_too_large
+from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys, Outcome, StoredJob
+from clientctl.recipes.queue.positions import FAILED_DUE_MS
+from clientctl.requests import Operation, txn_request
 from raftd.shared import errors
-from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 JOB_MOVED_BYTES_MAX: Final = 256
@@ -65,16 +66,17 @@ class JobClaims:
         counted = free.attempts._replace(begun=free.attempts.begun + 1)
         if reply.succeeded:
             pair = KeyValue(key=self._keys.claims + free.position, mod_revision=reply.header.revision)
-            return Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, pair)
+            outcome = Outcome.of(reply.responses[-2].response_range.kvs).after(free.attempts)
+            return Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, pair, outcome)
         if not is_uncertain:
             return None
         # An unanswered attempt may have made the claim.
-        reply = await transact(self._keys.inspection(free.position))
-        jobs, claims = (response.response_range.kvs for response in reply.responses)
-        if not (claims and claims[0].lease == lease.id):
+        reply = await transact(txn_request([], self._keys.reads(free.position)))
+        found = StoredJob.of(free.position, reply.responses)
+        if found.claim.lease != lease.id:
             return None
-        claim = Claim(free.position, jobs[0] if jobs else KeyValue(), counted, claims[0])
-        if not jobs:  # somebody has just deleted it
+        claim = Claim(free.position, found.pair, counted, found.claim, found.outcome.after(free.attempts))
+        if not found.pair.version:  # somebody has just deleted it
             await transact(self._keys.release(claim, None))
             return None
         return claim
@@ -89,7 +91,8 @@ class JobClaims:
                     reply = await self._client.execute_txn(request)
                     if reply.succeeded:
                         return
-                    if not is_uncertain or reply.responses[0].response_range.count:
+                    is_there = reply.responses[0].response_range.count
+                    if not is_uncertain or is_there or await self._was_withdrawn(claim):
                         raise LeaseLost(errors.NOT_FOUND, f"the claim on job {job_id} has ended")
                     # The job is gone. If the lease has outlived it, no other worker has had it, so an
                     # unanswered attempt has removed it.
@@ -98,6 +101,8 @@ class JobClaims:
                     if alive.TTL > 0 and not lease.lost:
                         return
                     break
+                except Compacted:
+                    break
                 except KeyValueError as error:
                     if isinstance(error, LeaseLost) or not (is_uncertain or is_outage(error)):
                         raise
@@ -105,23 +110,34 @@ class JobClaims:
                 await trio.sleep(self._limits.renewal_pause_min_s)
         raise OutcomeUnknown(errors.UNAVAILABLE, f"no server has confirmed the removal of job {job_id}")
 
+    async def _was_withdrawn(self, claim: Claim) -> bool:
+        """True if an operator has ended a claim, which no longer exists. Raises `Compacted`."""
+        async with self._client.watch(claim.pair.key, start_revision=claim.pair.mod_revision + 1) as events:
+            return (await anext(events)).type == Event.PUT
+
     async def release(self, claim: Claim, lease: Lease, due_ms: int | None) -> None:
-        """Return a job to the queue, to be retried at `due_ms`; or with None, as if it had not been claimed.
-        If the lease is lost, its end frees the job."""
+        """Return a job to the queue with its outcome, to be retried at `due_ms`; or with None, as if it had
+        not been claimed. If the lease is lost, its end frees the job."""
         if due_ms is None:
-            in_place = self._keys.release(
-                claim, claim.attempts._replace(begun=max(0, claim.attempts.begun - 1))
-            )
+            in_place = self._keys.release(claim, claim.unused().attempts)
         else:
             in_place = self._keys.postpone(claim, due_ms)
+        # A failed job moves just once, and must get out of the way of the workers.
         is_small = len(claim.job.value) + len(claim.attempts.name) <= JOB_MOVED_BYTES_MAX
-        move = self._keys.move(claim, due_ms) if due_ms and is_small else None
+        move = self._keys.move(claim, due_ms) if due_ms and (is_small or due_ms == FAILED_DUE_MS) else None
+
+        async def has_moved() -> bool:
+            try:
+                return move is not None and (await self._client.execute_txn(move)).succeeded
+            except InvalidRequest as error:
+                if not is_too_large(error):
+                    raise
+                return False
 
         async def attempt() -> None:
             try:
-                if move is not None and (await self._client.execute_txn(move)).succeeded:
-                    return
-                await self._client.execute_txn(in_place)
+                if not await has_moved():
+                    await self._client.execute_txn(in_place)
             except NoSpace:  # deletions are still allowed, so only the delay is lost
                 await self._client.execute_txn(self._keys.release(claim, None))
 

@@ -38,6 +38,7 @@ from clientctl.recipes.queue.index import JobIndex
 from clientctl.recipes.queue.isolation import Isolation
 from clientctl.recipes.queue.keys import Claim, FreeJob, JobKeys
 from clientctl.recipes.queue.markers import MarkerLeases
+from clientctl.recipes.queue.positions import FAILED_DUE_MS
 from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
@@ -133,9 +134,12 @@ class JobDispatcher:
             self._sleeping.cancel()
 
     async def release(self, claim: Claim, lease: Lease, delay_s: float) -> None:
-        """Return a job to the queue, even if the caller is being cancelled. If no server answers in time,
-        return and continue in the background."""
-        is_released = self._start_release(claim, lease, now_ms(self.cluster_id) + math.ceil(delay_s * 1000))
+        """Return a job to the queue, even if the caller is being cancelled. An infinite delay marks it as
+        failed. If no server answers in time, return and continue in the background."""
+        ended_ms = now_ms(self.cluster_id)
+        due_ms = FAILED_DUE_MS if math.isinf(delay_s) else ended_ms + math.ceil(delay_s * 1000)
+        ended = claim._replace(outcome=claim.outcome._replace(ended_ms=ended_ms))
+        is_released = self._start_release(ended, lease, due_ms)
         with trio.move_on_after(self._limits.release_timeout_s, shield=True):
             await is_released.wait()
 

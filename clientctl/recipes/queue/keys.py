@@ -2,7 +2,7 @@
 
 A job's key stays in place, unless the job is small and has failed. A claim is a second key under a lease, so
 the job of a dead worker becomes free again automatically. A third, small key counts the attempts, and says
-when the next one is due.
+when the next one is due. Only a job that has been put back has a fourth key, with its last error.
 
 The writes for each job name only single keys, because a leader can evaluate such a transaction by itself.
 One condition on a range would almost triple what a job costs the cluster.
@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from clientctl.errors import InvalidRequest
+from clientctl.recipes.holders import own_description
 from clientctl.recipes.queue import positions
 from clientctl.requests import (
     Operation,
@@ -27,9 +28,11 @@ from clientctl.requests import (
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest, WatchCreateRequest
+from raftd.shared.pb.rpc_pb2 import Compare, RangeRequest, ResponseOp, TxnRequest, WatchCreateRequest
 
 _RECORD: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (.*)", re.DOTALL)
+ERROR_CHARACTERS_MAX: Final = 500
+_DIED: Final = "the worker died, or lost its claim"
 
 
 class Attempts(NamedTuple):
@@ -55,6 +58,56 @@ class Attempts(NamedTuple):
         return Attempts(begun, 0, self.name).encoded()
 
 
+class Outcome(NamedTuple):
+    """How a job's attempts have ended: how many were only `postponed`, when the last one ended, and the last
+    `error`."""
+
+    postponed: int = 0
+    ended_ms: int = 0
+    error: str = ""
+
+    @classmethod
+    def of(cls, found: Sequence[KeyValue]) -> Outcome:
+        if found and (fields := _RECORD.fullmatch(found[0].value)):
+            return cls(int(fields[1]), int(fields[2]), fields[3].decode(errors="replace"))
+        return cls()
+
+    def encoded(self) -> bytes:
+        error = self.error[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace")
+        return b"%d %d %b" % (self.postponed, self.ended_ms, error)
+
+    def after(self, attempts: Attempts) -> Outcome:
+        """Return this outcome as of a free job's record. A worker that dies cannot store its error."""
+        return self._replace(error=_DIED) if attempts.begun and not attempts.due_ms else self
+
+
+class StoredJob(NamedTuple):
+    """All that the cluster has of a job. A key that does not exist has the revision and the version 0."""
+
+    position: bytes
+    pair: KeyValue
+    claim: KeyValue
+    attempts: Attempts
+    outcome: Outcome
+
+    @classmethod
+    def of(cls, position: bytes, replies: Sequence[ResponseOp]) -> StoredJob:
+        """`replies` are those to `JobKeys.reads`."""
+        *pairs, outcome = (reply.response_range.kvs for reply in replies)
+        job, claim, record = (found[0] if found else KeyValue() for found in pairs)
+        return cls(position, job, claim, Attempts.of(record), Outcome.of(outcome))
+
+    @property
+    def is_claimed(self) -> bool:
+        return self.claim.lease != 0
+
+    @property
+    def due_ms(self) -> int:
+        """The time before which the job is not taken; 0 if it was ready at once."""
+        is_delayed = self.position >= positions.DELAYED_START
+        return max(self.attempts.due_ms, positions.ready_at_ms(self.position) if is_delayed else 0)
+
+
 class FreeJob(NamedTuple):
     """A job that has no claim, with the revisions of its key and of a leftover claim without a lease."""
 
@@ -71,16 +124,17 @@ class Claim(NamedTuple):
     job: KeyValue
     attempts: Attempts
     pair: KeyValue
+    outcome: Outcome
 
     @property
     def held(self) -> Compare:
-        return is_held(self.pair)
+        """A condition that is true while the claim lasts. It may have overwritten a leftover key, so its
+        create revision does not identify it."""
+        return compare(self.pair.key, "mod", "=", self.pair.mod_revision)
 
-
-def is_held(claim: KeyValue) -> Compare:
-    """Return a condition that is true while a claim lasts. It may have overwritten a leftover key, so its
-    create revision does not identify it."""
-    return compare(claim.key, "mod", "=", claim.mod_revision)
+    def unused(self) -> Claim:
+        """Return this claim without its own attempt, which has not begun."""
+        return self._replace(attempts=self.attempts._replace(begun=max(0, self.attempts.begun - 1)))
 
 
 class JobKeys:
@@ -91,6 +145,7 @@ class JobKeys:
         self.added, self.attempts, self.claims, self.jobs, self.names = (
             name + part for part in (b"/added/", b"/attempts/", b"/claims/", b"/jobs/", b"/names/")
         )
+        self.outcomes = name + b"/outcomes/"
         self.pattern = re.compile(rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), positions.PATTERN))
         """Splits a key of a job into its kind and its position."""
 
@@ -145,16 +200,22 @@ class JobKeys:
         request.compare.add(key=key, target=Compare.MOD, mod_revision=job.revision)
         request.compare.add(key=claim, target=Compare.MOD, mod_revision=job.claim_revision)
         request.compare.add(key=record, target=Compare.MOD, mod_revision=job.attempts.revision)
-        request.success.add(request_put={"key": claim, "lease": lease})
+        request.success.add(request_put={"key": claim, "value": own_description(), "lease": lease})
         request.success.add(
             request_put={"key": record, "value": job.attempts.running(job.attempts.begun + 1)}
         )
+        if job.attempts.begun:
+            request.success.add(request_range={"key": self.outcomes + job.position})
         request.success.add(request_range={"key": key})
         return request
 
-    def inspection(self, position: bytes) -> TxnRequest:
-        """Return a read of a job and its claim."""
-        return txn_request([], [range_request(self.jobs + position), range_request(self.claims + position)])
+    def reads(self, position: bytes) -> list[RangeRequest]:
+        """Return the reads for `StoredJob.of`."""
+        return [range_request(prefix + position) for prefix in self._by_position]
+
+    @property
+    def _by_position(self) -> tuple[bytes, ...]:
+        return self.jobs, self.claims, self.attempts, self.outcomes
 
     def release(self, claim: Claim, attempts: Attempts | None) -> TxnRequest:
         """Return a transaction that frees a job in its place, with a new record if one is given."""
@@ -167,6 +228,7 @@ class JobKeys:
         """Like `move`, but the job stays in its place, so that its value is not stored again."""
         name = claim.attempts.name or claim.position
         request = self.release(claim, claim.attempts._replace(due_ms=due_ms, name=name))
+        request.success.add(request_put=put_request(self.outcomes + claim.position, claim.outcome.encoded()))
         if not claim.attempts.name:
             request.success.add(request_put=put_request(self.names + name, claim.position))
         return request
@@ -179,18 +241,25 @@ class JobKeys:
         return txn_request(
             [claim.held, compare(job.key, "mod", "=", job.mod_revision), self._is_vacant(position)],
             [
-                *(delete_request(keys + claim.position) for keys in (self.attempts, self.claims, self.jobs)),
-                put_request(self.jobs + position, job.value),
-                put_request(self.attempts + position, attempts.encoded()),
-                put_request(self.names + name, position),
+                *self._moving(claim.position, position, job.value, attempts),
+                put_request(self.outcomes + position, claim.outcome.encoded()),
             ],
         )
+
+    def _moving(self, old: bytes, new: bytes, value: bytes, attempts: Attempts) -> list[Operation]:
+        return [
+            *(delete_request(prefix + old) for prefix in self._by_position),
+            put_request(self.jobs + new, value),
+            put_request(self.attempts + new, attempts.encoded()),
+            put_request(self.names + attempts.name, new),
+        ]
 
     def finish(self, claim: Claim, operations: Sequence[Operation]) -> TxnRequest:
         """Return a transaction that removes a job and runs `operations` if the claim is held, and otherwise
         reads the job's record, which exists as long as the job."""
         keys = [prefix + claim.position for prefix in (self.attempts, self.claims, self.jobs)]
         keys += [self.names + claim.attempts.name] if claim.attempts.name else []
+        keys += [self.outcomes + claim.position] if claim.attempts.begun > 1 else []
         request = TxnRequest()
         request.compare.add(key=claim.pair.key, target=Compare.MOD, mod_revision=claim.pair.mod_revision)
         for key in keys:
@@ -202,8 +271,47 @@ class JobKeys:
 
     def clean_up(self, position: bytes, attempts: Attempts) -> TxnRequest:
         """Return a transaction that deletes the record and the name of a job that somebody has deleted."""
-        writes: list[Operation] = [delete_request(self.attempts + position)]
+        writes: list[Operation] = [
+            delete_request(prefix + position) for prefix in (self.attempts, self.outcomes)
+        ]
         if attempts.name:
             name = self.names + attempts.name
             writes.append(txn_request([compare(name, "value", "=", position)], [delete_request(name)]))
         return txn_request([self._is_vacant(position)], writes)
+
+    # Operators.
+
+    def _is_unchanged(self, job: StoredJob) -> list[Compare]:
+        revisions = job.pair.mod_revision, job.claim.mod_revision, job.attempts.revision
+        prefixes = self.jobs, self.claims, self.attempts
+        return [
+            compare(prefix + job.position, "mod", "=", revision)
+            for prefix, revision in zip(prefixes, revisions, strict=True)
+        ]
+
+    def revive(self, job: StoredJob, position: bytes | None) -> TxnRequest:
+        """Return a transaction that makes a failed job ready at a new position, or else in its place."""
+        fresh = Attempts(name=job.attempts.name or job.position)
+        if position is None:
+            record = put_request(self.attempts + job.position, fresh.encoded())
+            return txn_request(
+                self._is_unchanged(job), [record, delete_request(self.outcomes + job.position)]
+            )
+        conditions = [*self._is_unchanged(job), self._is_vacant(position)]
+        return txn_request(conditions, self._moving(job.position, position, job.pair.value, fresh))
+
+    def withdraw(self, job: StoredJob) -> TxnRequest:
+        """Return a transaction that takes a running job from its worker, and lets no other take it.
+
+        It overwrites the claim instead of deleting it. Otherwise a worker whose own `finish` has gone
+        unanswered could not tell which of the two has removed the job.
+        """
+        record = job.attempts._replace(due_ms=positions.FAILED_DUE_MS).encoded()
+        writes = [put_request(self.claims + job.position), put_request(self.attempts + job.position, record)]
+        return txn_request(self._is_unchanged(job), writes)
+
+    def remove(self, job: StoredJob) -> TxnRequest:
+        """Return a transaction that deletes all keys of a job that no worker holds."""
+        keys = [prefix + job.position for prefix in self._by_position]
+        keys += [prefix + job.attempts.name for prefix in (self.names, self.added) if job.attempts.name]
+        return txn_request(self._is_unchanged(job), map(delete_request, keys))

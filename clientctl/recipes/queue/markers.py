@@ -4,13 +4,16 @@ A lease for each put would cost it another write, so puts share one that lasts a
 """
 
 import math
-from dataclasses import dataclass
+from copy import copy
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
 
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.recipes.client_interface import RecipeClient
+from raftd.shared import errors
+from raftd.shared.tasks.future import Future
 
 _SHARED_FRACTION: Final = 0.1
 """The fraction of `unique_for` during which further puts use the same lease."""
@@ -20,8 +23,11 @@ _USES_MAX: Final = 256
 
 @dataclass(slots=True)
 class _SharedLease:
-    id: int
+    """Puts share it while it is still being granted. `grant` gets its id, the error, or 0 after a
+    cancellation."""
+
     usable_until: float
+    grant: Future[int | NotDone] = field(default_factory=Future)
     uses: int = 0
 
 
@@ -34,17 +40,37 @@ class MarkerLeases:
 
     async def get(self, queue: bytes, seconds: float, timeout_s: float | None) -> int:
         """Return a lease that lasts at least `seconds` from now."""
-        now, shared_s = trio.current_time(), seconds * _SHARED_FRACTION
-        lease = self._leases.get((queue, seconds))
-        if lease is None or now >= lease.usable_until or lease.uses >= _USES_MAX:
-            try:
-                grant = await self._client.lease_grant(math.ceil(seconds + shared_s), timeout=timeout_s)
-            except OutcomeUnknown as error:  # the job is certainly not added
-                raise NotDone.from_status(error.as_status()) from error
-            self._leases = {key: other for key, other in self._leases.items() if now < other.usable_until}
-            lease = self._leases[queue, seconds] = _SharedLease(grant.ID, now + shared_s)
-        lease.uses += 1
-        return lease.id
+        deadline = math.inf if timeout_s is None else trio.current_time() + timeout_s
+        while True:
+            now, lease = trio.current_time(), self._leases.get((queue, seconds))
+            is_new = lease is None or now >= lease.usable_until or lease.uses >= _USES_MAX
+            if lease is None or is_new:
+                self._leases = {key: other for key, other in self._leases.items() if now < other.usable_until}
+                lease = self._leases[queue, seconds] = _SharedLease(now + seconds * _SHARED_FRACTION)
+            lease.uses += 1
+            if is_new:
+                await self._grant(lease, seconds, None if timeout_s is None else max(0.0, deadline - now))
+            granted = lease.grant.value or await lease.grant.wait(deadline)
+            if granted is None:
+                raise NotDone(*errors.TIMEOUT)
+            if isinstance(granted, NotDone):
+                raise copy(granted)
+            if granted:
+                return granted
+
+    async def _grant(self, lease: _SharedLease, seconds: float, timeout_s: float | None) -> None:
+        granted: int | NotDone = 0
+        try:
+            ttl = math.ceil(seconds + seconds * _SHARED_FRACTION)
+            granted = (await self._client.lease_grant(ttl, timeout=timeout_s)).ID
+        except OutcomeUnknown as error:  # the job is certainly not added
+            granted = NotDone.from_status(error.as_status())
+        except NotDone as error:
+            granted = error
+        finally:
+            if not granted or isinstance(granted, NotDone):
+                lease.usable_until = -math.inf
+            lease.grant.set(granted)
 
     def forget(self, queue: bytes, seconds: float) -> None:
         """Stop using a lease that has ended early, such as by a restore."""

@@ -19,6 +19,8 @@ DELAYED_START: Final = b"1"
 """No revision has 20 significant digits, so the lane of the delayed jobs begins here."""
 DELAYED_END: Final = b"10001"
 """Due times have at most 15 digits, so all delayed positions begin with 10000, and sort before this."""
+FAILED_DUE_MS: Final = 10**15 - 1
+"""A job that has used up its attempts is delayed until this time, which never comes."""
 _TIEBREAK_DIGITS: Final = 9
 _RANDOM_DIGITS: Final = 7
 """The hexadecimal digits after the dash."""

@@ -25,8 +25,8 @@ FIRST_TURN = len(RELEASES)
 PAUSE_S = 6
 """Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
 SEPARATE = "Restore into a separate node"
-NOTHING_LEFT = "clientctl undelete"
-"""When this is repeated, it fails because there is nothing left to do."""
+NOTHING_LEFT = ("clientctl undelete", "clientctl queue remove", "clientctl queue retry")
+"""When these are repeated, they fail because there is nothing left to do."""
 
 
 class Guided(Site):

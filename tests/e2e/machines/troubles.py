@@ -1,7 +1,9 @@
 """What can go wrong with the five machines of the install guide, and where the runbook deals with it."""
 
+import shlex
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from docs.generators.console import blocks
@@ -31,6 +33,38 @@ class Trouble(NamedTuple):
     tidy_up: Callable = nothing
     follow_up: Callable = nothing
     """What the section leaves to another page."""
+
+
+HUNG_JOB = """
+queue = client.queue("app/mail")
+queue.put("bad", id="invoice-18")
+queue.work(lambda job: (queue.stop(), 1 / 0), max_attempts=1)
+queue.put("hung", id="invoice-17")
+held = queue.take()
+"""
+HUNG_LOCK = """
+lease = client.lease(10, lease_id=0x694D7A3C0F5E1B02).__enter__()
+held = client.lock("app/locks/backup", lease=lease)
+"""
+
+
+def hang(preparation, site):
+    """Start a program that holds something until it is taken away."""
+    program = f"""import time
+from clientctl.sync import Client
+client = Client.from_config()
+{preparation}
+with held as it:
+    print("holding", flush=True)
+    while not it.lost:
+        time.sleep(0.1)
+"""
+    site["app"].shell(f"/opt/raftd/venv/bin/python -c {shlex.quote(program)} >hung.log 2>&1 &")
+    site["app"].wait_for("cat hung.log", "holding")
+
+
+def until_the_hung_program_ends(site):
+    site["app"].wait_for("cat hung.log", "LeaseLost")
 
 
 def stop_a_majority(site):
@@ -227,6 +261,10 @@ TROUBLES = {
     "expired": Trouble(let_the_certificates_expire, ("`certificate has expired`",), ("expired",)),
     "deleted": Trouble(delete_keys, DELETED, chosen=slice(1)),
     "deleted-and-compacted": Trouble(delete_keys_and_compact, DELETED, chosen=slice(1, None)),
+    "stuck-job": Trouble(partial(hang, HUNG_JOB), ("A job is stuck",), follow_up=until_the_hung_program_ends),
+    "stuck-lock": Trouble(
+        partial(hang, HUNG_LOCK), ("A lock is stuck",), follow_up=until_the_hung_program_ends
+    ),
     "proxy-down": Trouble(lambda site: site["p1"].shell("systemctl stop proxyd"), ("`Connection refused`",)),
     "backup-stopped": Trouble(stop_the_backup, ("The backup is old or unverified",)),
 }

@@ -16,5 +16,5 @@ def programs():
 
 
 PROGRAMS = dict(programs())
-WORKER, SERVICE, FOLLOWER = "recipes_11", "recipes_12", "stubs_2"
+WORKER, SERVICE, FOLLOWER = "recipes_10", "recipes_13", "stubs_2"
 """The worker that handles SIGTERM, the FastAPI service and the stubs' program have tests of their own."""

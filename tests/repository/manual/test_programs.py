@@ -34,8 +34,9 @@ PRINTS = {
     "recipes_6": ["log level info\nnow {b'config/level': b'info'}\n"] * 2,
     "recipes_7": ["{b'services/web/host-1': b'10.0.0.1:80'}\n"] * 2,
     "recipes_8": ["1\n", "2\n"],
-    "recipes_9": ["sending b'to ann'\n"] * 2,
-    "recipes_10": ["1\n"] * 2,
+    "recipes_9": ["allowed: True\n"] * 2,
+    "recipes_11": ["b'to ann' 0 1\n"] * 2,
+    "recipes_12": ["1\n"] * 2,
 }
 """Patterns for the output of the first and the second run."""
 WITH_TLS = "python_3"
@@ -64,7 +65,9 @@ def test_a_program_runs_twice(name, capsys, monkeypatch, tmp_path):
 @pytest.mark.parametrize("is_busy", [True, False])
 def test_the_worker_finishes_its_job_on_sigterm(tmp_path, is_busy):
     # Its work lasts until it reads a line.
-    program = PROGRAMS[WORKER].replace("time.sleep(1)  # the real work", "input()")
+    program = (
+        PROGRAMS[WORKER].replace("  # the real work", "; input()").replace("concurrency=4", "concurrency=1")
+    )
     with Cluster() as cluster:
         (tmp_path / "clientctl.toml").write_text(f'endpoints = "{cluster.endpoint}"\n')
         settings = os.environ | {"CLIENTCTL_CONFIG_FILE": str(tmp_path / "clientctl.toml")}

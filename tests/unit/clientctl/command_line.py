@@ -10,10 +10,10 @@ from tests.unit.clientctl.servers import Node
 
 
 class CommandLine:
-    """Runs commands against one node."""
+    """Runs commands against one node in memory, or else against a real server."""
 
     def __init__(
-        self, node: Node, monkeypatch: pytest.MonkeyPatch, capture: pytest.CaptureFixture[bytes]
+        self, node: Node | None, monkeypatch: pytest.MonkeyPatch, capture: pytest.CaptureFixture[bytes]
     ) -> None:
         self.node = node
         self._monkeypatch = monkeypatch

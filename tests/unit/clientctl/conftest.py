@@ -76,3 +76,11 @@ def either(endpoint_of_either):
     with Client(endpoint_of_either, timeout=BOUND_S) as other:
         yield SimpleNamespace(endpoints=[endpoint_of_either], other=other)
         other.delete(all_keys=True)
+
+
+@pytest.fixture
+def at_either(either, monkeypatch, capfdbinary):
+    """Runs commands in this process, against that server."""
+    monkeypatch.setenv("CLIENTCTL_ENDPOINTS", either.endpoints[0])
+    monkeypatch.setenv("CLIENTCTL_COMMAND_TIMEOUT", f"{BOUND_S}s")
+    return CommandLine(None, monkeypatch, capfdbinary)

@@ -175,7 +175,7 @@ def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
         with pytest.raises(ZeroDivisionError):
             fail_in_all_blocks()
         outage.__exit__(None, None, None)
-        left = [b"queue/atte", b"queue/jobs", b"queue/name"]
+        left = [b"queue/atte", b"queue/jobs", b"queue/name", b"queue/outc"]
         block_until(lambda: [key[:10] for key in client.get_dict("")] == left)
 
 
@@ -229,7 +229,7 @@ async def test_lead_cancels_a_function_that_has_lost(client, cluster):
         terms.append(leadership)
         if len(terms) == 1:
             async with block(client.watch("never")) as events:
-                cluster.advance_clock(60)
+                cluster.advance_clock(60, expire_held=True)
                 await following(events)
 
     await client.lead("e", work, ttl=2)

@@ -17,7 +17,7 @@ from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.recipes.due_times import Times
 from raftd.testing import Cluster
 from tests.support.interruptions import at_line
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)
@@ -69,10 +69,11 @@ async def test_each_missed_tick_goes_to_one_of_many_workers(endpoint_of_either, 
     assert [tick.due for tick in ticks] == [NOON + number * MINUTE for number in range(1, 31)]
 
 
-async def test_missed_ticks_are_skipped_by_default(client, name, set_clock):
+async def test_missed_ticks_are_skipped_by_default(client, name, set_clock, caplog):
     set_clock(NOON + 30.5 * MINUTE)
-    tick = await anext(client.every(name, cron="* * * * *"))
-    assert tick.due == NOON + 30 * MINUTE
+    ticks = client.every(name, cron="* * * * *")
+    assert (await anext(ticks)).due == NOON + 30 * MINUTE
+    await until(lambda: f"skipped the ticks from {NOON + MINUTE}" in caplog.text)
 
 
 async def test_a_later_tick_fences_an_earlier_one(client, name, set_clock):

@@ -213,7 +213,7 @@ def test_a_user_is_served_while_authentication_is_off(endpoint_of_either, first)
 
 def test_a_put_continues_in_a_new_session_when_its_own_has_expired(cluster, client):
     client.put("a", "1")
-    cluster.advance_clock(3600)
+    cluster.advance_clock(3600, expire_held=True)
     client.put("a", "2")
     assert client.get("a").kvs[0].version == 2
 
@@ -275,9 +275,11 @@ def test_a_finalizer_on_the_clients_own_thread_does_not_hang_it(cluster, client,
     class Garbage:
         def __del__(self):
             try:
-                {"leave": lambda: block.__exit__(None), "close": other.close, "call": lambda: other.get("k")}[
-                    finalize
-                ]()
+                {
+                    "leave": lambda: block.__exit__(None, None, None),
+                    "close": other.close,
+                    "call": lambda: other.get("k"),
+                }[finalize]()
             except RuntimeError as error:
                 outcomes.append(str(error))
             collected.set()
@@ -286,7 +288,7 @@ def test_a_finalizer_on_the_clients_own_thread_does_not_hang_it(cluster, client,
     assert collected.wait(BOUND_S)
     assert len(outcomes) == (finalize == "call")
     if finalize == "call":
-        block.__exit__(None)
+        block.__exit__(None, None, None)
     if finalize != "close":
         wait_until_gone(client, "name/")
     other.close()

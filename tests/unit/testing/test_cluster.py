@@ -15,6 +15,7 @@ import structlog
 import trio
 
 from clientctl import schedule
+from clientctl.errors import LeaseLost
 from clientctl.recipes import skipped_time
 from clientctl.sync import Client
 from raftd.shared.pb import rpc_pb2
@@ -57,6 +58,20 @@ def test_the_clock_can_be_moved() -> None:
             etcd.advance_clock(2)
             assert next(events).kv.key == b"k"
         assert client.lease_time_to_live(lease).TTL == -1
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("ttl", [10, 3000])
+def test_a_lease_that_is_kept_alive_expires_only_on_request(size, ttl):
+    with Cluster(size) as etcd:
+        client = etcd.client(timeout=BOUND_S)
+        lock = client.lock("lock", ttl=ttl)
+        lock.acquire()
+        etcd.advance_clock(6000)
+        assert client.txn([lock.held])
+        etcd.advance_clock(6000, expire_held=True)
+        with pytest.raises(LeaseLost):
+            lock.release()
 
 
 def test_time_without_a_core_does_not_count_for_the_servers() -> None:

@@ -11,8 +11,8 @@ from clientctl.client import Client
 from clientctl.config import LeaseLimits
 from clientctl.errors import KeyValueError, NoSpace, NotDone, OutcomeUnknown
 from clientctl.handles.failures import cluster_failures
-from clientctl.recipes.guarded_writes import NO_ROOM_FOR_GUARD, is_too_large, may_exceed_a_limit
-from clientctl.recipes.outages import Outages
+from clientctl.recipes.guarded_writes import NO_ROOM_FOR_GUARD, may_exceed_a_limit
+from clientctl.recipes.outages import Outages, is_too_large
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 

@@ -36,7 +36,7 @@ def test_without_arguments_it_prints_the_help_by_subject(capfd):
     asked_for = capfd.readouterr().out
     assert run([]) == 2
     assert capfd.readouterr() == ("", asked_for)
-    assert re.search(r"\[Leases and locks\]\n  lease +Manage leases", asked_for)
+    assert re.search(r"\[Leases, locks and queues\]\n  lease +Manage leases", asked_for)
 
 
 @pytest.mark.parametrize(

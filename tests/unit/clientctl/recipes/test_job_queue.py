@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from datetime import timedelta
+from functools import partial
 
 import pytest
 import trio
@@ -262,6 +263,15 @@ async def test_a_unique_job_is_added_once_even_if_it_is_finished(client, cluster
     cluster.other.lease_revoke(lease)
     cluster.other.put("q/added/a")  # as a mirror copies it
     assert await put_and_drain() == [(b"a", 1), (b"b", 1)]
+
+
+async def test_concurrent_unique_puts_share_their_lease(on_trio, cluster):
+    queue, before = on_trio.queue("q"), len(cluster.other.leases().leases)
+    async with trio.open_nursery() as tasks:
+        for number in range(100):
+            tasks.start_soon(partial(queue.put, "job", id=str(number), unique_for=6000))
+    assert await queue.length() == 100
+    assert len(cluster.other.leases().leases) <= before + 1
 
 
 @pytest.mark.parametrize(

@@ -47,18 +47,36 @@ async def test_an_invalid_registration_raises_before_its_block(client, cluster):
             pytest.fail("the block has run")
 
 
-@pytest.mark.parametrize("trouble", ["delete", "overwrite", "revoke"])
+@pytest.mark.parametrize("trouble", ["delete", "overwrite", "overwrite with a ttl", "revoke"])
 async def test_the_key_comes_back(on_trio, cluster, trouble):
     async with on_trio.register("service", "mine", ttl=TTL_S):
         (before,) = (await on_trio.get("service")).kvs
         if trouble == "revoke":
             cluster.other.lease_revoke(before.lease)
+        elif trouble == "delete":
+            await on_trio.delete("service")
         else:
-            await (on_trio.delete("service") if trouble == "delete" else on_trio.put("service", "theirs"))
+            await on_trio.put("service", "theirs", ttl=TTL_S if "ttl" in trouble else None)
         async with on_trio.watch("service", start_revision=before.mod_revision + 2) as events:
             after = (await anext(events)).kv
         assert (after.value, after.lease == before.lease) == (b"mine", trouble != "revoke")
         assert after.lease
+
+
+@pytest.mark.parametrize("ttl", [None, TTL_S])
+async def test_a_put_just_before_the_end_does_not_leave_the_key_behind(on_trio, monkeypatch, ttl):
+    monkeypatch.setattr(held_keys, "KEY_CHECKS_PER_TTL", 1)
+    monkeypatch.setattr(registration, "DELETE_WAIT_S", BOUND_S)
+    async with on_trio.register("service", "mine", ttl=TTL_S):
+        await on_trio.put("service", "theirs", ttl=ttl)
+    assert not await on_trio.get("service")
+
+
+async def test_the_end_of_an_earlier_registration_spares_a_later_one(on_trio, cluster):
+    with ExitStack() as later:
+        async with on_trio.register("service", "earlier", ttl=TTL_S):
+            later.enter_context(cluster.other.register("service", "later", ttl=TTL_S))
+        assert (await on_trio.get("service")).kvs[0].version == 2
 
 
 async def test_an_earlier_registration_leaves_the_key_to_a_later_one(on_trio):

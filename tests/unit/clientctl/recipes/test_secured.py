@@ -4,6 +4,7 @@ import pytest
 
 from clientctl import Client
 from clientctl.errors import InvalidRequest
+from clientctl.recipes.lock_listing import find_locks
 from clientctl.requests import put_request
 from clientctl.user import AUTH
 from raftd.shared.pb import auth_pb2 as auth
@@ -30,6 +31,24 @@ async def take(client, name):
         job.on_success(put_request("a/result", job.value))
 
 
+async def work_and_repair(client, name):
+    async def handle(job):
+        queue.stop()
+        raise LookupError
+
+    queue = client.queue(name)
+    job_id = await queue.put("bad")
+    await queue.work(handle, max_attempts=1)
+    assert ((await queue.status()).failed, len(await queue.jobs())) == (1, 1)
+    assert [await queue.retry(job_id), await queue.remove(job_id)] == [True, True]
+
+
+async def list_locks(client, name):
+    async with client.lock(f"{name}-lock") as lock:
+        (found,) = await find_locks(client, name.encode(), BOUND_S)
+        assert found.holders[0].since_revision == lock.revision
+
+
 async def hold_a_permit(client, name):
     async with client.semaphore(f"{name}-pool", 2):
         pass
@@ -54,6 +73,8 @@ USES = [
     hold_a_permit,
     lambda client, name: client.queue(name).put("job"),
     take,
+    work_and_repair,
+    list_locks,
     lambda client, name: client.lead(f"{name}-election", lambda leadership: leadership.proclaim("me")),
 ]
 

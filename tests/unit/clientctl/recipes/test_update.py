@@ -111,7 +111,7 @@ async def test_a_lost_reply_never_applies_it_twice(
 
 
 @each_client
-async def test_only_a_created_key_gets_a_lease_and_no_other_is_left(client, cluster):
+async def test_with_a_ttl_the_key_has_a_lease_and_no_other_is_left(client, cluster):
     def leases():
         return {lease.ID for lease in cluster.other.leases().leases} - before
 
@@ -122,7 +122,9 @@ async def test_only_a_created_key_gets_a_lease_and_no_other_is_left(client, clus
 
     before = {lease.ID for lease in cluster.other.leases().leases}
     assert await done(client.update("raced", lose_the_race, ttl=600)) == b"11"
-    assert (cluster.other.get("raced").kvs[0].lease, leases()) == (0, set())
+    (lease,) = leases()
+    assert cluster.other.get("raced").kvs[0].lease == lease
+    cluster.other.lease_revoke(lease)
     for _ in range(2):  # two windows
         assert [await done(client.update("k", add_one, ttl=600)) for _ in range(2)] == [b"1", b"2"]
         lease = cluster.other.get("k").kvs[0].lease
@@ -130,6 +132,9 @@ async def test_only_a_created_key_gets_a_lease_and_no_other_is_left(client, clus
         cluster.other.lease_revoke(lease)
     with pytest.raises(ValueError, match="positive"):
         await done(client.update("k", add_one, ttl=0))
+    with pytest.raises(ValueError, match="at least 2 s"):
+        await done(client.update("k", add_one, ttl=1))
+    assert (cluster.other.get_dict(""), leases()) == ({}, set())
 
 
 @each_client
@@ -166,6 +171,22 @@ async def test_an_update_does_not_wait_long_for_one_that_has_stalled(autojump_cl
         assert await client.get_value("k") == b"1"
 
 
-def client_in_memory():
+async def test_the_clients_timeout_limits_the_wait_behind_slow_updates(autojump_clock):
+    async def slow():
+        pending = update.Update(client, client.update_turns, "k", None, None)
+        await pending.read()
+        await trio.sleep(0.9 * update.UPDATE_STALL_S)
+        pending.end()
+
+    async with client_in_memory(timeout=5) as client, trio.open_nursery() as tasks:
+        for _ in range(10):
+            tasks.start_soon(slow)
+        await trio.sleep(0.1)
+        began = trio.current_time()
+        assert await client.update("k", add_one) == b"1"
+        assert trio.current_time() - began <= 5.1
+
+
+def client_in_memory(**options):
     network = Network({"n1:1": Node(Store())})
-    return Client(list(network.nodes), dial=network.dial)
+    return Client(list(network.nodes), dial=network.dial, **options)

@@ -20,3 +20,14 @@ async def drain(queue):
             async with block(queue.take(timeout=0)) as job:
                 taken.append((job.value, job.attempts))
     return taken
+
+
+def fail_for_good(client, name):
+    """Use up the attempts of the next job, with a blocking client."""
+
+    def handle(job):
+        queue.stop()
+        raise LookupError("no such \x1b[2Juser")
+
+    queue = client.queue(name)
+    queue.work(handle, max_attempts=1)
