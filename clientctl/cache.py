@@ -141,7 +141,7 @@ class Cache(CacheView):
         self,
         client: RecipeClient,
         nursery: trio.Nursery,
-        prefix: bytes,
+        keys: tuple[bytes, bytes],
         stale_after: Duration,
         seen: Seen | None = None,
     ) -> None:
@@ -150,7 +150,7 @@ class Cache(CacheView):
         self.fallback: Snapshot | None = None
         """Stale contents to start from if no server answers when the cache is entered."""
         self._nursery = nursery
-        self._follower = _Follower(client, prefix, stale_after, seen or Seen())
+        self._follower = _Follower(client, keys, stale_after, seen or Seen())
         self._blocks = OpenBlocks()
         self._starting = trio.Lock()
         self._finalizer = close_when_dropped(self, self._follower.close)
@@ -234,12 +234,15 @@ class _Follower:
     """Keeps the contents of a `Cache` current. Its task does not refer to the `Cache`, so a cache that its
     program has dropped is garbage collected, and then ends."""
 
-    def __init__(self, client: RecipeClient, prefix: bytes, stale_after: float, seen: Seen) -> None:
+    def __init__(
+        self, client: RecipeClient, keys: tuple[bytes, bytes], stale_after: float, seen: Seen
+    ) -> None:
         self.error: KeyValueError | None = None
         self.is_started = self.is_closed = False
         self._client = client
         self._seen = seen
-        self._prefix = prefix
+        self._key, self._range_end = keys
+        self._name = quoted(b"" if self._key == b"\0" else self._key)
         self._stale_after = stale_after
         self._now = trio.lowlevel.current_clock().current_time  # callable from other threads
         self._confirmed_at = -math.inf
@@ -253,15 +256,15 @@ class _Follower:
         self._open_watch: Watch | None = None
         self._trusts_progress = False
         """True once the server is known to send no progress notification ahead of its events."""
-        name = f"the cache {quoted(prefix)}"
+        name = f"the cache {self._name}"
         refusals = FailureLog(f"{name} is no longer being updated", f"{name} is being updated again")
         self._follow_attempts, self._confirm_attempts = Attempts(refusals), Attempts(refusals)
 
     def __repr__(self) -> str:
         if (snapshot := self._snapshot) is None:
-            return f"<Cache {quoted(self._prefix)}, not entered>"
+            return f"<Cache {self._name}, not entered>"
         contents = f"{len(snapshot)} keys at revision {snapshot.revision}"
-        return f"<Cache {quoted(self._prefix)}, {contents}{', stale' if self.is_stale else ''}>"
+        return f"<Cache {self._name}, {contents}{', stale' if self.is_stale else ''}>"
 
     async def start(self, nursery: trio.Nursery, fallback: Snapshot | None) -> None:
         """Load the prefix, or take the `fallback` if no server answers. Then follow it in `nursery`."""
@@ -334,7 +337,7 @@ class _Follower:
 
     async def _load(self) -> None:
         requested_at = self._now()
-        pages = [page async for page in self._client.get_pages(self._prefix, prefix=True)]
+        pages = [page async for page in self._client.get_pages(self._key, self._range_end)]
         values = {kv.key: kv.value for page in pages for kv in page.kvs}
         self._publish(Snapshot(values, pages[0].header.revision, pages[0].header.cluster_id))
         self._confirmed_at, self.error = requested_at, None
@@ -358,7 +361,7 @@ class _Follower:
     async def _watch(self) -> None:
         """Apply events, until they are of another lineage."""
         cluster_id = self.snapshot().cluster_id
-        watch = self._client.watch(self._prefix, prefix=True, start_revision=self.snapshot().revision + 1)
+        watch = self._client.watch(self._key, self._range_end, start_revision=self.snapshot().revision + 1)
         watch.position.cluster_id = cluster_id
         async with watch:
             self._follow_attempts.succeeded()
@@ -407,7 +410,7 @@ class _Follower:
         if self._open_watch is None:
             return False
         requested_at, snapshot = self._now(), self.snapshot()
-        header = (await self._client.get(self._prefix or b"\0", keys_only=True)).header
+        header = (await self._client.get(self._key, keys_only=True)).header
         if not self._expect(header, snapshot, requested_at):
             return True
         if self.snapshot().revision < header.revision and not self._trusts_progress:
@@ -427,7 +430,7 @@ class _Follower:
         """Let the server compare every key of the prefix with the snapshot's revision."""
         requested_at, snapshot = self._now(), self.snapshot()
         changed = await self._client.get(
-            self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
+            self._key, self._range_end, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
         )
         # `count` ignores the filter, so it reveals deletions.
         is_unchanged = not changed.kvs and changed.count == len(snapshot)

@@ -21,7 +21,7 @@ from clientctl import lock as locks
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration, key_ttl_of, timeout_of, ttl_of
 from clientctl.arguments.endpoints import parse_endpoints
-from clientctl.arguments.key_ranges import name_of
+from clientctl.arguments.key_ranges import key_range, name_of
 from clientctl.config import (
     ELECTION_TTL_S,
     JOB_RETRY_DELAY_MAX_S,
@@ -522,7 +522,14 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
-        return Cache(self, self._open_nursery(), to_bytes(prefix), stale_after, self._seen)
+        return self.cache_of_range(key_range(prefix, None, prefix=True, from_key=False), stale_after)
+
+    def cache_of_range(self, keys: tuple[bytes, bytes], stale_after: Duration = STALE_AFTER_S) -> Cache:
+        """Like `cache`, for a request's `key` and `range_end`.
+
+        :meta private:
+        """
+        return Cache(self, self._open_nursery(), keys, stale_after, self._seen)
 
     # Leases
 

@@ -7,11 +7,11 @@ while page.next is not None:
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Protocol
 
-import trio
+lazy import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.key_ranges import Data, key_range, to_bytes
@@ -20,7 +20,7 @@ from clientctl.keys import Keys
 from clientctl.requests import range_request, txn_request
 from raftd.shared.etcd.key_ranges import prefix_end
 from raftd.shared.pb.kv_pb2 import KeyValue
-from raftd.shared.pb.rpc_pb2 import RangeResponse
+from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
 
 __all__ = ["Entry", "Page", "folders"]
 
@@ -73,9 +73,32 @@ async def folders(
     With an empty separator there are no folders. `revision` is as in `Client.get`; `timeout` applies to each
     read. Raises `NotDone`.
     """
-    search = _Search(to_bytes(prefix), to_bytes(separator), to_bytes(start))
-    found, began, until = search.found, trio.current_time(), math.inf
-    while search.cursor is not None and len(found) <= FOLDER_ENTRIES and trio.current_time() < until:
+    names = to_bytes(prefix), to_bytes(separator), to_bytes(start)
+    return await read_page(
+        client, *names, FOLDER_ENTRIES, revision=revision, timeout=timeout, now=trio.current_time
+    )
+
+
+class _Reader(Protocol):
+    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = ...) -> TxnResponse: ...
+
+
+async def read_page(
+    client: _Reader,
+    prefix: bytes,
+    separator: bytes,
+    start: bytes,
+    entries_max: int,
+    *,
+    revision: int = 0,
+    timeout: Duration | None = None,
+    now: Callable[[], float] = lambda: 0.0,
+) -> Page:
+    """Like `folders`, for pages of any size. Without a clock in `now`, it needs no event loop, and counts
+    all folders however long that takes."""
+    search = _Search(prefix, separator, start)
+    found, began, until = search.found, now(), math.inf
+    while search.cursor is not None and len(found) <= entries_max and now() < until:
         parts = search.next_ranges()
         limit = FOLDER_KEYS // len(parts)
         reads = [range_request(*part, limit=limit, keys_only=True, revision=revision) for part in parts]
@@ -85,10 +108,10 @@ async def folders(
                 break
         if until == math.inf and found:
             # The first read of a page is the most expensive, so allow time to find more than one entry.
-            until = trio.current_time() + max(FOLDER_S, trio.current_time() - began)
-    cursor = search.cursor if len(found) <= FOLDER_ENTRIES else found[FOLDER_ENTRIES].name
-    del found[FOLDER_ENTRIES:]
-    await _count(client, found, revision, timeout)
+            until = now() + max(FOLDER_S, now() - began)
+    cursor = search.cursor if len(found) <= entries_max else found[entries_max].name
+    del found[entries_max:]
+    await _count(client, found, revision, timeout, now)
     return Page(found, cursor)
 
 
@@ -154,14 +177,16 @@ class _Search:
             self.cursor = None if beyond == _END else beyond
 
 
-async def _count(client: Keys, found: list[Entry], revision: int, timeout: Duration | None) -> None:
+async def _count(
+    client: _Reader, found: list[Entry], revision: int, timeout: Duration | None, now: Callable[[], float]
+) -> None:
     """Fill in the key count of each folder, until the time budget is spent."""
     indexes = [at for at, entry in enumerate(found) if not entry.mod_revision]
-    until = trio.current_time() + FOLDER_S
+    until = now() + FOLDER_S
     # At a past revision, each count may be slow.
     size = 1 if revision else FOLDERS_COUNTED
     for first in range(0, len(indexes), size):
-        if trio.current_time() > until:
+        if now() > until:
             return
         part = indexes[first : first + size]
         counting = [

@@ -7,7 +7,7 @@ import functools
 import os
 import stat
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 lazy import signal
@@ -35,11 +35,14 @@ _NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "restore", "setup", "sna
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
 
 
-def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Handler], click.Command]:
+def subcommand(
+    group: click.Group, name: str, *, formats: Collection[str] = (), **arguments: Any
+) -> Callable[[_Handler], click.Command]:
     """Return a decorator that registers a function `(settings, **parameters) -> exit status` as a command of
     `group`.
 
-    The command also accepts the global flags.
+    The command also accepts the global flags, but refuses any output format other than the simple one and
+    its `formats`.
     """
 
     def decorate(function: _Handler) -> click.Command:
@@ -50,7 +53,7 @@ def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Ha
                 refuse_on_windows("this command", click.UsageError)
             if own_directory and (directory := directory_of(context)):
                 parameters[str(own_directory.name)] = own_directory.type_cast_value(context, directory)
-            return function(decide_target(context), **parameters)
+            return function(decide_target(context, formats), **parameters)
 
         command: click.Command = group.command(name, epilog=_EPILOG, **{"cls": Command, **arguments})(run)
         for option in command.params:

@@ -17,6 +17,8 @@ SUBJECTS: Final = {
         "get": Entry("keys.kv", "Show KEY, or a range of keys."),
         "put": Entry("keys.kv", "Set KEY to VALUE, or to the bytes on standard input."),
         "del": Entry("keys.kv", "Delete KEY, or a range of keys, and show how many were deleted."),
+        "ls": Entry("keys.ls", "List the keys and folders directly under PREFIX."),
+        "edit": Entry("keys.edit", "Change the value of KEY in an editor."),
         "txn": Entry("keys.txn", "Run operations atomically, depending on conditions."),
         "watch": Entry("keys.watch", "Show changes to KEY, or to a range of keys."),
         "history": Entry("keys.history", "Show the changes to KEY, or to a range of keys, newest first."),

@@ -15,22 +15,32 @@ EXAMPLES: Final[Mapping[str, str]] = {
     "put": """
         clientctl put app/greeting hello
         clientctl put app/session alive --ttl 60
+        clientctl put app/colour green --if-value blue
     """,
     "get": """
         clientctl get app/greeting --print-value-only
         clientctl get app/ --prefix --keys-only
+        clientctl get app/logo --raw >logo.png
     """,
+    "ls": "clientctl ls app/ --tree",
     "export": "clientctl export config/",
     "import": """
         clientctl import config.jsonl --dry-run
         clientctl import settings.json --format object --prefix config/
+        clientctl import config.jsonl --overwrite --prune config/
     """,
     "del": """
         clientctl del app/cache/ --prefix
         clientctl del --range logs/2025 logs/2026
     """,
-    "watch": "clientctl watch app/ --prefix",
-    "lock": "clientctl lock app/nightly -- ./report.sh",
+    "watch": """
+        clientctl watch app/ --prefix
+        clientctl watch app/ --prefix --refresh -- ./render.sh
+    """,
+    "lock": """
+        clientctl lock app/migration -- ./migrate.sh
+        clientctl lock app/nightly --wait 0 --min-hold 10m -- ./report.sh
+    """,
     "role grant-permission": "clientctl role grant-permission billing readwrite billing/ --prefix",
     "certs init": "clientctl certs init --node n1=10.0.1.11 --client app",
     "auth enable": (

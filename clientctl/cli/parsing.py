@@ -18,14 +18,13 @@ from clientctl.cli.settings import ETCDCTL
 
 _NOT_IN_ETCDCTL = frozenset(
     {
-        *("history", "undelete", "export", "import", "doctor", "top", "du"),
+        *("history", "undelete", "export", "import", "doctor", "top", "du", "ls", "edit", "locks", "queue"),
         *("backup", "setup", "deliver", "restore", "teardown", "certs"),
     }
 )
-_LIST_KEYS = "get --prefix --keys-only PREFIX"
 _SYNONYMS = {
     **dict.fromkeys(("delete", "rm"), ("del",)),
-    **dict.fromkeys(("ls", "list", "keys"), ("list", _LIST_KEYS)),
+    **dict.fromkeys(("ls", "list", "keys"), ("list", "ls")),
     "set": ("put",),
     "status": ("endpoint status",),
     "health": ("endpoint health",),
@@ -254,6 +253,8 @@ class CommandGroup(Command, click.Group):
                     raise UnknownCommand(args[0], meant, ctx)
             matches = [name for name in known if args[0] and name.startswith(args[0])]
             matches = [name for name in matches if not self.commands[name].hidden] or matches
+            # `loc` is short for `lock`, although there is `locks` too.
+            matches = [name for name in matches if all(it.startswith(name) for it in matches)]
             if len(matches) != 1:
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)
             args = [*matches, *args[1:]]

@@ -10,7 +10,7 @@ import click
 from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import WholeNumber, parse_name
-from clientctl.cli.output.formats import refuse_formats, write_columns
+from clientctl.cli.output.formats import COLUMN_FORMATS, write_columns
 from clientctl.cli.output.streams import DONE, say, say_error, write
 from clientctl.cli.output.tables import iso_time, printable
 from clientctl.cli.root import root
@@ -39,14 +39,13 @@ def _parse_ids(context: click.Context, parameter: click.Parameter, ids: Sequence
 _IDS = click.argument("ids", metavar="ID…", nargs=-1, required=True, callback=_parse_ids)
 
 
-@subcommand(GROUP, "status")
+@subcommand(GROUP, "status", formats=COLUMN_FORMATS)
 @_NAME
 def _status(settings: Settings, name: bytes) -> int:
     """Count the ready, delayed, running and failed jobs of the queue NAME.
 
     It also shows how long the oldest ready job has been waiting; in JSON, in seconds.
     """
-    refuse_formats(settings, "fields", "protobuf")
     status = with_client(settings, lambda client: client.queue(name).status())
     age_s = status.oldest_ready_age
     counts = (str(count) for count in (status.ready, status.delayed, status.running, status.failed))
@@ -56,7 +55,7 @@ def _status(settings: Settings, name: bytes) -> int:
     return DONE
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=COLUMN_FORMATS)
 @_NAME
 @click.option(
     "--state",
@@ -73,7 +72,6 @@ def _list(settings: Settings, name: bytes, state: JobState | None, limit: int, a
     TIME is when a job entered its state or, for a delayed job, when it is due. Errors and values are
     shortened, except in JSON, which has the values in base64.
     """
-    refuse_formats(settings, "fields", "protobuf")
     found = with_client(settings, lambda client: client.queue(name).jobs(state, limit=limit + 1, after=after))
     jobs, has_more = found[:limit], len(found) > limit
     rows = [_row_of(job) for job in jobs]
@@ -108,7 +106,7 @@ def _as_json(job: JobInfo) -> dict[str, Any]:
     return asdict(job) | {"time": iso_time(job.time), "value": b64encode(job.value).decode()}
 
 
-@subcommand(GROUP, "retry")
+@subcommand(GROUP, "retry", formats=("json",))
 @_NAME
 @_IDS
 def _retry(settings: Settings, name: bytes, ids: Sequence[str]) -> int:
@@ -119,7 +117,7 @@ def _retry(settings: Settings, name: bytes, ids: Sequence[str]) -> int:
     return _change_each(settings, name, ids, Queue.retry, done="retried", missing="no failed job")
 
 
-@subcommand(GROUP, "remove")
+@subcommand(GROUP, "remove", formats=("json",))
 @_NAME
 @_IDS
 def _remove(settings: Settings, name: bytes, ids: Sequence[str]) -> int:
@@ -139,7 +137,6 @@ def _change_each(
     done: str,
     missing: str,
 ) -> int:
-    refuse_formats(settings, "table", "fields", "protobuf")
     changed: list[str] = []
     not_found: list[str] = []
 

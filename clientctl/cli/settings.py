@@ -81,10 +81,13 @@ class Settings(NamedTuple):
         return [f"{name}={value}" for name, value in values.items() if value]
 
     def how_to_delete(self, prefix: str) -> str:
-        """Return the command that deletes a prefix from this cluster."""
+        return self.command_for(prefix, "del")
+
+    def command_for(self, prefix: str, *words: str) -> str:
+        """Return a command such as `del` for a prefix in this cluster."""
         flags = self.cluster_flags()
         arguments = [*flags, "--", prefix] if prefix.startswith("-") else [prefix, *flags]
-        return shlex.join(["clientctl", "del", "--prefix", *arguments])
+        return shlex.join(["clientctl", *words, "--prefix", *arguments])
 
 
 def settings_from(values: Mapping[str, Any], *, as_etcdctl: bool = False) -> Settings:

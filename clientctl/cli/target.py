@@ -9,6 +9,7 @@ import click
 
 from clientctl.arguments.flags_and_toml import FLAGS
 from clientctl.cli.global_flags import directory_of, forget_directory, names_cluster, settings_of, typed_flags
+from clientctl.cli.output.formats import UnsupportedFormat
 from clientctl.cli.parsing import follows_etcdctl
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS
@@ -37,16 +38,8 @@ _TARGETS: Final = frozendict(
     **dict.fromkeys(("completion", "version"), Target.ARGUMENTS),
 )
 """By command or group. All others act on servers."""
-_HAVE_ONE_FORMAT: Final = frozenset(
-    {
-        *("export", "import", "make-mirror", "check", "compaction", "defrag", "endpoint caught-up"),
-        *("auth enable", "auth disable", "user declare", "backup run", "snapshot save", "snapshot restore"),
-        *("certs init", "certs issue", "certs renew", "certs extend", "certs revoke", "certs export"),
-        *("setup", "deliver", "restore", "teardown", "completion", "version"),
-    }
-)
 _HAVE_HEX: Final = frozenset(
-    {"get", "put", "del", "txn", "watch", "history", "undelete", "lock", "elect", "member", "lease"}
+    {"get", "put", "del", "ls", "txn", "watch", "history", "undelete", "lock", "elect", "member", "lease"}
 )
 _ONLY_ADVISE: Final = ("help", "etcdctl", "migrate")
 _TIMEOUTS: Final = ("timeout", "dial_timeout")
@@ -58,9 +51,10 @@ def target_of(command: str) -> Target:
     return _TARGETS.get(command) or _TARGETS.get(command.partition(" ")[0], Target.SERVERS)
 
 
-def decide_target(context: click.Context) -> Settings:
+def decide_target(context: click.Context, formats: Collection[str]) -> Settings:
     """Return the settings of a command that is about to run. Raises click's UsageError if it would act on
-    another cluster than the one that is named, or ignore a flag."""
+    another cluster than the one that is named, ignore a flag, or print a format that is neither the simple
+    one nor among its `formats`."""
     command, directory = context.command_path.partition(" ")[2], directory_of(context)
     if command in _ONLY_ADVISE:
         return settings_of(context)
@@ -74,7 +68,7 @@ def decide_target(context: click.Context) -> Settings:
     if command == "doctor" and directory and os.path.exists(f"{directory}/cluster.toml") and not IS_WINDOWS:
         target = Target.MACHINES
     if not follows_etcdctl(context):
-        _refuse_ignored_flags(command, target, typed_flags(context))
+        _refuse_ignored_flags(command, target, typed_flags(context), has_formats=bool(formats))
     if target is Target.MACHINES and not directory and names_cluster(context):
         raise click.UsageError(
             "this command acts on the cluster described in a directory, and ignores the endpoints in the "
@@ -88,18 +82,19 @@ def decide_target(context: click.Context) -> Settings:
             raise click.UsageError("--password has no effect without a user; give --user")
         if command == "snapshot save" and not names_cluster(context):
             _refuse_to_guess(settings)
+    # A format from a file or a variable is not meant for the commands that have only one.
+    if formats and settings.write_out not in ("simple", *formats):
+        raise UnsupportedFormat(settings.write_out)
     return settings
 
 
-def _refuse_ignored_flags(command: str, target: Target, typed: dict[str, object]) -> None:
+def _refuse_ignored_flags(
+    command: str, target: Target, typed: dict[str, object], *, has_formats: bool
+) -> None:
     for name, value in typed.items():
         flag = next(spelling for spelling in FLAGS[name].spellings if spelling.startswith("--"))
         if name == "write_out":
-            reason = (
-                "has only one output format"
-                if value != "simple" and _is_in(command, _HAVE_ONE_FORMAT)
-                else ""
-            )
+            reason = "has only one output format" if value != "simple" and not has_formats else ""
         elif name == "hex":
             reason = "has no hexadecimal output" if value and not _is_in(command, _HAVE_HEX) else ""
         elif target is Target.SERVERS:

@@ -14,7 +14,7 @@ lazy import trio
 from clientctl.arguments.flags_and_toml import described, parse_interval
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
-from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.formats import COLUMN_FORMATS
 from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -45,7 +45,6 @@ lazy from raftd.shared.errors import without_groups
 
 _BAR_STEPS = 1000
 _LEASES_NAMED = 10
-_ONLY_SIMPLE = ("json", "fields", "protobuf", "table")
 
 
 def _parsed(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Parameter, str | None], Any]:
@@ -211,11 +210,10 @@ async def _serve_metrics(address: str | None, status: Status) -> None:
         raise BackupError(f"--listen-metrics-url: {without_groups(error)}") from None
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=COLUMN_FORMATS)
 @_PLACE
 def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     """Show which times and revisions can be restored from URL, with the gaps between them."""
-    refuse_formats(settings, "fields", "protobuf")
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
         require_backup(timelines)
@@ -289,7 +287,6 @@ def _restore(
     `etcdutl snapshot restore`. By default, the most recently written timeline is used; if several are still
     being written, choose one with --timeline.
     """
-    refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
         raise click.UsageError("--to and --rev are mutually exclusive")
     if str(file) == "-":
@@ -386,7 +383,6 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
 
     This does not need a running cluster. Exits with 1 if something is missing, damaged or different.
     """
-    refuse_formats(settings, *_ONLY_SIMPLE)
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
         require_backup(timelines)

@@ -11,7 +11,7 @@ lazy import google_crc32c
 
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import combined, consistency_option
-from clientctl.cli.output.formats import refuse_formats, write_rows
+from clientctl.cli.output.formats import ROW_FORMATS, write_rows
 from clientctl.cli.output.paths import OutputPath
 from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
 from clientctl.cli.root import root
@@ -173,12 +173,11 @@ class _Summary:
     size_bytes: int
 
 
-@subcommand(GROUP, "status")
+@subcommand(GROUP, "status", formats=ROW_FORMATS)
 @_FILE
 @_SKIP_HASH_CHECK
 def _status(settings: Settings, file: Path, skip_hash_check: bool) -> int:
     """Check the snapshot in FILE, and show its checksum, revision, number of rows and size."""
-    refuse_formats(settings, "protobuf")
     try:
         found = _summary(file)
         if not (skip_hash_check or settings.as_etcdctl):

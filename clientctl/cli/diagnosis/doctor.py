@@ -13,7 +13,6 @@ from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.machines.plans import DIRECTORIES
 from clientctl.cli.options import Directory
-from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, say, write
 from clientctl.cli.remedies import place_beside, place_of
 from clientctl.cli.root import root
@@ -43,7 +42,7 @@ _OPERATORS_SETTINGS = "root/clientctl.toml"
 """The operator's configuration file, relative to the directory that `setup` makes."""
 
 
-@subcommand(root, "doctor")
+@subcommand(root, "doctor", formats=("json",))
 @click.option(
     "--no-backup", is_flag=True, help="Do not report the absence of a continuous backup as a problem."
 )
@@ -60,7 +59,6 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     created by `setup`, and also checks the machines over SSH: their ports, clocks, services and certificate
     renewal. Otherwise it checks only this machine.
     """
-    refuse_formats(settings, "table", "fields", "protobuf")
     if directory is None and not _names_cluster():
         directory = _default_directory()
     found, settings = _survey(settings, directory)

@@ -12,7 +12,7 @@ import click
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import INT64
-from clientctl.cli.output.formats import refuse_formats, write_rows
+from clientctl.cli.output.formats import ROW_FORMATS, write_rows
 from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
@@ -66,11 +66,10 @@ class _Response:
     error: str = ""
 
 
-@subcommand(GROUP, "status")
+@subcommand(GROUP, "status", formats=ROW_FORMATS)
 @CLUSTER
 def _status(settings: Settings, cluster: bool) -> int:
     """Show version, database size, leader, term and log indexes of each server."""
-    refuse_formats(settings, "protobuf")
 
     async def query(client: FastStartClient, response: _Response) -> None:
         response.status = await client.status(response.endpoint)
@@ -113,11 +112,10 @@ def _status_json(response: _Response) -> dict[str, Any]:
     return {**shown, "Counters": response.counters} if response.counters else shown
 
 
-@subcommand(GROUP, "health")
+@subcommand(GROUP, "health", formats=ROW_FORMATS)
 @CLUSTER
 def _health(settings: Settings, cluster: bool) -> int:
     """Check each server with a linearizable read. Exits with 3 if one fails, or if an alarm is active."""
-    refuse_formats(settings, "protobuf")
 
     async def query(client: FastStartClient, response: _Response) -> None:
         await client.health(response.endpoint)
@@ -174,12 +172,11 @@ def _health_json(response: _Response) -> dict[str, Any]:
     return {**shown, "error": response.error} if response.error else shown
 
 
-@subcommand(GROUP, "hashkv")
+@subcommand(GROUP, "hashkv", formats=ROW_FORMATS)
 @CLUSTER
 @click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0 means the latest.")
 def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     """Show a hash of each server's history. Servers with equal histories have equal hashes."""
-    refuse_formats(settings, "protobuf")
 
     async def query(client: FastStartClient, response: _Response) -> None:
         response.hash = await client.hash_kv(response.endpoint, revision=rev)

@@ -11,7 +11,7 @@ lazy import trio
 
 from clientctl.cli.command import subcommand, until_signal, with_client
 from clientctl.cli.diagnosis.endpoint import CLUSTER, servers
-from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.formats import COLUMN_FORMATS
 from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import columns, printable
 from clientctl.cli.root import root
@@ -34,7 +34,7 @@ _Answers = dict[str, "TopResponse | str"]
 """Each endpoint's response, or why it has given none."""
 
 
-@subcommand(root, "top")
+@subcommand(root, "top", formats=COLUMN_FORMATS)
 @CLUSTER
 @click.option(
     "--sort",
@@ -47,7 +47,6 @@ def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: 
     """On a terminal the tables are refreshed until Ctrl-C. Rates cover the last 5 to 10 s. A node also shows
     the clients of all proxies. Requires the root role and an admin certificate.
     """
-    refuse_formats(settings, "protobuf", "fields")
     is_live = not once and settings.write_out != "json" and sys.stdout is not None and sys.stdout.isatty()
 
     async def show(client: Client) -> int:
@@ -188,7 +187,7 @@ def _json_value(value: Any) -> Any:
     return value if isinstance(value, int | str) else list(value)
 
 
-@subcommand(root, "du")
+@subcommand(root, "du", formats=COLUMN_FORMATS)
 @click.argument("prefix", default="")
 @click.option(
     "--depth",
@@ -211,7 +210,6 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
     """History is what a compaction would free: old versions, and deleted keys. The row named PREFIX counts
     the keys directly under it. Requires permission to read all keys that start with PREFIX.
     """
-    refuse_formats(settings, "protobuf", "fields")
     if not separator:
         raise click.UsageError("--separator is empty; give the text that ends a folder's name, such as /")
     hidden = sys.stderr is None or not sys.stderr.isatty()

@@ -9,7 +9,7 @@ import click
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import FROM_KEY, PREFIX, WholeNumber, check_range, combined, parse_bytes
-from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.formats import COLUMN_FORMATS
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import printable, table, utc_time
@@ -29,7 +29,7 @@ _RANGE = combined(
 )
 
 
-@subcommand(root, "history")
+@subcommand(root, "history", formats=COLUMN_FORMATS)
 @_RANGE
 @click.option(
     "--limit",
@@ -46,7 +46,6 @@ def _history(
 
     Exits with 1 if there are no changes.
     """
-    refuse_formats(settings, "fields", "protobuf")
     check_range(range_end, prefix, from_key)
     keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
 

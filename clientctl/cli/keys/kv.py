@@ -1,7 +1,9 @@
 """The `put`, `get` and `del` commands, and the same three as lines of a transaction."""
 
+import os
 import re
 import shlex
+import stat
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,7 +13,16 @@ import click
 
 from clientctl.cli.command import subcommand
 from clientctl.cli.fast_start.driver import with_fast_start
+from clientctl.cli.global_flags import typed_flags
 from clientctl.cli.input_lines import read_input
+from clientctl.cli.keys.conditions import (
+    IF_ABSENT,
+    IF_UNCHANGED,
+    ConditionIsFalse,
+    conditions_on,
+    delete_if,
+    put_if,
+)
 from clientctl.cli.limits import VALUE_BYTES_MAX
 from clientctl.cli.options import (
     FROM_KEY,
@@ -26,13 +37,14 @@ from clientctl.cli.options import (
     parse_bytes,
     parse_lease_id,
 )
-from clientctl.cli.output.formats import write_reply
-from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
+from clientctl.cli.output.formats import ALL_FORMATS, write_reply
+from clientctl.cli.output.streams import DONE, NEGATIVE, is_read_by_person, say, say_error, write
 from clientctl.cli.parsing import Command
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.cli.output import replies
+lazy from clientctl.cli.output.quoting import quoted
 lazy from clientctl.cli.output.ranges import RangeOutput, range_output
 lazy from clientctl.connection.page_reader import PageReader
 lazy from clientctl.errors import KeyValueError, NotDone
@@ -197,13 +209,26 @@ lines with them."""
 _ADVICE = "a value that begins with a dash must follow two dashes: put KEY -- VALUE"
 
 
-@subcommand(root, "put", dash_advice=_ADVICE)
+@subcommand(root, "put", formats=ALL_FORMATS, dash_advice=_ADVICE)
 @_PUT
 @click.option("--ttl", type=TTL, help="Delete the key after this many seconds, or a duration such as 1h.")
+@IF_ABSENT
+@IF_UNCHANGED
 def _put(
-    settings: Settings, value: bytes | None, ignore_value: bool, ttl: int | None, **parameters: Any
+    settings: Settings,
+    value: bytes | None,
+    ignore_value: bool,
+    ttl: int | None,
+    if_absent: bool,
+    if_value: bytes | None,
+    if_mod_rev: int | None,
+    **parameters: Any,
 ) -> int:
-    """If the value begins with a dash, put "--" before it."""
+    """If the value begins with a dash, put "--" before it.
+
+    Exits with 1 if a condition is false, and shows what the key holds instead.
+    """
+    conditions = conditions_on(parameters["key"], if_value, if_mod_rev, if_absent=if_absent)
     if value is None and not ignore_value:
         value = _read_value(settings)
     request = _put_request(value=value, ignore_value=ignore_value, **parameters)
@@ -214,7 +239,12 @@ def _put(
         if ttl:
             request.lease = (await client.lease_grant(ttl)).ID
         try:
-            return await client.execute_put(request)
+            return await put_if(client, conditions, request)
+        except ConditionIsFalse:
+            if ttl:
+                with suppress(KeyValueError):  # it has no key, and expires anyway
+                    await client.lease_revoke(request.lease)
+            raise
         except NotDone as error:
             typed = f"{parameters['lease']:x}"
             if LEASE_NOT_FOUND.matches(error) and re.fullmatch(_LIKE_SECONDS, typed):
@@ -223,8 +253,16 @@ def _put(
                 )
             raise
 
-    _show_put(settings, with_fast_start(settings, put, writes=True))
+    try:
+        _show_put(settings, with_fast_start(settings, put, writes=True))
+    except ConditionIsFalse as present:
+        return _report_false(present)
     return DONE
+
+
+def _report_false(present: ConditionIsFalse) -> int:
+    say_error(f"the condition is false, so nothing was changed: {present}")
+    return NEGATIVE
 
 
 def _read_value(settings: Settings) -> bytes:
@@ -236,16 +274,25 @@ def _read_value(settings: Settings) -> bytes:
         raise click.UsageError(f"the value on standard input is larger than {VALUE_BYTES_MAX} bytes")
     if settings.as_etcdctl and not value:
         raise click.UsageError("put command needs 1 argument and input from stdin or 2 arguments")
-    if not value:
+    if not value and not _is_input_an_empty_file():
         raise click.UsageError(
             "there is no VALUE, and standard input is empty; for an empty value: put KEY ''"
         )
     return value
 
 
-@subcommand(root, "get")
+def _is_input_an_empty_file() -> bool:
+    """Other empty input is more likely a missing argument, or the pipe from a command that has failed."""
+    with suppress(OSError):
+        found = os.fstat(sys.stdin.fileno())
+        return stat.S_ISREG(found.st_mode) and not found.st_size
+    return False
+
+
+@subcommand(root, "get", formats=ALL_FORMATS)
 @_GET
-def _get(settings: Settings, **parameters: Any) -> int:
+@click.option("--raw", is_flag=True, help="Write exactly the bytes of one key's value, and no line break.")
+def _get(settings: Settings, raw: bool, **parameters: Any) -> int:
     """The range is from KEY up to but excluding RANGE_END.
 
     Exits with 1 if you ask for a single key and it does not exist.
@@ -254,7 +301,8 @@ def _get(settings: Settings, **parameters: Any) -> int:
     if values_only and settings.write_out != "simple":
         raise click.UsageError("--print-value-only can only be used with simple output")
     request = _get_request(**parameters)
-
+    if raw:
+        return _get_raw(settings, request)
     output = range_output(settings, values_only=values_only, count_only=request.count_only)
 
     async def get(client: FastStartClient) -> int:
@@ -265,6 +313,21 @@ def _get(settings: Settings, **parameters: Any) -> int:
         return settings.negative
 
     return with_fast_start(settings, get)
+
+
+def _get_raw(settings: Settings, request: RangeRequest) -> int:
+    if request.range_end or request.keys_only or request.count_only:
+        raise click.UsageError(
+            "--raw writes the value of one key, so it takes no range, --keys-only or --count-only"
+        )
+    typed = typed_flags(click.get_current_context())
+    if typed.get("hex") or typed.get("write_out", "simple") != "simple":
+        raise click.UsageError("--raw cannot be used with --hex or --write-out")
+    for found in with_fast_start(settings, lambda client: client.execute_range(request)).kvs:
+        write(found.value)
+        return DONE
+    say_error(f"{quoted(request.key)} does not exist")
+    return NEGATIVE
 
 
 async def _suggest_prefix(client: FastStartClient, absent: RangeRequest) -> None:
@@ -304,11 +367,21 @@ async def _show_range(client: FastStartClient, request: RangeRequest, output: Ra
     return count
 
 
-@subcommand(root, "del")
+@subcommand(root, "del", formats=ALL_FORMATS)
 @_DEL
-def _del(settings: Settings, **parameters: Any) -> int:
+@IF_UNCHANGED
+def _del(settings: Settings, if_value: bytes | None, if_mod_rev: int | None, **parameters: Any) -> int:
+    """Exits with 1 if a condition is false, and shows what the key holds instead."""
     request = _del_request(**parameters)
-    reply = with_fast_start(settings, lambda client: client.execute_delete(request), writes=True)
+    conditions = conditions_on(request.key, if_value, if_mod_rev)
+    if conditions and request.range_end:
+        raise click.UsageError("--if-value and --if-mod-rev apply to one key, not to a range")
+    if if_value == b"":  # most likely an unset variable
+        raise click.UsageError("--if-value is empty; for a key with an empty value, give --if-mod-rev")
+    try:
+        reply = with_fast_start(settings, lambda client: delete_if(client, conditions, request), writes=True)
+    except ConditionIsFalse as present:
+        return _report_false(present)
     _show_delete(settings, reply)
     return DONE
 

@@ -9,7 +9,7 @@ from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.limits import TXN_SCRIPT_BYTES_MAX
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
@@ -28,7 +28,7 @@ lazy from clientctl.cli.output import replies
 lazy from clientctl.requests import Operation, txn_request
 
 
-@subcommand(root, "txn")
+@subcommand(root, "txn", formats=REPLY_FORMATS)
 @click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
 def _txn(settings: Settings, interactive: bool) -> int:
     """Standard input has three sections, each ended by an empty line: conditions such as value("k") = "v",
@@ -37,7 +37,6 @@ def _txn(settings: Settings, interactive: bool) -> int:
 
     Exits with 1 if a condition is false.
     """
-    refuse_formats(settings, "table")
     password_of(settings)  # on standard input, it comes first
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     lines = InputLines(TXN_SCRIPT_BYTES_MAX, is_total=True)

@@ -12,7 +12,6 @@ import click
 from clientctl.cli.backup import backup
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import INT64, KEYS_TO_CHANGE, WholeNumber, keys_to_change
-from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, say_error, write
 from clientctl.cli.output.tables import printable, utc_time
@@ -112,7 +111,6 @@ def _undelete(
 
     Exits with 1 if there is nothing to restore, or if you must choose.
     """
-    refuse_formats(settings, "json", "fields", "protobuf", "table")
     keys = keys_to_change(key, range_end, prefix, from_key, is_range, all_keys)
     in_backup = {name: flags.pop(name) for name in ("to", "timeline", "s3_endpoint")}
     request = _Request(settings, keys, **flags)
@@ -262,7 +260,10 @@ def _carry_out(settings: Settings, plan: _Plan, yes: bool) -> int:
     plan, total = with_client(settings, lambda client: _list_changes(client, settings, plan))
     at = plan.selection.past_revision
     if not total:
-        say_error(f"there is nothing to restore from revision {at}; use --rev to choose an earlier one")
+        advice = "use --rev to choose another one"
+        if plan.selection.scope is not Scope.EXACT:
+            advice = f"to revert keys that have been overwritten since, add --exactly, or {advice}"
+        say_error(f"there is nothing to restore from revision {at}; {advice}")
         return settings.negative
     if not yes and not _is_confirmed(total, at):
         return settings.negative

@@ -9,10 +9,11 @@ import click
 lazy import trio
 
 from clientctl.cli.command import subcommand, until_stdout_closes, with_client
+from clientctl.cli.global_flags import typed_flags
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.limits import WATCH_LINE_BYTES_MAX
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.quoting import quoted
 from clientctl.cli.output.streams import (
     DONE,
@@ -29,6 +30,7 @@ from clientctl.cli.parsing import Command
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.jobs.supervisor import Supervisor
+lazy from clientctl.cli.keys.refresh import keep_refreshing
 lazy from clientctl.cli.keys.txn_parser import SPACES, ScriptError, split_words
 lazy from clientctl.cli.output import replies
 lazy from clientctl.cli.output.ranges import json_header, json_pair
@@ -102,25 +104,36 @@ def _range_from_environment() -> tuple[bytes, bytes | None]:
 _LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_request))
 
 
-@subcommand(root, "watch", cls=_WithCommand)
+@subcommand(root, "watch", formats=REPLY_FORMATS, cls=_WithCommand)
 @click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
+@click.option(
+    "--refresh",
+    is_flag=True,
+    help="Run the command at the start and after changes, instead of showing events.",
+)
 @_WATCH
-def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
+def _watch(settings: Settings, interactive: bool, refresh: bool, **parameters: Any) -> int:
     """The range is from KEY up to but excluding RANGE_END. The watch runs until interrupted.
 
     A command after "--" is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
     ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment; the revision is the event's. The watch resumes
     after a lost connection without missing an event.
 
+    With --refresh, the command reads the keys itself, and gets only ETCD_WATCH_REVISION. A burst of changes
+    becomes one run, runs never overlap, and a run that fails is repeated.
+
     With -i, each line of standard input starts a watch ("watch KEY --prefix") or requests "progress".
     """
-    refuse_formats(settings, "table")
     request, command = (None, ()) if interactive else _request(**parameters)
+    if refresh:
+        _check_refresh(request, command)
     jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
 
     async def show(client: Client) -> int:
         if request is None:
             return await until_stdout_closes(lambda: _read_watches(settings, client, jobs))
+        if refresh:
+            await keep_refreshing(client, (request.key, request.range_end), command, jobs)
         async with client.watch_request(request) as watch:
             return await until_stdout_closes(lambda: _show_all(settings, watch, command, jobs))
 
@@ -138,6 +151,15 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
         say(f"watch was canceled ({ended.text})")
         say_error("watch is canceled by the server")
         return ETCDCTL_INTERRUPTED
+
+
+def _check_refresh(request: WatchCreateRequest | None, command: Sequence[str]) -> None:
+    if request is None or request.start_revision or request.prev_kv or request.progress_notify:
+        raise click.UsageError("--refresh cannot be used with -i, --rev, --prev-kv or --progress-notify")
+    if not command or not command[0]:
+        raise click.UsageError("--refresh needs a command: watch KEY --refresh -- COMMAND")
+    if typed_flags(click.get_current_context()).get("write_out", "simple") != "simple":
+        raise click.UsageError("--write-out has no effect, because --refresh shows no events")
 
 
 async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jobs: Supervisor) -> int:

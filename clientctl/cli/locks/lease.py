@@ -8,7 +8,7 @@ lazy import trio
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import Quantity, WholeNumber, parse_lease_id
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -28,14 +28,13 @@ _ID = click.argument("lease", callback=parse_lease_id)
 GROUP = subgroup(root, "lease")
 
 
-@subcommand(GROUP, "grant")
+@subcommand(GROUP, "grant", formats=REPLY_FORMATS)
 @click.argument("ttl", type=_SECONDS)
 def _grant(settings: Settings, ttl: int) -> int:
     """Grant a lease of TTL seconds, for `put --lease`.
 
     TTL may also be a duration such as 1h.
     """
-    refuse_formats(settings, "table")
     reply = with_fast_start(settings, lambda client: client.lease_grant(ttl), writes=True)
     write_reply(
         settings,
@@ -47,11 +46,10 @@ def _grant(settings: Settings, ttl: int) -> int:
     return DONE
 
 
-@subcommand(GROUP, "revoke")
+@subcommand(GROUP, "revoke", formats=REPLY_FORMATS)
 @_ID
 def _revoke(settings: Settings, lease: int) -> int:
     """Revoke a lease and delete the keys attached to it."""
-    refuse_formats(settings, "table")
     try:
         reply = with_fast_start(settings, lambda client: client.lease_revoke(lease), writes=True)
     except InvalidRequest as error:
@@ -62,7 +60,7 @@ def _revoke(settings: Settings, lease: int) -> int:
     return DONE
 
 
-@subcommand(GROUP, "keep-alive")
+@subcommand(GROUP, "keep-alive", formats=REPLY_FORMATS)
 @_ID
 @click.option("--once", is_flag=True, help="Renew once, and exit.")
 def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
@@ -70,7 +68,6 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
 
     Exits with 1 if the lease has ended.
     """
-    refuse_formats(settings, "table")
     if not once:
         return with_client(settings, lambda client: _renew_forever(settings, client, lease), writes=True)
     reply = with_fast_start(settings, lambda client: client.lease_keep_alive(lease), writes=True)
@@ -104,7 +101,7 @@ def _show_renewal(settings: Settings, reply: LeaseKeepAliveResponse) -> None:
     )
 
 
-@subcommand(GROUP, "timetolive")
+@subcommand(GROUP, "timetolive", formats=REPLY_FORMATS)
 @_ID
 @click.option("--keys", is_flag=True, help="Show the attached keys too.")
 def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
@@ -112,7 +109,6 @@ def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
 
     Exits with 1 if the lease has ended.
     """
-    refuse_formats(settings, "table")
     reply = with_fast_start(settings, lambda client: client.lease_time_to_live(lease, keys=keys))
     write_reply(
         settings,
@@ -136,10 +132,9 @@ def _time_to_live_json(reply: LeaseTimeToLiveResponse) -> dict[str, Any]:
     return {"id": reply.ID, "ttl": reply.TTL, "granted-ttl": reply.grantedTTL, "keys": keys}
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=REPLY_FORMATS)
 def _list(settings: Settings) -> int:
     """Show the ids of all leases."""
-    refuse_formats(settings, "table")
     reply = with_fast_start(settings, lambda client: client.leases())
     write_reply(
         settings,

@@ -8,7 +8,7 @@ import click
 
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import parse_bytes
-from clientctl.cli.output.formats import refuse_formats, write_columns
+from clientctl.cli.output.formats import COLUMN_FORMATS, write_columns
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import iso_time, printable
 from clientctl.cli.root import root
@@ -20,7 +20,7 @@ lazy from clientctl.tools.members.survey import revision_times
 SHOWN_VALUE_BYTES: Final = 80
 
 
-@subcommand(root, "locks")
+@subcommand(root, "locks", formats=COLUMN_FORMATS)
 @click.argument("prefix", required=False, default="", callback=parse_bytes)
 def _locks(settings: Settings, prefix: bytes) -> int:
     """Only names that start with PREFIX are shown; without it, all keys are searched. There is one line for
@@ -30,7 +30,6 @@ def _locks(settings: Settings, prefix: bytes) -> int:
     SINCE is when the holder got its turn. It is "?" if no node remembers that, and the holder's key does not
     say.
     """
-    refuse_formats(settings, "fields", "protobuf")
 
     async def read(client: Client) -> tuple[list[HeldLock], dict[int, int]]:
         locks = await find_locks(client, prefix, settings.timeout)

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from contextlib import nullcontext
 from typing import Final
 
 import click
@@ -12,12 +12,13 @@ lazy from trio import sleep_forever
 from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.global_flags import typed_flags
 from clientctl.cli.options import TTL, Quantity, parse_bytes, parse_name
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE, WAIT_EXPIRED, Interrupted, say_error
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
 lazy from clientctl.cli.jobs.supervisor import KILL_AFTER_S, Supervisor
+lazy from clientctl.cli.locks.min_hold import held_for_at_least
 lazy from clientctl.cli.locks.waiting import WaitExpired, after_wait
 lazy from clientctl.cli.output import replies
 lazy from clientctl.client import Client
@@ -53,12 +54,24 @@ _WAIT = click.option(
 )
 
 
-@subcommand(root, "lock", dash_advice=_ADVICE)
+@subcommand(root, "lock", formats=REPLY_FORMATS, dash_advice=_ADVICE)
 @_NAME
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
 @_WAIT
-def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wait: float | None) -> int:
+@click.option(
+    "--min-hold",
+    type=TTL,
+    help="Keep the lock at least this long after it was taken, even if the command exits or fails earlier.",
+)
+def _lock(
+    settings: Settings,
+    name: bytes,
+    command: Sequence[str],
+    ttl: int,
+    wait: float | None,
+    min_hold: int | None,
+) -> int:
     """Without a command, the holder's key is shown once the lock is held. A command receives the key and its
     revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. The key's value names
     the holder's host, process id and program, which a waiter prints on standard error.
@@ -68,15 +81,18 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int, wai
     SIGKILL before it expires. If someone else deletes the lock, they get SIGTERM, and SIGKILL 5 seconds
     later.
     """
-    refuse_formats(settings, "table")
     wait = _wait_limit(settings, wait)
     status: int | None = None
 
     async def hold(client: Client) -> None:
         nonlocal status
         mutex = client.lock(name, ttl=ttl, timeout=wait)
-        mutex.describe = bytes if settings.as_etcdctl else partial(own_description, _program_of(command))
-        async with after_wait(mutex, client, name, "the lock", is_quiet=settings.as_etcdctl) as lock:
+        value = b"" if settings.as_etcdctl else own_description(_program_of(command))
+        mutex.describe = lambda: value
+        async with (
+            after_wait(mutex, client, name, "the lock", is_quiet=_waits_quietly(settings, wait)) as lock,
+            held_for_at_least(client, lock, value, min_hold) if min_hold else nullcontext(),
+        ):
             if not command:
                 status = DONE  # a signal is the regular way to release it
                 _show(settings, await client.get(lock.key))
@@ -116,7 +132,7 @@ async def _fail_before_expiry(lease: Lease, jobs: Supervisor) -> None:
     raise LeaseLost(UNAVAILABLE, "the lock could not be renewed in time, so the command was stopped")
 
 
-@subcommand(root, "elect")
+@subcommand(root, "elect", formats=REPLY_FORMATS)
 @_NAME
 @click.argument("value", required=False, callback=parse_bytes)
 @click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
@@ -128,7 +144,6 @@ def _elect(
     """Once elected, proclaim VALUE and lead until interrupted. With -l, show the leader's key and value, now
     and after each change.
     """
-    refuse_formats(settings, "table")
     if listen and value is not None:
         raise click.UsageError("a value is given, but -l only listens")
     if not listen and value is None:
@@ -144,7 +159,9 @@ def _elect(
         async def lead() -> None:
             nonlocal won
             block = client.election(name, ttl=ttl).campaign(value or b"", timeout=wait)
-            waiting = after_wait(block, client, name, "the leadership", is_quiet=settings.as_etcdctl)
+            waiting = after_wait(
+                block, client, name, "the leadership", is_quiet=_waits_quietly(settings, wait)
+            )
             async with waiting as leadership:
                 won = True
                 _show(settings, await client.get(leadership.key))
@@ -169,6 +186,10 @@ def _wait_limit(settings: Settings, wait: float | None) -> float | None:
     if wait is None and not settings.as_etcdctl and "timeout" in typed_flags(click.get_current_context()):
         return settings.timeout
     return wait
+
+
+def _waits_quietly(settings: Settings, wait: float | None) -> bool:
+    return settings.as_etcdctl or wait == 0
 
 
 def _run(settings: Settings, operate: Callable[[Client], Awaitable[int]], *, writes: bool = True) -> int:

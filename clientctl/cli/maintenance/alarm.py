@@ -2,7 +2,7 @@
 
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.fast_start.driver import with_fast_start
-from clientctl.cli.output.formats import write_reply
+from clientctl.cli.output.formats import ALL_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE, say
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
@@ -14,7 +14,7 @@ lazy from raftd.shared.pb.rpc_pb2 import AlarmMember, AlarmResponse, AlarmType
 GROUP = subgroup(root, "alarm")
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=ALL_FORMATS)
 def _list(settings: Settings) -> int:
     """List the alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
 
@@ -26,7 +26,7 @@ def _list(settings: Settings) -> int:
     return DONE
 
 
-@subcommand(GROUP, "disarm")
+@subcommand(GROUP, "disarm", formats=ALL_FORMATS)
 def _disarm(settings: Settings) -> int:
     """Clear all alarms, and list them. Exits with 3 if one remains because its cause persists."""
 

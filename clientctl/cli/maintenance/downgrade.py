@@ -5,7 +5,7 @@ import click
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -16,28 +16,27 @@ GROUP = subgroup(root, "downgrade")
 _VERSION = click.argument("version", callback=parse_text)
 
 
-@subcommand(GROUP, "validate")
+@subcommand(GROUP, "validate", formats=REPLY_FORMATS)
 @_VERSION
 def _validate(settings: Settings, version: str) -> int:
     """Check whether the cluster can be downgraded to VERSION."""
     return _call(settings, "VALIDATE", version)
 
 
-@subcommand(GROUP, "enable")
+@subcommand(GROUP, "enable", formats=REPLY_FORMATS)
 @_VERSION
 def _enable(settings: Settings, version: str) -> int:
     """Start a downgrade to VERSION."""
     return _call(settings, "ENABLE", version)
 
 
-@subcommand(GROUP, "cancel")
+@subcommand(GROUP, "cancel", formats=REPLY_FORMATS)
 def _cancel(settings: Settings) -> int:
     """Cancel the downgrade."""
     return _call(settings, "CANCEL", "")
 
 
 def _call(settings: Settings, action: str, version: str) -> int:
-    refuse_formats(settings, "table")
     request = DowngradeRequest(action=DowngradeRequest.DowngradeAction.Value(action), version=version)
     reply: DowngradeResponse = with_fast_start(
         settings, lambda client: client.call_once(MAINTENANCE["Downgrade"], request), writes=True

@@ -10,7 +10,7 @@ from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import ALL_FORMATS, REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
 from clientctl.cli.remedies import place_of
@@ -42,7 +42,7 @@ GROUP = subgroup(root, "member", {"apply": "maintenance.member_apply"})
 _CONSISTENCIES = click.Choice(["l", "s", "linearizable", "serializable"])
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=ALL_FORMATS)
 @click.option(
     "--consistency", type=_CONSISTENCIES, default="l", help="Linearizable (l) or serializable (s) read."
 )
@@ -64,7 +64,7 @@ def _list(settings: Settings, consistency: str) -> int:
     return DONE
 
 
-@subcommand(GROUP, "add")
+@subcommand(GROUP, "add", formats=REPLY_FORMATS)
 @click.argument("name")
 @_PEER_URLS
 @click.option(
@@ -74,7 +74,6 @@ def _list(settings: Settings, consistency: str) -> int:
 )
 def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     """Add a member, and show how to start it. It becomes a voter automatically once it has caught up."""
-    refuse_formats(settings, "table")
 
     shown = name if is_text(name) else ""
 
@@ -135,14 +134,14 @@ def _start_settings(settings: Settings, name: str, added: Member, members: Seque
     )
 
 
-@subcommand(GROUP, "remove")
+@subcommand(GROUP, "remove", formats=REPLY_FORMATS)
 @_MEMBER
 def _remove(settings: Settings, member: str) -> int:
     """Remove a member. Its node stops."""
     return _change(settings, member, lambda client, found: client.member_remove(found.ID), "removed from")
 
 
-@subcommand(GROUP, "update")
+@subcommand(GROUP, "update", formats=REPLY_FORMATS)
 @_MEMBER
 @_PEER_URLS
 def _update(settings: Settings, member: str, peer_urls: str) -> int:
@@ -151,21 +150,20 @@ def _update(settings: Settings, member: str, peer_urls: str) -> int:
     return _change(settings, member, lambda client, found: client.member_update(found.ID, urls), "updated in")
 
 
-@subcommand(GROUP, "promote")
+@subcommand(GROUP, "promote", formats=REPLY_FORMATS)
 @_MEMBER
 def _promote(settings: Settings, member: str) -> int:
     """Promote a learner that has caught up to a voter."""
     return _change(settings, member, lambda client, found: client.member_promote(found.ID), "promoted in")
 
 
-@subcommand(GROUP, "replace")
+@subcommand(GROUP, "replace", formats=REPLY_FORMATS)
 @_MEMBER
 def _replace(settings: Settings, member: str) -> int:
     """Replace a member that lost its data: remove it, and add a new one with the same peer URLs.
 
     Start its node with an empty data directory, before or after this command.
     """
-    refuse_formats(settings, "table")
 
     async def replace(client: Client) -> Any:
         deliver = Command("deliver", "--replace", member)
@@ -217,7 +215,6 @@ def _other_endpoints(
 def _change(
     settings: Settings, member: str, change: Callable[[FastStartClient, Member], Awaitable[Any]], done: str
 ) -> int:
-    refuse_formats(settings, "table")
 
     async def find_and_change(client: FastStartClient) -> Any:
         listed = await client.member_list()

@@ -7,7 +7,6 @@ import click
 from clientctl.arguments.flags_and_toml import is_text, parse_interval
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.maintenance.member import GROUP
-from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, say, say_error
 from clientctl.cli.settings import Settings
 lazy from clientctl.client import Client
@@ -49,7 +48,6 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
     resume. The cluster records the list, and this command exits with 1 if a later command declares a
     different one.
     """
-    refuse_formats(settings, "json", "fields", "protobuf", "table")
 
     async def announce(step: Step) -> None:
         say(str(step))

@@ -4,7 +4,7 @@ import click
 
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.maintenance.member import find_member
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
@@ -22,11 +22,10 @@ lazy from raftd.shared.pb.rpc_pb2 import (
 )
 
 
-@subcommand(root, "move-leader")
+@subcommand(root, "move-leader", formats=REPLY_FORMATS)
 @click.argument("member", metavar="ID|NAME")
 def _move_leader(settings: Settings, member: str) -> int:
     """The endpoints may be any servers of the cluster; the current leader is found automatically."""
-    refuse_formats(settings, "table")
 
     async def move(client: Client) -> tuple[str, str, MoveLeaderResponse]:
         listed = await client.member_list()

@@ -1,7 +1,7 @@
 """Writes replies in the format selected by --write-out."""
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from typing import Any, Final
 
 import click
 lazy from google.protobuf.message import Message
@@ -12,6 +12,14 @@ lazy from clientctl.cli.output import replies
 lazy from clientctl.cli.output.fields_format import field_lines
 lazy from clientctl.cli.output.tables import columns
 
+REPLY_FORMATS: Final = ("json", "fields", "protobuf")
+"""Those of a command that calls `write_reply` without a table."""
+ALL_FORMATS: Final = (*REPLY_FORMATS, "table")
+COLUMN_FORMATS: Final = ("json", "table")
+"""Those of `write_columns`."""
+ROW_FORMATS: Final = ("json", "fields", "table")
+"""Those of `write_rows`."""
+
 
 class UnsupportedFormat(click.UsageError):
     """The command does not support this output format."""
@@ -21,12 +29,6 @@ class UnsupportedFormat(click.UsageError):
         name = context.command_path.partition(" ")[2]
         super().__init__(f"{write_out} is not an output format of {name}", context)
         self.write_out = write_out
-
-
-def refuse_formats(settings: Settings, *write_outs: str) -> None:
-    """Raise `UnsupportedFormat` if one of these formats is selected. Call it before sending anything."""
-    if settings.write_out in write_outs:
-        raise UnsupportedFormat(settings.write_out)
 
 
 def write_reply(
@@ -41,7 +43,7 @@ def write_reply(
     """Write a server's reply.
 
     `json` returns the value to print as JSON; the default is the reply itself. A command that passes no
-    `table` must have rejected that format already. `lease_ids` names the members of the JSON that hold them.
+    `table` must not list that format. `lease_ids` names the members of the JSON that hold them.
     """
     match settings.write_out:
         case "json":
@@ -84,8 +86,7 @@ def write_rows(
     json: Callable[[], Any],
     fields: Callable[[], bytes],
 ) -> None:
-    """Write tabular data, as comma-separated lines in the simple format. The protobuf format is not
-    supported."""
+    """Write tabular data, as comma-separated lines in the simple format."""
     match settings.write_out:
         case "json":
             write(replies.json_line(json()))

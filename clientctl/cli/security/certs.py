@@ -14,6 +14,7 @@ import click
 
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import DAYS, Directory
+from clientctl.cli.output.formats import COLUMN_FORMATS
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, write_line
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
@@ -252,7 +253,7 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
     return run_in_directory(directory, export, changes=False)
 
 
-@subcommand(GROUP, "show")
+@subcommand(GROUP, "show", formats=COLUMN_FORMATS)
 @_directory
 def _show(settings: Settings, directory: Path) -> int:
     """Show all certificates and CAs: identity, expiry, and state (valid, due, expired or revoked)."""

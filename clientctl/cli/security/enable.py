@@ -4,6 +4,7 @@ from typing import Any
 
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.fast_start.driver import with_fast_start
+from clientctl.cli.output.formats import REPLY_FORMATS
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.root import root
 from clientctl.cli.security.calls import show
@@ -48,7 +49,7 @@ def _disable(settings: Settings) -> int:
     return DONE
 
 
-@subcommand(GROUP, "status")
+@subcommand(GROUP, "status", formats=REPLY_FORMATS)
 def _status(settings: Settings) -> int:
     """Show whether authentication is enabled."""
 

@@ -7,6 +7,7 @@ import click
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import KEYS_TO_CHANGE, keys_to_change, parse_text
+from clientctl.cli.output.formats import REPLY_FORMATS
 from clientctl.cli.root import root
 from clientctl.cli.security.calls import change, one_per_line, show
 from clientctl.cli.settings import Settings
@@ -22,21 +23,21 @@ _NAME = click.argument("role", callback=parse_text)
 _KINDS = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
 
 
-@subcommand(GROUP, "add")
+@subcommand(GROUP, "add", formats=REPLY_FORMATS)
 @_NAME
 def _add(settings: Settings, role: str) -> int:
     """Add a role."""
     return change(settings, "RoleAdd", f"Role {role} created", name=role)
 
 
-@subcommand(GROUP, "delete")
+@subcommand(GROUP, "delete", formats=REPLY_FORMATS)
 @_NAME
 def _delete(settings: Settings, role: str) -> int:
     """Delete a role."""
     return change(settings, "RoleDelete", f"Role {role} deleted", role=role)
 
 
-@subcommand(GROUP, "get")
+@subcommand(GROUP, "get", formats=REPLY_FORMATS)
 @_NAME
 def _get(settings: Settings, role: str) -> int:
     """Show the keys that a role may read and write."""
@@ -69,13 +70,13 @@ def shown_keys(permission: Permission, *, as_etcdctl: bool = False) -> bytes:
     return shown + (b" (prefix %s)" % key if is_prefix else b"")
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=REPLY_FORMATS)
 def _list(settings: Settings) -> int:
     """Show the names of all roles."""
     return show(settings, "RoleList", lambda reply: one_per_line(reply.roles))
 
 
-@subcommand(GROUP, "grant-permission")
+@subcommand(GROUP, "grant-permission", formats=REPLY_FORMATS)
 @_NAME
 @click.argument("kind", type=_KINDS, metavar="read|write|readwrite")
 @KEYS_TO_CHANGE
@@ -87,7 +88,7 @@ def _grant(settings: Settings, role: str, kind: str, **keys: Any) -> int:
     return change(settings, "RoleGrantPermission", f"Role {role} updated", name=role, perm=permission)
 
 
-@subcommand(GROUP, "revoke-permission")
+@subcommand(GROUP, "revoke-permission", formats=REPLY_FORMATS)
 @_NAME
 @KEYS_TO_CHANGE
 def _revoke(settings: Settings, role: str, **keys: Any) -> int:

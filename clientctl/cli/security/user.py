@@ -6,7 +6,7 @@ from clientctl.cli import passwords
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import parse_text
-from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.formats import REPLY_FORMATS, write_reply
 from clientctl.cli.output.streams import DONE, NOT_DONE, say_error, write
 from clientctl.cli.root import root
 from clientctl.cli.security.calls import change, one_per_line, show
@@ -35,7 +35,7 @@ GROUP = subgroup(
 )
 
 
-@subcommand(GROUP, "add")
+@subcommand(GROUP, "add", formats=REPLY_FORMATS)
 @click.argument("user", callback=parse_text, metavar="USER[:PASSWORD]")
 @_INTERACTIVE
 @click.option("--new-user-password", callback=parse_text, metavar="PASSWORD", help="The password.")
@@ -44,7 +44,6 @@ def _add(
     settings: Settings, user: str, interactive: bool, new_user_password: str | None, no_password: bool
 ) -> int:
     """Add a user. With --no-password or --new-user-password, the name may contain colons."""
-    refuse_formats(settings, "table")
     name, separator, password = user.partition(":")
     if no_password or new_user_password:
         name, password = user, "" if no_password else str(new_user_password)
@@ -61,19 +60,18 @@ def _add(
     return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
 
 
-@subcommand(GROUP, "delete")
+@subcommand(GROUP, "delete", formats=REPLY_FORMATS)
 @_USER
 def _delete(settings: Settings, user: str) -> int:
     """Delete a user."""
     return change(settings, "UserDelete", f"User {user} deleted", name=user)
 
 
-@subcommand(GROUP, "get")
+@subcommand(GROUP, "get", formats=REPLY_FORMATS)
 @_USER
 @click.option("--detail", is_flag=True, help="Show the permissions of the user's roles too.")
 def _get(settings: Settings, user: str, detail: bool) -> int:
     """Show the roles of a user."""
-    refuse_formats(settings, "table")
 
     async def get(client: FastStartClient) -> tuple[AuthUserGetResponse, bytes]:
         found = await client.call_auth("UserGet", name=user)
@@ -92,18 +90,17 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
     return DONE
 
 
-@subcommand(GROUP, "list")
+@subcommand(GROUP, "list", formats=REPLY_FORMATS)
 def _list(settings: Settings) -> int:
     """Show the names of all users."""
     return show(settings, "UserList", lambda reply: one_per_line(reply.users))
 
 
-@subcommand(GROUP, "passwd")
+@subcommand(GROUP, "passwd", formats=REPLY_FORMATS)
 @_USER
 @_INTERACTIVE
 def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     """Change the password of a user."""
-    refuse_formats(settings, "table")
     password = _read_password(settings, user, interactive=interactive)
     if settings.as_etcdctl:
         return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
@@ -116,7 +113,7 @@ def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     return DONE
 
 
-@subcommand(GROUP, "grant-role")
+@subcommand(GROUP, "grant-role", formats=REPLY_FORMATS)
 @_USER
 @_ROLE
 def _grant_role(settings: Settings, user: str, role: str) -> int:
@@ -124,7 +121,7 @@ def _grant_role(settings: Settings, user: str, role: str) -> int:
     return change(settings, "UserGrantRole", f"Role {role} is granted to user {user}", user=user, role=role)
 
 
-@subcommand(GROUP, "revoke-role")
+@subcommand(GROUP, "revoke-role", formats=REPLY_FORMATS)
 @_USER
 @_ROLE
 def _revoke_role(settings: Settings, user: str, role: str) -> int:

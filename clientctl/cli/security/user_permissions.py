@@ -6,7 +6,6 @@ from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.command import subcommand
 from clientctl.cli.fast_start.driver import with_fast_start
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, parse_text
-from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.permissions import access_name
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.security.role import FIRST_KEY, shown_keys
@@ -28,7 +27,6 @@ _ROOT = "root"
 def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
     """Show whether a user may read and write KEY, or a whole range, and list the permissions of the user's
     roles."""
-    refuse_formats(settings, "fields", "json", "protobuf", "table")
     check_range(range_end, prefix, from_key)
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     start = start or FIRST_KEY

@@ -23,6 +23,9 @@ class ScratchMap:
         row = self._execute("SELECT value FROM map WHERE key = ?", (key,)).fetchone()
         return None if row is None else bytes(row[0])
 
+    def __contains__(self, key: bytes) -> bool:
+        return self._execute("SELECT 1 FROM map WHERE key = ?", (key,)).fetchone() is not None
+
     def put(self, key: bytes, value: bytes = b"") -> None:
         self._execute("REPLACE INTO map VALUES (?, ?)", (key, value))
 

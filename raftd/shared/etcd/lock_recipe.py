@@ -49,14 +49,20 @@ def key_of(name: bytes, lease: int) -> bytes:
     return b"%b/%x" % (name, lease)
 
 
+def lingering_lease(lease: int) -> int:
+    """Return the id of the lease that keeps the key of `lease` after its holder has exited, for `clientctl
+    lock --min-hold`, and the other way round. Servers count their ids up in the low bits."""
+    return lease ^ 1 << 62
+
+
 def is_claim(name: bytes, found: KeyValue) -> bool:
     """Return True if a key in the queue was put there by this recipe, for this very name."""
-    return found.key == key_of(name, found.lease)
+    return any(found.key == key_of(name, lease) for lease in (found.lease, lingering_lease(found.lease)))
 
 
 def is_lock_key(found: KeyValue) -> bool:
     """Return True if a key with a lease is a claim to any lock or election, or a lock of python-etcd3."""
-    return found.key.endswith(key_of(b"", found.lease)) or found.key.startswith(b"/locks/")
+    return is_claim(found.key.rpartition(b"/")[0], found) or found.key.startswith(b"/locks/")
 
 
 def is_held(key: bytes, revision: int) -> Compare:

@@ -1,5 +1,6 @@
 """The `import` command."""
 
+import os
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
@@ -11,9 +12,18 @@ from typing import IO, Final
 import click
 
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import parse_prefix
+from clientctl.cli.options import parse_name, parse_prefix
 from clientctl.cli.output.quoting import quoted
-from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, Interrupted, say, say_error, write_line
+from clientctl.cli.output.streams import (
+    DONE,
+    NEGATIVE,
+    NOT_DONE,
+    Interrupted,
+    say,
+    say_error,
+    write,
+    write_line,
+)
 from clientctl.cli.output.tables import printable
 from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.passwords import password_of
@@ -25,6 +35,7 @@ lazy from clientctl.cli.keys.bulk.comparing import State, compare_all
 lazy from clientctl.cli.keys.bulk.key_files import BadFile, Record, place_of, records_in
 lazy from clientctl.cli.keys.bulk.loading import check_batch, write_batch
 lazy from clientctl.cli.keys.bulk.preflight import check_size, txn_bytes
+lazy from clientctl.cli.keys.bulk.pruning import Pruning
 lazy from clientctl.cli.keys.bulk.tally import Tally
 lazy from clientctl.client import Client
 lazy from clientctl.errors import KeyValueError, OutcomeUnknown
@@ -55,18 +66,38 @@ _TTL_AND_NUMBER: Final = Struct("qq")
     help="Overwrite existing keys that differ in their value or in whether they expire.",
 )
 @click.option(
-    "--dry-run", is_flag=True, help="List the keys that are new or different, without changing anything."
+    "--prune",
+    callback=parse_name,
+    metavar="PREFIX",
+    allow_from_autoenv=False,
+    help="Also delete the keys under PREFIX that the file lacks, except for those with a lease.",
 )
-def _import(settings: Settings, file: str, format: str, prefix: bytes, overwrite: bool, dry_run: bool) -> int:
-    """All keys are checked before any is written. Nothing is deleted, and keys that already have the same
-    value are left unchanged. If the import is interrupted, run it again.
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="List the keys that are new, different or to be deleted, without changing anything.",
+)
+def _import(
+    settings: Settings,
+    file: str,
+    format: str,
+    prefix: bytes,
+    overwrite: bool,
+    prune: bytes | None,
+    dry_run: bool,
+) -> int:
+    """All keys are checked before any is written. Keys that already have the same value are left unchanged.
+    If the import is interrupted, run it again.
 
-    With --dry-run, exits with 1 if a key is new or different.
+    Nothing is deleted without --prune. Its PREFIX includes that of --prefix, and a key that someone writes
+    during the import stays.
+
+    With --dry-run, exits with 1 if anything would change.
     """
     if file == "-" and sys.stdin is None:
         raise click.UsageError("standard input is closed")
     password_of(settings)  # on standard input, it comes first
-    job = _Import(overwrites=overwrite)
+    job = _Import(settings, prune, overwrites=overwrite)
     try:
         with scratch_map(has_large_values=True) as scratch, click.open_file(file, "rb") as stream:
             job.read(stream, format, prefix, scratch)
@@ -95,28 +126,40 @@ class _Import:
 
     _scratch: ScratchMap
 
-    def __init__(self, *, overwrites: bool) -> None:
+    def __init__(self, settings: Settings, prune: bytes | None, *, overwrites: bool) -> None:
+        self._settings = settings
+        self._pruning = Pruning(prune, self._is_in_file) if prune else None
+        self._left_out: set[bytes] = set()
         self._overwrites = overwrites
         self._count = 0
         self.tally = Tally()
-        self.has_begun_writing = False
+        self._has_begun_putting = False
 
     def read(self, file: IO[bytes], format: str, prefix: bytes, scratch: ScratchMap) -> None:
         """Raises BadFile or OSError."""
-        self._scratch, leased = scratch, 0
+        self._scratch, is_prefix_used = scratch, False
         for record in records_in(file, format):
             if not (key := prefix + record.key):
                 raise BadFile(f"{place_of(record, format)}: the key is empty")
+            is_prefix_used |= self._pruning is not None and key.startswith(self._pruning.prefix)
             if record.ttl is None:
-                leased += 1
+                self._left_out.add(key)
             elif self._scratch.add(key, _TTL_AND_NUMBER.pack(record.ttl, record.number) + record.value):
                 self._count += 1
             else:
                 raise BadFile(
                     f"{place_of(record, format)}: the key {quoted(record.key[:200])} appears more than once"
                 )
-        if leased:
+        if self._pruning and not is_prefix_used:
+            raise BadFile(
+                f"the file has no key under {quoted(self._pruning.prefix)}, so --prune would delete them "
+                "all; check --prefix, or use `del --prefix`"
+            )
+        if leased := len(self._left_out):
             say(f"Keys left out: {leased:,}, because they had a lease, whose TTL is not in the file.")
+
+    def _is_in_file(self, key: bytes) -> bool:
+        return key in self._left_out or key in self._scratch
 
     async def compare(self, client: Client) -> int:
         """List the keys that an import would write, and return the exit status."""
@@ -126,8 +169,16 @@ class _Import:
             states.update(one.state for one in found)
             if due := [one for one in found if one.state is not State.EQUAL]:
                 write_line("\n".join(f"{one.state}\t{printable(one.record.key)}" for one in due))
-        say(", ".join(f"{states[state]:,} {state}" for state in State))
-        return DONE if states[State.EQUAL] == self._count else NEGATIVE
+        counts, deletions = [f"{states[state]:,} {state}" for state in State], 0
+        if self._pruning:
+            await self._pruning.begin(calls, writes=False)
+            async for surplus in self._pruning.surplus(calls):
+                write("".join(f"delete\t{printable(pair.key)}\n" for pair in surplus).encode())
+                deletions += len(surplus)
+            counts.append(f"{deletions:,} to delete")
+        say(", ".join(counts))
+        self._report_spared()
+        return DONE if states[State.EQUAL] == self._count and not deletions else NEGATIVE
 
     async def run(self, client: Client) -> int:
         """Check all records, then write them, and return the exit status."""
@@ -138,17 +189,24 @@ class _Import:
             if due := await check_batch(calls, batch, overwrites=overwrites):
                 largest[:] = [max((*largest, *due), key=txn_bytes)]
 
+        if self._pruning:
+            await self._pruning.begin(calls, writes=True)
         await self._for_each_batch("Checking", check)
         if largest:
             await check_size(calls, largest[0])
-            self.has_begun_writing = True
+            self._has_begun_putting = True
             await self._for_each_batch(
                 "Writing ", partial(write_batch, calls, self.tally, overwrites=overwrites)
             )
         created, replaced = self.tally.states[State.NEW], self.tally.states[State.DIFFERENT]
-        write_line(
-            f"{created:,} created, {replaced:,} replaced, {self._count - created - replaced:,} unchanged"
-        )
+        counts = f"{created:,} created, {replaced:,} replaced, {self._count - created - replaced:,} unchanged"
+        if self._pruning:
+            await self._pruning.run(calls)
+            counts += f", {self._pruning.deleted:,} deleted"
+        write_line(counts)
+        if self._pruning and self._pruning.deleted:
+            write_line(f"To restore the deleted keys: {self._how_to_undo(self._pruning)}")
+        self._report_spared()
         if unconfirmed := self.tally.unconfirmed:
             say(
                 f"Keys counted as written although the reply was lost: {unconfirmed:,}. They are in the "
@@ -156,8 +214,27 @@ class _Import:
             )
         return DONE
 
+    def _report_spared(self) -> None:
+        if self._pruning and self._pruning.leased:
+            say(f"Keys not deleted because they have a lease: {self._pruning.leased:,}.")
+        if self._pruning and self._pruning.written_meanwhile:
+            say(f"Keys not deleted because they were written meanwhile: {self._pruning.written_meanwhile:,}.")
+
+    def _how_to_undo(self, pruning: Pruning) -> str:
+        prefix = os.fsdecode(pruning.prefix)
+        return self._settings.command_for(prefix, "undelete", "--rev", str(pruning.undo_revision))
+
+    @property
+    def has_begun_writing(self) -> bool:
+        return self._has_begun_putting or bool(self._pruning and self._pruning.undo_revision)
+
     def progress(self, *, can_resume: bool = True) -> str:
         """Say how far the import has come."""
+        if self._pruning and self._pruning.undo_revision:
+            return (
+                f"all keys are in place, and at least {self._pruning.deleted:,} others are deleted; run the "
+                f"same command again to finish, or restore them with `{self._how_to_undo(self._pruning)}`"
+            )
         if not self.has_begun_writing:
             return "nothing was changed"
         counts = f"at least {self.tally.states.total():,} of {self._count:,} keys are in place"

@@ -7,6 +7,7 @@ import pytest
 
 from clientctl.cli import command as commands
 from clientctl.cli.maintenance.member import find_member
+from clientctl.cli.queue import GROUP
 from clientctl.cli.root import root
 from clientctl.cli.target import Target, decide_target, target_of
 from clientctl.requests import delete_request
@@ -48,8 +49,8 @@ class Reached(BaseException):
 def refusal(clientctl, monkeypatch, tmp_path):
     """Return the usage error for a line, or "" if its command would run."""
 
-    def stop(context):
-        decide_target(context)
+    def stop(context, formats):
+        decide_target(context, formats)
         raise Reached
 
     def run(*arguments):
@@ -189,6 +190,22 @@ def test_machines_are_not_changed_while_another_cluster_is_named(refusal, monkey
 )
 def test_other_flags_without_effect_are_refused(refusal, arguments):
     assert "has no effect" in refusal(*arguments)
+
+
+def test_a_new_command_refuses_every_output_format(refusal, monkeypatch):
+    monkeypatch.setattr(GROUP, "commands", {})
+    commands.subcommand(GROUP, "new")(lambda settings: 0)
+    commands.subcommand(GROUP, "newer", formats=["json"])(lambda settings: 0)
+    for write_out in ("simple", "json", "table", "fields", "protobuf"):
+        assert bool(refusal("queue", "new", "-w", write_out)) == (write_out != "simple")
+        assert bool(refusal("queue", "newer", "-w", write_out)) == (write_out not in ("simple", "json"))
+    monkeypatch.setenv("CLIENTCTL_WRITE_OUT", "json")
+    assert not refusal("queue", "new")
+
+
+@pytest.mark.parametrize("word", ["lo", "loc"])
+def test_a_longer_name_makes_no_abbreviation_ambiguous(refusal, word):
+    assert not refusal(word, "name", "--ttl=5")
 
 
 def test_etcdctl_still_ignores_flags(refusal):

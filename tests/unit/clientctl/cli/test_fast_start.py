@@ -66,6 +66,7 @@ def pairs(node: Node) -> list[KeyValue]:
     [
         *("put k v --ttl 60", "endpoint status", "get k --prefix -w json", "del k", "txn", "compaction 1"),
         *("member list", "endpoint health", "alarm list", "lease grant 60", "lease list", "role add r"),
+        *("put new v --if-absent", "del none --if-mod-rev 0", "ls --tree", "get k --raw"),
     ],
 )
 def test_a_short_command_loads_neither_trio_nor_other_commands(node, line):
@@ -75,6 +76,8 @@ def test_a_short_command_loads_neither_trio_nor_other_commands(node, line):
         "print(run(sys.argv[1:]), *sys.modules, file=sys.stderr)"
     )
     arguments = [sys.executable, "-c", program, f"--endpoints={node}", *PATIENT, *line.split()]
+    with sync.Client(node, timeout=BOUND_S) as client:
+        client.put("k", "v")
     done = subprocess.run(arguments, input="\nput k v\n\n\n", capture_output=True, text=True, check=True)
     status, *loaded = done.stderr.split()
     assert status == "0"

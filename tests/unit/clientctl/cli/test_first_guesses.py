@@ -14,7 +14,7 @@ from clientctl.main import run
 @pytest.mark.parametrize(
     ("line", "pointer"),
     [
-        ("ls", "get --prefix --keys-only"),
+        ("keys", "did you mean ls?"),
         ("member ls", "did you mean list?"),
         ("upgrade", "deliver --upgrade"),
         ("install", "setup and deliver"),

@@ -145,6 +145,7 @@ NO_HANDLES = {
     *("Client.begin_reads", "Client.begin_writes", "Client.continue_session", "Client.has_sessions"),
     *("Semaphore.locked", "Client.lease_with_txn", "Queue.claim", "etcd3.Etcd3Client"),
     *("Semaphore.cancel", "Election.cancel", "Client.job_dispatchers", "Client.marker_leases"),
+    *("Queue.stop", "Client.cache_of_range"),
 }
 """These return plain values, are internal, or have the row of the client."""
 
