@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
-RELEASES = "4172837c", "c6501ba4", "3ceb9a83", "6f72f750"
+RELEASES = "4172837c", "c6501ba4", "3ceb9a83", "6f72f750", "43c3d62c"
 """The commits of all releases so far."""
 LAST = RELEASES[-1]
 """The release whose servers can run beside this one's."""

@@ -100,8 +100,8 @@ PROMISES = {
         "unit/clientctl/machines/test_restore",
     ),
     "earlier releases and their data keep working": (
-        f"{MIXED}test_a_rolling_upgrade[6f72f750-present]",
-        f"{MIXED}test_a_rolling_upgrade_with_authentication[6f72f750]",
+        f"{MIXED}test_a_rolling_upgrade[43c3d62c-present]",
+        f"{MIXED}test_a_rolling_upgrade_with_authentication[43c3d62c]",
         "integration/node/lifecycle/test_releases.py",
     ),
     "TLS and users keep others out": (

@@ -39,6 +39,7 @@ def unpacked(tmp_path, release):
         "c6501ba4",
         "3ceb9a83",
         "6f72f750",
+        "43c3d62c",
     ],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
@@ -68,6 +69,7 @@ def test_it_is_restored(backup, revision):
         "c6501ba4",
         "3ceb9a83",
         "6f72f750",
+        "43c3d62c",
     ],
 )
 async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):

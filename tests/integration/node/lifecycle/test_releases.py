@@ -59,6 +59,7 @@ CONTENTS = {
             "c6501ba4",
             "3ceb9a83",
             "6f72f750",
+            "43c3d62c",
         ),
         Content({193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True),
     ),
@@ -78,7 +79,7 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
-@pytest.mark.sample("6f72f750", "899ffae")
+@pytest.mark.sample("43c3d62c", "899ffae")
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)
