@@ -56,7 +56,7 @@ async def without_leftover_flags(
     return the configuration without it. Raises StoreRefused."""
     cannot_act = await trio.to_thread.run_sync(step_for, configuration, store) is Step.REFUSE_FLAG
     if cannot_act and await _step_after_asking(configuration, store, dial) is Step.JOIN:
-        return replace(configuration, restore=None, force_new_cluster=False)
+        return replace(configuration, restore=None, force_new_cluster=False, initial_cluster_state="existing")
     return configuration
 
 

@@ -6,6 +6,8 @@ the member is removed, but clients may still list the node, so a marker file mak
 `raftd.lifecycle.start_rules` has the rule.
 """
 
+import math
+from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -22,6 +24,7 @@ from raftd.shared.presence import is_present
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tasks.clock import current_time
 from raftd.store.files.directory import EXPECTED_ELSEWHERE_FILE, mark_directory
 from raftd.store.store import BOOTSTRAP_INDEX
 
@@ -38,6 +41,9 @@ class FormerCluster:
         self._core = core
         self._recovery = recovery
         self._has_stopped = trio.Event()
+        self._has_leader_since = math.inf
+        is_new = core.node.tables.applied_index <= BOOTSTRAP_INDEX
+        self._bootstrapped_at = current_time() if is_new else -math.inf
         core.links.expectation_of = self._expectation_of
         core.links.is_caller_left_out = self._answer
         if is_present(core.store.files / EXPECTED_ELSEWHERE_FILE):
@@ -63,10 +69,14 @@ class FormerCluster:
 
     def _expectation_of(self, member_id: int) -> Expectation:
         member = self._core.membership.cluster.member(member_id)
+        # It is asked at each attempt to dial, so it sees the leader often enough while a member is missing.
+        now, has_leader = current_time(), self._core.node.has_leader
+        self._has_leader_since = min(self._has_leader_since, now) if has_leader else math.inf
         return Expectation(
             name=member.name if member else "",
             client_urls=member.client_urls if member else (),
-            has_leader=self._core.node.has_leader,
+            has_leader=has_leader,
+            leader_age_s=max(0, now - self._has_leader_since),
             recovery=self._recovery,
         )
 
@@ -82,14 +92,16 @@ class FormerCluster:
 
     def _conflict(self, cluster_id: int, expected: Expectation | None) -> Conflict:
         node, configuration, said = self._core.node, self._core.configuration, expected or Expectation()
-        has_same_clients = not set(said.client_urls).isdisjoint(configuration.client_urls)
+        was_serving = current_time() - said.leader_age_s < self._bootstrapped_at
+        may_be_leftover = configuration.restore is not None and may_be_left_over(configuration, said)
+        is_from_caller = any(it.parent == cluster_id for it in self._core.lineage.ancestors)
         return Conflict(
-            member_ran_here=None if expected is None else said.name == configuration.name or has_same_clients,
+            member_ran_here=None if expected is None else _is_expected(configuration, said),
             caller_has_leader=said.has_leader,
             is_lone=self._is_lone,
             is_empty=node.is_settled and node.revision <= 1,  # until then, writes may be only in the log
-            is_restored_from_caller=any(it.parent == cluster_id for it in self._core.lineage.ancestors),
-            may_be_leftover=configuration.restore is not None and may_be_left_over(configuration, said),
+            is_recovered=self._recovery is not None,
+            has_replaced_caller=is_from_caller and not was_serving and not may_be_leftover,
         )
 
     def _stop_serving(self) -> None:
@@ -104,8 +116,17 @@ class FormerCluster:
         self._has_stopped.set()
 
 
+def _is_expected(configuration: NodeConfiguration, expected: Expectation) -> bool:
+    shared = set(expected.client_urls) & set(configuration.client_urls)
+    # A loopback URL identifies a node only among those of one machine.
+    if _has_network_url(shared) or (shared and not _has_network_address(configuration)):
+        return True
+    return expected.name == configuration.name and not expected.may_be_elsewhere
+
+
 def _has_network_address(configuration: NodeConfiguration) -> bool:
-    return any(
-        not (socket_path(url) or is_loopback(split_address(address_of(url))[0]))
-        for url in configuration.peer_urls
-    )
+    return _has_network_url(configuration.peer_urls)
+
+
+def _has_network_url(urls: Iterable[str]) -> bool:
+    return any(not (socket_path(url) or is_loopback(split_address(address_of(url))[0])) for url in urls)

@@ -15,7 +15,6 @@ from raftd.peers.bootstrap import Dial, enquire
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import Expectation, IdentifyReply, Recovery
 from raftd.store import Store
-from raftd.store.files.directory import FORMER_MEMBER_FILE, mark_directory
 
 log = get_logger()
 
@@ -59,9 +58,8 @@ async def ask_peers(configuration: NodeConfiguration, dial: Dial) -> Peers:
 
 
 def record_leftovers(configuration: NodeConfiguration, store: Store) -> None:
-    """Record what the lost volume knew: that this node is a member, and that its recovery flags have been
-    used. Raises StoreRefused. Blocks."""
-    mark_directory(store.files, FORMER_MEMBER_FILE)
+    """Record what the lost volume knew: that this node's recovery flags have been used. Until it is admitted,
+    it can still take part in a deliberate restore. Raises StoreRefused. Blocks."""
     if configuration.force_new_cluster:
         spend_flag(store)
     if configuration.restore is not None and not recorded_source(store).path:
@@ -69,5 +67,5 @@ def record_leftovers(configuration: NodeConfiguration, store: Store) -> None:
     log.warning(
         "a flag is left over from the recovery of the running cluster, so this node will rejoin that cluster",
         flag="--force-new-cluster" if configuration.force_new_cluster else "--restore",
-        remedy="to restore again instead, first stop all members, and move all their data directories aside",
+        remedy="to restore again instead, stop all members, move the old data aside, and start them again",
     )

@@ -80,16 +80,18 @@ class Conflict:
     """What a node knows when a member of another cluster dials it."""
 
     member_ran_here: bool | None
-    """The caller expects a member that has started, and has this node's name or one of its client URLs. None
-    if the caller runs 0.5.0, which does not say."""
+    """The caller expects a member that has started with one of this node's client URLs, or with its name and
+    at this address. None if the caller runs 0.5.0, which does not say."""
     caller_has_leader: bool
     is_lone: bool
     """This node's cluster has never had another member."""
     is_empty: bool
     """This node's cluster is known to have never had a key."""
-    is_restored_from_caller: bool
-    may_be_leftover: bool
-    """This node has --restore, and that flag may have produced the caller's cluster too."""
+    is_recovered: bool
+    """This node's cluster has come from a restore, or was forced."""
+    has_replaced_caller: bool
+    """That recovery began from the caller's data while the caller's cluster had no leader, and not because of
+    a --restore that may be left over."""
 
 
 class Answer(Enum):
@@ -102,13 +104,11 @@ class Answer(Enum):
 
 def answer_to_caller(conflict: Conflict) -> Answer:
     if conflict.member_ran_here is None:
-        is_replaced = conflict.is_lone and conflict.is_empty and not conflict.is_restored_from_caller
+        is_replaced = conflict.is_lone and conflict.is_empty and not conflict.is_recovered
         return Answer.STOP_SERVING if is_replaced else Answer.KEEP_SERVING
     if not conflict.member_ran_here:
         return Answer.KEEP_SERVING  # a mistaken `member add` or `member update`
-    if conflict.is_restored_from_caller:
-        if not conflict.caller_has_leader:
-            return Answer.KEEP_SERVING
-        return Answer.STOP_SERVING if conflict.may_be_leftover else Answer.STOP_CALLER
-    # A caller without a leader may lack only this member. But a cluster of several was set up on purpose.
-    return Answer.STOP_SERVING if conflict.is_lone or conflict.caller_has_leader else Answer.KEEP_SERVING
+    if conflict.caller_has_leader:
+        return Answer.STOP_CALLER if conflict.has_replaced_caller else Answer.STOP_SERVING
+    # The caller may lack only this member. But a recovery or a cluster of several was set up on purpose.
+    return Answer.STOP_SERVING if conflict.is_lone and not conflict.is_recovered else Answer.KEEP_SERVING

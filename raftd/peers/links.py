@@ -412,8 +412,7 @@ class PeerLinks:
             stream: MessageStream | None = None
             try:
                 async with self._dial(address, options=PEER_OPTIONS, isolated=True) as channel:
-                    expected = b64encode(self.expectation_of(peer.node_id).SerializeToString()).decode()
-                    metadata = self._metadata(peer) | {_EXPECTED_KEY: expected}
+                    metadata = self._metadata(peer) | {_EXPECTED_KEY: self._expected_at(address, peer)}
                     async with channel.stream(_PEER[plane.value], raw=True, metadata=metadata) as stream:
                         peer.dialled[plane] = stream
                         peer.reached_address = address
@@ -485,6 +484,12 @@ class PeerLinks:
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
         }
+
+    def _expected_at(self, address: str, peer: _Peer) -> str:
+        expected = self.expectation_of(peer.node_id)
+        has_other_address = bool(peer.announced_address or peer.former_address)
+        expected.may_be_elsewhere = has_other_address and address != peer.announced_address
+        return b64encode(expected.SerializeToString()).decode()
 
     async def accept(self, plane: Plane, call: Call) -> None:
         """Serve a stream that a peer has dialed, until it ends. Raises Status for a non-member."""

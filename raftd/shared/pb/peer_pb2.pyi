@@ -846,10 +846,16 @@ class Expectation(_message.Message):
     CLIENT_URLS_FIELD_NUMBER: _builtins.int
     HAS_LEADER_FIELD_NUMBER: _builtins.int
     RECOVERY_FIELD_NUMBER: _builtins.int
+    MAY_BE_ELSEWHERE_FIELD_NUMBER: _builtins.int
+    LEADER_AGE_S_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The member's name and client URLs. Both are empty until it has started."""
     has_leader: _builtins.bool
     """The sender's cluster has a leader, and therefore serves clients."""
+    may_be_elsewhere: _builtins.bool
+    """The member was last heard from at another address, or has not been heard from since its address changed."""
+    leader_age_s: _builtins.float
+    """For at least this long, the sender's cluster has had a leader."""
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -861,10 +867,12 @@ class Expectation(_message.Message):
         client_urls: _abc.Iterable[_builtins.str] | None = ...,
         has_leader: _builtins.bool = ...,
         recovery: Global___Recovery | None = ...,
+        may_be_elsewhere: _builtins.bool = ...,
+        leader_age_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["recovery", b"recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "has_leader", b"has_leader", "name", b"name", "recovery", b"recovery"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "has_leader", b"has_leader", "leader_age_s", b"leader_age_s", "may_be_elsewhere", b"may_be_elsewhere", "name", b"name", "recovery", b"recovery"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

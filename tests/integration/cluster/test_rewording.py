@@ -18,7 +18,7 @@ from clientctl.tools.members.survey import survey
 from clientctl.user import User
 from raftd.config import LARGE_REPLY_BYTES
 from raftd.node.health import Ailment
-from raftd.peers.bootstrap import ClusterExists, FormationRefused, address_of
+from raftd.peers.bootstrap import ClusterExists, FormationRefused, OtherOrigin, address_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
@@ -63,7 +63,7 @@ def reword(monkeypatch):
         ("has other members", ClusterExists, False),
         ("waits to rejoin", ClusterExists, True),
         ("lists other members", FormationRefused, True),
-        ("has another token", FormationRefused, False),
+        ("has another token", OtherOrigin, False),
     ],
 )
 async def test_a_founder_learns_whether_a_cluster_exists_and_who_is_empty(state, refusal, is_empty):

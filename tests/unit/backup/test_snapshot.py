@@ -8,6 +8,7 @@ import tarfile
 from random import Random
 
 import pytest
+import trio
 
 from clientctl.tools.backup.snapshot_file import write_snapshot
 from raftd.backup import restore
@@ -19,7 +20,8 @@ from raftd.kv.mvcc.events import Compacted, read_changes
 from raftd.kv.mvcc.hashes import hash_kv
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.kv.schema.log_entry import Kind
-from raftd.lifecycle.startup import _open_store
+from raftd.lifecycle.preflight import load_security
+from raftd.lifecycle.startup import _open
 from raftd.options import NodeConfiguration
 from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bolt.writer import write_bolt
@@ -188,7 +190,9 @@ def test_a_restore_that_fails_leaves_an_empty_directory(tmp_path, damage, monkey
 
 
 def open_for_raftd(snapshot, directory):
-    _open_store(NodeConfiguration(data_dir=directory, restore=snapshot)).close()
+    configuration = NodeConfiguration(data_dir=directory, restore=snapshot)
+    store, _ = trio.run(_open, configuration, load_security(configuration))
+    store.close()
 
 
 def test_users_and_roles_move_with_a_snapshot(tmp_path):

@@ -20,6 +20,7 @@ from tests.support.programs import TESTS
 BOTH = (False, True)
 STARTS = [FirstStart(*it) for it in product(BOTH, BOTH, RecoveryFlag, BOTH, BOTH, BOTH, Peers)]
 CONFLICTS = [Conflict(*it) for it in product((False, True, None), *[BOTH] * 5)]
+CONFLICTS = [it for it in CONFLICTS if it.is_recovered or not it.has_replaced_caller]
 
 
 def broken_at_start(rule, start):
@@ -45,16 +46,19 @@ def broken_at_start(rule, start):
 
 def broken_in_conflict(rule, conflict):
     answer = rule(conflict)
-    may_both_serve = conflict.caller_has_leader or (conflict.is_lone and not conflict.is_restored_from_caller)
+    may_both_serve = conflict.caller_has_leader or (conflict.is_lone and not conflict.is_recovered)
     if conflict.member_ran_here and may_both_serve and answer is Answer.KEEP_SERVING:
         yield "two clusters never keep serving"
     if not conflict.member_ran_here and not conflict.is_empty and answer is not Answer.KEEP_SERVING:
         yield "another's mistake stops no node with data"
     if conflict.member_ran_here is False and answer is not Answer.KEEP_SERVING:
         yield "a member that has never started has no effect"
-    if conflict.is_restored_from_caller and not conflict.may_be_leftover and answer is Answer.STOP_SERVING:
+    is_left_behind = conflict.has_replaced_caller or (
+        conflict.is_recovered and not conflict.caller_has_leader
+    )
+    if is_left_behind and answer is Answer.STOP_SERVING:
         yield "a deliberate restore outranks the members that it has left behind"
-    if answer is Answer.STOP_CALLER and (conflict.may_be_leftover or not conflict.is_restored_from_caller):
+    if answer is Answer.STOP_CALLER and not conflict.has_replaced_caller:
         yield "only a deliberate restore stops the caller"
 
 
@@ -69,7 +73,7 @@ def test_every_input_keeps_the_invariants():
 
 def test_the_invariants_catch_the_rules_of_0_4_0_and_0_5_0():
     def stops_if_lone(conflict):
-        stops = conflict.is_lone and not conflict.is_restored_from_caller
+        stops = conflict.is_lone and not conflict.is_recovered
         return Answer.STOP_SERVING if stops else Answer.KEEP_SERVING
 
     def stops_if_lone_and_empty(conflict):

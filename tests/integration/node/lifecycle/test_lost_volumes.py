@@ -15,7 +15,7 @@ from raftd.shared.pb import rpc_pb2
 from tests.integration.node.lifecycle.recoveries import crash, force, restore, save, start
 from tests.support.methods import CLUSTER
 from tests.support.nodes.growing import add, join
-from tests.support.nodes.serving import serving
+from tests.support.nodes.serving import _Watched, serving
 from tests.support.waiting import until
 
 
@@ -76,12 +76,22 @@ async def test_a_new_lone_node_serves_nobody_while_its_cluster_is_running(
         assert first.node.refuses_clients
 
 
-@pytest.mark.parametrize("mistake", ["add", "update"])
+@pytest.mark.parametrize("mistake", ["add", "update", "update of a namesake"])
 @pytest.mark.parametrize("data", ["none", "written", "restored"])
 async def test_another_clusters_mistaken_member_change_stops_no_node(tmp_path, mistake, data):
     async with serving(tmp_path, 4, started=0) as members:
         lone, *others = members.all
         await start(members, *others, initial_cluster=lone.configuration.initial_cluster[1:])
+        if mistake != "add":
+            await until(
+                lambda: all(it.client_urls for it in others[0].server.core.membership.cluster.members)
+            )
+            moved_id = others[2].node.node_id
+            await crash(others[2])
+        if "namesake" in mistake:
+            name, (url,) = others[2].configuration.name, lone.configuration.peer_urls
+            lone.configuration = replace(lone.configuration, name=name, initial_cluster=((name, url),))
+            _Watched.members[name] = lone
         await start_alone(members, lone)
         if data != "none":
             await lone.put(b"key", b"value")
@@ -93,8 +103,6 @@ async def test_another_clusters_mistaken_member_change_stops_no_node(tmp_path, m
             await until(lambda: others[0].node.has_leader)
             await add(others[0], lone)
         else:
-            moved_id = others[2].node.node_id
-            await crash(others[2])
             request = rpc_pb2.MemberUpdateRequest(ID=moved_id, peerURLs=lone.configuration.peer_urls)
             await others[0].call(CLUSTER["MemberUpdate"], request)
         await until_dialled(lone)
@@ -121,6 +129,54 @@ async def test_a_deliberate_restore_outranks_the_members_that_it_has_left_behind
         await crash(*members.all)
         await start(members, *others)
         assert await others[0].get(b"key") == b"later", "their data is kept"
+
+
+async def test_a_member_that_is_restored_beside_its_healthy_cluster_stops_only_itself(tmp_path):
+    async with serving(tmp_path, 3) as members:
+        first, *others = members.all
+        await first.put(b"key", b"saved")
+        snapshot = await save(members)
+        await lose_volume(first)
+        await until(lambda: any(member.node.is_leader for member in others))
+        await others[0].put(b"key", b"later")
+        formers = [member.server.core.links.expectation_of for member in others]
+        await until(lambda: all(expectation_of(0).leader_age_s > 1 for expectation_of in formers))
+        await start_alone(members, first, restore=snapshot)
+        await until(lambda: first.node.refuses_clients)
+        assert await others[0].get(b"key") == b"later"
+
+
+async def test_a_second_restore_outranks_a_member_of_the_first(tmp_path):
+    async with serving(tmp_path, 3) as members:
+        first, *others = members.all
+        await restore(members, snapshot := await save(members))
+        await first.put(b"key", b"second life")
+        await until(lambda: all(it.client_urls for it in others[0].server.core.membership.cluster.members))
+        await crash(*others)
+        await lose_volume(first)
+        await start_alone(members, first, restore=snapshot)
+        await start(members, others[0])
+        await until_dialled(first)
+        assert await first.get(b"key") is None
+
+
+async def test_a_restore_that_has_looked_left_over_happens_once_the_old_cluster_is_gone(tmp_path):
+    async with serving(tmp_path, 3) as members:
+        *lost, survivor = members.all
+        await restore(members, nightly := await save(members))
+        await survivor.put(b"key", b"saved")
+        (await save(members, "new.db")).move(nightly)
+        for member in lost:
+            await lose_volume(member)
+        for member in lost:
+            members.start(member)
+        await until(
+            lambda: all(any("joining the cluster" in line for line in it.process.told) for it in lost)
+        )
+        await crash(*lost)
+        await lose_volume(survivor)
+        await start(members, *members.all)
+        assert await survivor.get(b"key") == b"saved"
 
 
 async def test_a_leftover_restore_flag_of_a_lone_node_does_not_outrank_its_cluster(tmp_path):
