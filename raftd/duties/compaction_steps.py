@@ -22,7 +22,9 @@ from raftd.shared.tasks.clock import current_time
 COMPACTION_PAUSE_S: Final = 0.005
 """The pause between two steps at full speed."""
 YIELD_TO_WRITES_S: Final = 0.2
-"""A step is due after this time even without debt. After this long without a write, every step is."""
+"""A step is due after this time even without debt."""
+IDLE_S: Final = 0.05
+"""After this long without a write, every step is due."""
 COLD_PAUSE_S_MAX: Final = 1.0
 """The longest pause between two steps while the page cache is cold."""
 MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
@@ -82,7 +84,7 @@ class CompactionSteps:
     def _is_step_due(self) -> bool:
         """True if the debt is enough for the steps in flight and one more, judging by the last one."""
         in_flight = MAX_CONCURRENT_COMPACTION_STEPS - self._slots.value
-        is_idle = current_time() >= self._written_at + YIELD_TO_WRITES_S
+        is_idle = current_time() >= self._written_at + IDLE_S
         return is_idle or self._debt_bytes >= (in_flight + 1) * self._last_removed_bytes
 
     async def _watch_leadership(self) -> None:
@@ -116,10 +118,11 @@ class CompactionSteps:
             with trio.move_on_at(began + 2 * self._node.applier.compaction_step_s):
                 await has_ended.wait()
                 await trio.sleep(COLD_PAUSE_S_MAX)
-        if not self._is_step_due:
-            self._has_become_due = trio.Event()
-            with trio.move_on_at(began + YIELD_TO_WRITES_S):
-                await self._has_become_due.wait()
+        with trio.move_on_at(began + YIELD_TO_WRITES_S):
+            while not self._is_step_due:
+                self._has_become_due = trio.Event()
+                with trio.move_on_at(self._written_at + IDLE_S):
+                    await self._has_become_due.wait()
 
     async def _propose_step(self, has_ended: trio.Event) -> None:
         kind = Kind.ENABLE_PRUNING if self._awaits_pruning else Kind.COMPACT_STEP

@@ -76,7 +76,9 @@ BUGS = {
         "raftd.shared.session", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
-        "raftd.serving.frontend", "with_outcome(Outcome.UNKNOWN)", "with_outcome(Outcome.NOT_DONE)"
+        "raftd.serving.frontend",
+        "error.with_outcome(Outcome.UNKNOWN)",
+        "error.with_outcome(Outcome.NOT_DONE)",
     ),
     "proxy-stays-with-a-deposed-leader": Bug(
         "proxyd", "table.leader is None or self._route() == self._tried", "True"
