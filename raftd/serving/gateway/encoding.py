@@ -155,6 +155,7 @@ def _fill(message: Message, members: dict[str, Any], depth: int) -> None:
             _fill_nested(getattr(message, field.name), field, content, depth + 1)
         else:
             _check_enum_names(field, content)
+            _check_booleans(field, content)
             others[name] = content
     if others:
         json_format.ParseDict(others, message, ignore_unknown_fields=True)
@@ -188,8 +189,15 @@ def _check_enum_names(field: Any, content: Any) -> None:
         return
     items = content if isinstance(content, list) else [content]
     for item in items:
-        if isinstance(item, bool) or (isinstance(item, str) and item not in field.enum_type.values_by_name):
-            raise ValueError(f"{field.name}: no such {field.enum_type.name}: {str(item)[:40]!r}")
+        if isinstance(item, str) and item not in field.enum_type.values_by_name:
+            raise ValueError(f"{field.name}: no such {field.enum_type.name}: {item[:40]!r}")
+
+
+def _check_booleans(field: Any, content: Any) -> None:
+    """json_format takes true for the number 1, and prints a warning."""
+    items = content if isinstance(content, list) else [content]
+    if field.type != FieldDescriptor.TYPE_BOOL and any(isinstance(item, bool) for item in items):
+        raise ValueError(f"{field.name}: expected no boolean")
 
 
 def _decoded(name: str, item: Any) -> bytes:
