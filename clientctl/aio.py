@@ -76,7 +76,7 @@ from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
 lazy from clientctl.recipes.queue.inspection import JobState
-lazy from clientctl.recipes.queue.worker import Finish, WorkOptions
+lazy from clientctl.recipes.queue.worker import Finish, WorkOptions, run_handler
 
 __all__ = [
     "Cache",
@@ -664,14 +664,13 @@ class _Handlers:
             self._loop.call_soon_threadsafe(function, *arguments)
 
     def _begin(self, job: Job, finish: Finish) -> None:
-        async def handle() -> None:
-            await self._handler(job)
-
         def on_done(task: asyncio.Task[None]) -> None:
             del self._tasks[job]
             finish(asyncio.CancelledError() if task.cancelled() else task.exception())
 
-        self._tasks[job] = self._loop.create_task(handle(), context=self._context.copy())
+        self._tasks[job] = self._loop.create_task(
+            run_handler(self._handler, job), context=self._context.copy()
+        )
         self._tasks[job].add_done_callback(on_done)
 
     def _cancel(self, job: Job) -> None:

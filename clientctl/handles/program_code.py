@@ -85,7 +85,9 @@ def _contained(report: Callable[[], object]) -> None:
             traceback.print_exc()
 
 
-def log(text: str, *arguments: object, level: int = logging.WARNING, error: Exception | None = None) -> None:
+def log(
+    text: str, *arguments: object, level: int = logging.WARNING, error: BaseException | None = None
+) -> None:
     """Log to the logger `clientctl`. The exception of a handler is printed, and not raised."""
     report = partial(_logger.log, level, text, *arguments, exc_info=error)
     if this_thread.is_a_clients:

@@ -78,6 +78,8 @@ class Outcome(NamedTuple):
 
     def after(self, attempts: Attempts) -> Outcome:
         """Return this outcome as of a free job's record. A worker that dies cannot store its error."""
+        if attempts.due_ms and not self.ended_ms:  # 0.5.0 has put it back, and does not say that it failed
+            return self._replace(postponed=attempts.begun)
         return self._replace(error=_DIED) if attempts.begun and not attempts.due_ms else self
 
 

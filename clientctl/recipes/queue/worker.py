@@ -5,6 +5,7 @@ A handler never runs in the task that holds its job. So the job can be released 
 the handler cannot be interrupted.
 """
 
+import inspect
 import logging
 import math
 from collections.abc import Awaitable, Callable
@@ -70,7 +71,7 @@ class _Run:
         # This is the handler's thread, where its `__str__` and the log handlers may take their time.
         if error is not None:
             self.error = error_text(error)
-        if isinstance(error, Exception):
+        if isinstance(error, Exception | SystemExit):
             job, queue = self._job, quoted(self._queue_name)
             log(
                 "job %r of %s failed in attempt %d",
@@ -174,6 +175,12 @@ class Worker:
             await self._pause(TAKE_AGAIN_S)
 
 
+async def run_handler(handler: Callable[[Job], object], job: Job) -> None:
+    """A plain function has done its work by the time it returns, so it must not count as failed."""
+    if inspect.isawaitable(result := handler(job)):
+        await result
+
+
 def start_on_trio(
     nursery: trio.Nursery, handler: Callable[[Job], Awaitable[object]], job: Job, finish: Finish
 ) -> Callable[[], None]:
@@ -183,7 +190,7 @@ def start_on_trio(
     async def run() -> None:
         with scope:
             try:
-                await handler(job)
+                await run_handler(handler, job)
             except BaseException as error:
                 finish(error)
                 if not isinstance(error, Exception):

@@ -26,7 +26,9 @@ ONLY_ON_TRIO = {
     # For this project's own programs. Most take callbacks, or times on Trio's clock.
     *("begin_reads", "begin_writes", "continue_session", "keep_lease", "report_backup_age", "watch_request"),
     *(
+        "cache_of_range",
         "call_auth",
+        "run_worker",
         "job_dispatchers",
         "marker_leases",
         "has_sessions",

@@ -96,6 +96,10 @@ def _import(
     """
     if file == "-" and sys.stdin is None:
         raise click.UsageError("standard input is closed")
+    if prune and not prune.startswith(prefix):
+        raise click.UsageError(
+            f"--prune must begin with the --prefix {quoted(prefix)}, or it would delete unrelated keys"
+        )
     password_of(settings)  # on standard input, it comes first
     job = _Import(settings, prune, overwrites=overwrite)
     try:

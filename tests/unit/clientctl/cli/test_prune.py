@@ -66,6 +66,7 @@ def test_a_key_that_is_written_meanwhile_stays(at_either, either, monkeypatch, i
         (["--prune", "--dry-run"], FILE),
         (["--prune=a/", "--prefix="], FILE),
         (["--prune=a/"], b'{"kept": "without its prefix"}'),
+        (["--prefix=a//", "--prune=a/"], FILE),
         (["--prune=a/"], b""),
         (["--prune=a/"], b"{}"),
         (["--prune=a/"], FILE[:-1]),

@@ -67,6 +67,14 @@ async def test_a_postponement_is_not_a_failure(client, cluster):
     assert cluster.other.get_dict("") == {}
 
 
+@each_client
+async def test_attempts_that_0_5_0_has_postponed_are_not_failures(client, cluster):
+    queue = client.queue("q")
+    cluster.other.put(f"q/attempts/{await done(queue.put('job'))}", "7 1 ")
+    await done(queue.work(lambda job: queue.stop()))  # every client can run a plain function
+    assert cluster.other.get_dict("") == {}
+
+
 async def test_a_job_whose_workers_die_is_kept_as_failed(on_trio, cluster):
     async def handle(job):
         seen.append(job.value)
