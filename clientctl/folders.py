@@ -101,6 +101,9 @@ async def read_page(
     while search.cursor is not None and len(found) <= entries_max and now() < until:
         parts = search.next_ranges()
         limit = FOLDER_KEYS // len(parts)
+        if len(found) >= FOLDER_KEYS and all(entry.mod_revision for entry in found[-FOLDER_KEYS:]):
+            # There seems to be no folder to skip, so the rest of a large page is read at once.
+            parts, limit = [(parts[0][0], search.end)], entries_max + 1 - len(found)
         reads = [range_request(*part, limit=limit, keys_only=True, revision=revision) for part in parts]
         reply = await client.execute_txn(txn_request((), reads), timeout=timeout)
         for (_, part_end), read in zip(parts, reply.responses, strict=True):
@@ -120,7 +123,7 @@ class _Search:
     at the end."""
 
     def __init__(self, prefix: bytes, separator: bytes, start: bytes) -> None:
-        first, self._end = key_range(prefix, None, prefix=True, from_key=False)
+        first, self.end = key_range(prefix, None, prefix=True, from_key=False)
         self._prefix = prefix
         self._separator = separator
         self._previous_cursor = b""
@@ -137,17 +140,17 @@ class _Search:
         remainder is read only if these probes find nothing, because a server counts every key in a requested
         range.
         """
-        cursor = self.cursor or self._end
+        cursor = self.cursor or self.end
         if len(self.found) == self._known:
-            return [(cursor, self._end)]
+            return [(cursor, self.end)]
         self._known = len(self.found)
         parts: list[tuple[bytes, bytes]] = []
         for distance in FOLDER_DISTANCES:
-            part_end = key_beyond(self._previous_cursor, cursor, distance, self._end)
-            if part_end != self._end:
+            part_end = key_beyond(self._previous_cursor, cursor, distance, self.end)
+            if part_end != self.end:
                 part_end = part_end.rstrip(b"\0")  # stop at a folder's end, not just past it
             parts.append((parts[-1][1] if parts else cursor, part_end))
-            if part_end == self._end:
+            if part_end == self.end:
                 break
         return parts
 
@@ -159,9 +162,9 @@ class _Search:
                 return False
             if pair.key >= self.cursor:  # skips the rest of the last folder
                 self._add(pair)
-        if self.cursor is None or (reply.more and (part_end == self._end or self.cursor < part_end)):
+        if self.cursor is None or (reply.more and (part_end == self.end or self.cursor < part_end)):
             return False
-        self.cursor = None if part_end == self._end else max(self.cursor, part_end)
+        self.cursor = None if part_end == self.end else max(self.cursor, part_end)
         return True
 
     def _add(self, pair: KeyValue) -> None:

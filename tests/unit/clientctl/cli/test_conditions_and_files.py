@@ -4,12 +4,15 @@ import json
 import shlex
 import sys
 from base64 import b64decode
+from itertools import batched
 from pathlib import Path
 
 import pytest
 
+from clientctl.cli.fast_start.client import FastStartClient
 from clientctl.cli.keys import ls
 from clientctl.main import run
+from clientctl.requests import put_request
 
 BINARY = "k\udcff\x1b"
 
@@ -138,6 +141,19 @@ def test_ls_shows_levels_with_the_counts_of_folders(at_either, either, monkeypat
     entries = json.loads(at_either("ls", "--tree", "-wjson")[1])["entries"]
     assert [b64decode(it["key"]) for it in entries if "key" in it] == list(either.other.get_dict(""))
     assert [it["count"] for it in entries if "folder" in it] == [4, 2, 1, 1]
+
+
+def test_ls_reads_a_flat_folder_in_a_few_calls(at_either, either, monkeypatch):
+    async def counted(*arguments, **options):
+        calls.append(arguments)
+        return await execute(*arguments, **options)
+
+    keys, calls, execute = [f"a/{number:04d}" for number in range(2000)], [], FastStartClient.execute_txn
+    for batch in batched([*keys, "a/1000/x"], 100, strict=False):
+        either.other.txn([], [put_request(key) for key in batch])
+    monkeypatch.setattr(FastStartClient, "execute_txn", counted)
+    assert at_either("ls", "a/")[1].decode().splitlines() == sorted([*keys, "a/1000/\t1 key"])
+    assert len(calls) <= 3
 
 
 def test_undelete_names_the_flag_for_an_overwritten_key(at_either, either):
