@@ -9,6 +9,7 @@ import trio
 
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.recipes.queue import dispatcher as job_dispatcher
+from clientctl.recipes.queue import inspection, worker  # noqa: F401 (seams and bugs apply to loaded modules)
 from clientctl.requests import put_request
 from tests.full_stack.actor import RETRY_S
 from tests.full_stack.clients import TIMEOUT_S

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 
 import bcrypt
 import greenlet
@@ -24,6 +24,7 @@ import lmdb
 import outcome
 import trio
 
+from clientctl.recipes import holders
 from raftd.node.page_cache import major_faults
 from raftd.serving.process.allocator import release_memory
 from raftd.serving.transport.listener import listen
@@ -54,6 +55,8 @@ def install(world: World, network: Network, disks: Disks) -> None:
     gc.disable()  # it would finalize generators at times that the seed does not determine
     _replace(release_memory, tuple)
     _replace(own_resources, ServerResources)  # the real CPU times would get into the traffic
+    _replace(holders._fixed_members, lambda pid, program: b'"host": "host", "pid": 1, "program": "story"')
+    holders.time = SimpleNamespace(time=lambda: EPOCH_S + world.now)
     time.monotonic = time.perf_counter = threading._time = lambda: world.running.current_time()
     time.time_ns = lambda: round((EPOCH_S + world.now) * 1e9)
     _install_chance(world)
