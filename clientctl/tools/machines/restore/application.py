@@ -96,6 +96,9 @@ class Restore(Delivery):
         undo = self._seen.mention("restore", planning.UNDO)
         return f"the restore is unfinished; run the same command again, or {undo}"
 
+    def _fall_back_if_failed(self, phase: Phase) -> None:
+        """Never: the former settings are the former cluster's, and repeating a restore drops writes."""
+
     def _make_plan(self) -> Plan:
         if (delivery := super()._make_plan()).refusal:
             return delivery

@@ -75,7 +75,9 @@ class LocalLogins:
 
     def ask(self, connection, request, identity, files, outdated):
         self.steps.append(str(request))
-        return Reply()
+        if (request, self._failing) == ("restart", "proxy"):
+            return Reply(error="proxyd failed to start", started={"proxyd": ""})
+        return Reply(stale=["proxyd"] * (self._failing == "proxy" and identity.startswith("p1")))
 
     async def until_healthy(self, *_):
         self.steps.append("election")
@@ -126,6 +128,14 @@ def test_each_step_is_done_on_all_nodes_before_the_next_begins(nodes, monkeypatc
     order = ["discard", "receive", "stage", "stop", "switch", "start", "election", "finish"]
     steps = (step for step in apply(nodes, monkeypatch).steps if step in order)
     assert [step for step, _ in groupby(steps)] == order
+
+
+def test_a_failure_after_the_data_is_in_place_undoes_nothing(nodes, monkeypatch):
+    seen = nodes.seen()
+    seen.previews["p1"] = seen.previews["p1"]._replace(stale=["proxyd"])
+    done = apply(nodes, monkeypatch, "proxy", seen)
+    assert (done.is_done, "p1 has failed" in done.blocked, "again" in done.blocked) == (True, True, False)
+    assert not [step for step in done.steps if step.startswith("restore_settings")]
 
 
 def test_each_node_gets_the_whole_snapshot_with_authentication(nodes, monkeypatch):
