@@ -73,6 +73,8 @@ def install(name: str, digests: dict[str, str], upgrade: Upgrade | None) -> None
         files = {file: stack.enter_context(take_file(file, digest)) for file, digest in digests.items()}
         workspace = stack.enter_context(_installing(name, upgrade))
         progress("installing raftd")
+        if upgrade and upgrade["before"] in stored_releases():
+            directory_of(upgrade["before"]).touch()  # the newest, which the installation keeps
         if package := files.get(PACKAGE):
             save_file(package, workspace / PACKAGE)
             _install_package(workspace / PACKAGE)

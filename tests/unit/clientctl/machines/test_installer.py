@@ -1,8 +1,10 @@
-"""Installing packages with a stand-in for dnf 4.14."""
+"""Installing releases, and packages with a stand-in for dnf 4.14."""
+
+import os
 
 import pytest
 
-from clientctl.tools.machines.system_python import installer
+from clientctl.tools.machines.system_python import installer, releases
 from clientctl.tools.machines.system_python.host import Refused
 
 DNF = """#!/bin/sh
@@ -46,3 +48,18 @@ def test_a_busy_dnf_is_waited_for(install_after, tmp_path):
 def test_any_other_failure_is_reported(install_after, failure, words):
     with pytest.raises(Refused, match=words):
         install_after(failure)
+
+
+def test_the_release_to_return_to_is_the_newest_when_another_is_installed(tmp_path, monkeypatch):
+    """An installation keeps only the newest besides its own."""
+    monkeypatch.setattr(releases, "root", lambda: str(tmp_path))
+    monkeypatch.setattr(installer, "WORKSPACE", str(tmp_path / "workspace"))
+    for time_s, name in enumerate("ab"):
+        (directory := releases.directory_of(name)).mkdir(parents=True)
+        (directory / "complete").touch()
+        os.utime(directory, (time_s, time_s))
+    order = []
+    monkeypatch.setattr(installer, "take_file", lambda *_: (directory / "complete").open("rb"))
+    monkeypatch.setattr(installer, "_run", lambda *_: order.append(list(releases.stored_releases())))
+    installer.install("c", {"archive": ""}, {"before": "a", "after": "c", "number": 2, "others": ["b"]})
+    assert order[-1] == ["a", "b"]
