@@ -130,6 +130,10 @@ def _deliver(
         raise click.UsageError(
             "--rollback uses the machines' previous release; leave out --upgrade, --software and --pure"
         )
+    if rollback and (replace or new_cluster or enable_auth):
+        raise click.UsageError(
+            "--rollback changes only the release; leave out --replace, --new-cluster and --enable-auth"
+        )
     options = Options(
         Choice(software, upgrades=upgrade, is_pure=pure, rolls_back=rollback),
         bootstraps_again=new_cluster,

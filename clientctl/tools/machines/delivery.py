@@ -97,8 +97,7 @@ class Delivery:
         self.plan = self._make_plan()
         self.outcomes = self.plan.begin([machine.name for machine in machines])
         self._stale: dict[str, Sequence[str]] = {
-            machine.name: list(dict.fromkeys((*self._preview(machine).stale, *self._outdated(machine))))
-            for machine in machines
+            machine.name: self._due_for_restart(machine) for machine in machines
         }
         """Each machine's services that need a restart, as of its last reply."""
         self._fallback = Fallback(self._seen, options.software, logins, self.outcomes, self._start_again)
@@ -109,6 +108,7 @@ class Delivery:
         """Run each phase of the plan for the machines that it names, except those that have failed."""
         phases, choice = self._phases(), self._options.software
         self._remember()
+        self._resume_attempt()
         remove_remains(self._remaining(self._seen.in_service), self._logins, self.outcomes)
         for phase in sorted(phases):
             if (names := self.plan.names_in(phase)) and not self._skips(phase):
@@ -131,15 +131,28 @@ class Delivery:
         return self._options.needs_cluster(phase) and CLUSTER in self.outcomes.dropped
 
     def _fall_back_if_failed(self, phase: Phase) -> None:
-        """A cluster that was unhealthy by itself is no reason: the installed release may be its remedy."""
-        if self._has_fallen_back:
-            return
-        has_exited = bool(self._fallback.failed())
-        is_switching = self._options.software.replaces and phase <= Phase.RESTART_OTHERS
-        if has_exited or self._is_unproven or (is_switching and self._servers() & self.outcomes.dropped):
+        if not self._has_fallen_back and (
+            self._fallback.failed() or self._is_unproven or self._has_switch_failed(phase)
+        ):
             self._has_fallen_back = True
             self._progress("going back to what worked")
             self._fallback.run()
+
+    def _has_switch_failed(self, phase: Phase) -> bool:
+        """Any release fails if a server cannot install it. One that is on trial also fails by a server that
+        does not start on it, or is unhealthy on it. A node that is unhealthy on another release is no reason:
+        the installed one may be its remedy."""
+        is_switching = phase <= Phase.RESTART_OTHERS if self._fallback.on_trial else phase < Phase.BOOTSTRAP
+        if not (self._options.software.replaces and is_switching):
+            return False
+        if self._servers() & self.outcomes.dropped:
+            return True
+        if CLUSTER not in self.outcomes.dropped or not (nodes := self._fallback.trying(Role.NODE)):
+            return False
+        with suppress(Blocked):  # without a leader, no node is healthy
+            ailing = trio.run(observe, self._client()).ailing
+            return any(node.name in ailing for node in nodes)
+        return True
 
     def _make_plan(self) -> Plan:
         return plan_delivery(self._seen, self._options)
@@ -207,13 +220,15 @@ class Delivery:
             (self._directory / PURE_FILE).unlink(missing_ok=True)
 
     def _record_attempt(self) -> None:
-        """Complete the caller's record. An upgrade that is resumed has one on the servers."""
-        servers, offered = self._seen.servers, self._seen.software.release
-        if self._options.records_attempt and offered:
-            if servers.is_upgrading_to(offered["name"]):
-                attempts.forget(self._directory)
-            elif self._seen.inspection.unreachable.keys().isdisjoint(self._servers()):
-                attempts.record(self._directory, servers.number)
+        """Complete the caller's record."""
+        if self._options.records_attempt and not self._seen.inspection.unreachable.keys() & self._servers():
+            attempts.record(self._directory, self._seen.servers.number)
+
+    def _resume_attempt(self) -> None:
+        """An upgrade that is resumed has its record on the servers."""
+        offered = self._seen.software.release
+        if self._options.records_attempt and offered and self._seen.servers.is_upgrading_to(offered["name"]):
+            attempts.forget(self._directory)
 
     def _record_last_seen(self) -> None:
         """Tell the directory and the machines what the cluster is like now, if it serves."""
@@ -226,7 +241,8 @@ class Delivery:
         if is_still_required or self.plan.names_in(Phase.CHANGE_USERS):
             seen = seen._replace(requires_auth=True)
         name = self._description.backup_on
-        coming = {} if name in self.outcomes.dropped else self._seen.coming_retention(name)
+        has_folder = not (name in self.outcomes.dropped or self._options.software.rolls_back)
+        coming = self._seen.coming_retention(name) if has_folder else {}
         seen = seen._replace(backup=coming.get(BACKUP, self._seen.last_seen.backup))
         self._folders.note_last_seen(seen)
         self._each(
@@ -402,7 +418,7 @@ class Delivery:
         if failed := self._failed_nodes():
             names = ", ".join(machine.name for machine in stale)
             raise Blocked(
-                f"{names} must be restarted, which has to wait until {', '.join(failed)} can be reached"
+                f"{names} must be restarted, which has to wait until {', '.join(failed)} works again"
             )
         state = self._until_one_may_restart(stale)
         for node in sorted(stale, key=lambda it: (it.name not in state.ailing, it.name == state.leader)):
@@ -427,6 +443,10 @@ class Delivery:
         self._ask(Request.RESTART, [machine])
         if machine.name in self.outcomes.dropped:
             raise Blocked(_ENDED_BY.format(machine.name))
+        self._prove(until_serving)
+
+    def _prove(self, until_serving: Callable[[], object]) -> None:
+        self._is_unproven = True
         until_serving()
         self._is_unproven = False
 
@@ -488,7 +508,11 @@ class Delivery:
     # The end
 
     def _restart_others(self, machines: Sequence[Machine]) -> None:
-        """Restart proxies and the uploader, until one fails."""
+        """Restart proxies and the uploader, until one fails. Those that already run the release on trial
+        must serve first."""
+        for proxy in self._fallback.trying(Role.PROXY):
+            if not self._stale.get(proxy.name):
+                self._prove(partial(self._until_proxy_serves, proxy))
         for machine in self._still_stale(machines):
             if machine.role is Role.NODE and list(self._stale[machine.name]) != [BACKUP_UNIT]:
                 continue  # a node restarts only in its own phase
@@ -545,6 +569,10 @@ class Delivery:
         """Return those of the machines that no earlier phase has restarted."""
         return [machine for machine in self._remaining(machines) if self._stale.get(machine.name)]
 
+    def _due_for_restart(self, machine: Machine) -> list[str]:
+        for_settings = () if self._options.software.rolls_back else self._preview(machine).stale
+        return list(dict.fromkeys((*for_settings, *self._outdated(machine))))
+
     def _outdated(self, machine: Machine) -> dict[str, str]:
         """Return the invocations that the plan restarts. A machine knows only of those that its settings call
         for, which include every reload of NGINX."""
@@ -595,7 +623,7 @@ class Delivery:
         identity = self._description.identity_of(machine)
         reply = remote.ask(self._logins.to(machine), request, identity, files, self._outdated(machine))
         self.outcomes.note(machine.name, *reply.changes)
-        is_watched = self._options.software.replaces or request in (Request.RESTART, Request.RECONNECT)
+        is_watched = self._fallback.on_trial or request in (Request.RESTART, Request.RECONNECT)
         if is_watched and not self._has_fallen_back:
             self._fallback.watch(machine, reply.started)
         self._stale[machine.name] = reply.stale

@@ -10,12 +10,11 @@ from typing import Final
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation, format_level_for
-from clientctl.tools.machines.observe.offers import Choice
+from clientctl.tools.machines.observe.offers import Choice, releases_by_unit, serving
 from clientctl.tools.machines.plan.outcomes import CLUSTER, Outcomes
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import installer, releases, undoing
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.machines.system_python.releases import Upgrade
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 from raftd.shared.tls.identity import Role
 
@@ -23,7 +22,11 @@ _TRY_AGAIN: Final = "fix the cause and run the same command again"
 
 
 class Fallback:
-    """`start` starts a machine's stopped services, and may raise Refused."""
+    """`start` starts a machine's stopped services, and may raise Refused.
+
+    `on_trial` is the release of an upgrade, until all servers run it. It is empty for a rollback, whose
+    release has worked before.
+    """
 
     def __init__(
         self,
@@ -46,8 +49,11 @@ class Fallback:
         self._started: defaultdict[Machine, dict[str, str]] = defaultdict(dict)
         """The invocation of each watched service."""
         self._exited: defaultdict[Machine, set[str]] = defaultdict(set)
-        self._in_use: dict[str, set[str]] = {}
-        """What each machine has installed or runs in the end, unless it has failed to go back."""
+        self.on_trial = self._proven = ""
+        record, offered = seen.software.upgrade, seen.software.release
+        is_new = choice.upgrades and record is not None and record["number"] > seen.servers.number
+        if is_new and record and offered and record["before"] not in ("", offered["name"]):
+            self.on_trial, self._proven = offered["name"], record["before"]
 
     def watch(self, machine: Machine, started: Mapping[str, str]) -> None:
         """Take note of the `started` of a reply."""
@@ -56,6 +62,19 @@ class Fallback:
                 self._started[machine][unit] = invocation
             else:
                 self._exited[machine].add(unit)
+
+    def trying(self, role: Role) -> list[Machine]:
+        """Return the servers of this role that ran the release on trial already, or were started on it."""
+        return [
+            machine
+            for machine in self._machines
+            if self.on_trial
+            and machine.role is role
+            and (
+                self.on_trial in serving(releases_by_unit(self._facts[machine.name]))
+                or self._started.get(machine, {}).keys() - {BACKUP_UNIT}
+            )
+        ]
 
     def note_failing_uploader(self, machine: Machine) -> None:
         """An uploader may exit once while the cluster starts, so its own check has to tell."""
@@ -91,7 +110,7 @@ class Fallback:
         try:
             connection = self._logins.to(machine)
             installed = connection.call(releases.installed_release)
-            running = connection.call(undoing.running_releases)
+            running = serving(connection.call(undoing.running_releases))
             stays = not blames_release or (installed in running and not exited)
             former = "" if stays else self._former_release(machine, installed)
             if exited or former not in running:
@@ -101,18 +120,17 @@ class Fallback:
                 self._outcomes.note(name, f"put back its former {', '.join(files)}")
             if former or files:
                 self._switch(machine, former, exited)
-            self._in_use[name] = {former or installed, *connection.call(undoing.running_releases)}
         except Refused as refused:
             self._outcomes.drop(name, f"could not go back: {refused}")
 
     def _former_release(self, machine: Machine, installed: str) -> str:
-        """Return the release that a machine had before the installed one, if it has changed in this delivery
-        or in the unfinished upgrade that this one resumes."""
-        facts, upgrade = self._facts[machine.name], self._upgrade()
+        """Return the release that a machine's services ran before the installed one. If none ran, prefer the
+        last that all servers ran, because an unfinished upgrade may have installed one that fails."""
+        facts = self._facts[machine.name]
         units: Collection[str] = self._exited.get(machine) or facts["units"]
         candidates = [found["release"] for unit, found in facts["units"].items() if unit in units]
-        if not any(candidates):  # nothing ran there
-            candidates = [facts["release"], upgrade["before"] if upgrade else ""]
+        if not any(candidates):
+            candidates = [self._proven, facts["release"]]
         return next((name for name in candidates if name != installed and name in facts["releases"]), "")
 
     def _check_format(self, machine: Machine, former: str) -> None:
@@ -135,17 +153,20 @@ class Fallback:
             if exited:
                 self._start(machine)
 
-    def _upgrade(self) -> Upgrade | None:
-        """Return the record of this delivery, if it is an upgrade that takes any server off a release."""
-        record = self._seen.software.upgrade
-        is_new = record is not None and record["before"] and record["number"] > self._seen.servers.number
-        return record if self._choice.upgrades and is_new else None
+    def _may_be_on(self, machine: Machine, release: str) -> bool:
+        """True unless a machine says that it neither runs this release nor would start it."""
+        try:
+            connection = self._logins.to(machine)
+            running = connection.call(undoing.running_releases).values()
+            return release in (connection.call(releases.installed_release), *running)
+        except Refused:
+            return True
 
     def _advice(self) -> str:
-        if (record := self._upgrade()) is None:
+        if not (release := self.on_trial):
             return f"the {'rollback' if self._choice.rolls_back else 'change'} has failed; {_TRY_AGAIN}"
-        release, rollback = record["after"], self._seen.mention("deliver", "--rollback")
-        servers = (machine.name for machine in self._machines if machine.role is not Role.CLIENT)
-        if left := ", ".join(name for name in servers if release in self._in_use.get(name, {release})):
+        rollback = self._seen.mention("deliver", "--rollback")
+        servers = (machine for machine in self._machines if machine.role is not Role.CLIENT)
+        if left := ", ".join(machine.name for machine in servers if self._may_be_on(machine, release)):
             return f"the upgrade has failed, and {release} remains on {left}; run {rollback}, or {_TRY_AGAIN}"
         return f"the upgrade has failed, and no server is left on {release}; {_TRY_AGAIN}"

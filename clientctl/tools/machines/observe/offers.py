@@ -11,6 +11,7 @@ from clientctl.tools.machines.observe import attempts
 from clientctl.tools.machines.observe.software import Software, read_software
 from clientctl.tools.machines.system_python.inspection import Facts, Unit
 from clientctl.tools.machines.system_python.releases import Release, Upgrade
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 from clientctl.tools.members.survey import Problem
 from clientctl.tools.remedies import Command
 from raftd.shared.tls.identity import Role
@@ -95,14 +96,22 @@ class Servers:
         return is_different and last is not None and (own["number"] if own else 0) < last["number"]
 
     def upgrade_to(self, name: str) -> Upgrade:
-        """Return the record of an upgrade. After an unfinished one, it keeps the release from which that
-        began, because no later one has worked on all servers."""
-        last, in_use = self.last_upgrade, self.in_use()
-        is_continued = last and (last["after"] == name or last["before"] in in_use - {name})
-        before = last["before"] if last and is_continued else self.prevailing(but=name)
-        return Upgrade(
-            before=before, after=name, number=self.number + 1, others=sorted(in_use - {before, name})
-        )
+        """Return the record of an upgrade. While a server is still on the release from which the last one
+        began, that stays the one to return to, because no later one has worked on all servers. An upgrade to
+        it is a rollback."""
+        last, number = self.last_upgrade, self.number + 1
+        if last is None or (last["after"] != name and last["before"] not in self._serving()):
+            before = self.prevailing(but=name)
+        elif (before := last["before"]) == name:
+            return {**last, "number": number}
+        others = sorted(self.in_use() - {before, name})
+        return Upgrade(before=before, after=name, number=number, others=others)
+
+    def _serving(self) -> set[str]:
+        """Return the releases that the nodes and proxies run, or would run if they were started."""
+        return {
+            name for own in self.facts.values() for name in serving(releases_by_unit(own)) or [own["release"]]
+        } - {""}
 
     def _records(self) -> list[Upgrade]:
         return [own["last_upgrade"] for own in self.facts.values() if own["last_upgrade"]]
@@ -115,6 +124,16 @@ def releases_in(record: Upgrade) -> set[str]:
 def running_on(facts: Facts) -> list[str]:
     """Return the releases that a machine's services run."""
     return list(dict.fromkeys(unit["release"] for unit in facts["units"].values() if unit["release"]))
+
+
+def releases_by_unit(facts: Facts) -> dict[str, str]:
+    return {unit: found["release"] for unit, found in facts["units"].items()}
+
+
+def serving(releases: Mapping[str, str]) -> set[str]:
+    """Return the releases that a machine's node or proxyd run, given those of its services by unit. The
+    uploader proves nothing about them."""
+    return {release for unit, release in releases.items() if release and unit != BACKUP_UNIT}
 
 
 def unfinished_upgrade(

@@ -70,6 +70,15 @@ class Phase(IntEnum):
         return Phase.BOOTSTRAP <= self <= Phase.CHANGE_USERS or self >= Phase.CHECK_CLIENTS
 
 
+_OF_ROLLBACK: Final = frozenset(
+    {
+        *(Phase.TAKE_OVER, Phase.INSTALL_SOFTWARE, Phase.START, Phase.RESTART_NODES, Phase.RESTART_OTHERS),
+        *(Phase.CHECK_SERVERS, Phase.CHECK_CLIENTS, Phase.CHECK_BACKUP),
+    }
+)
+"""A rollback changes only releases. Any other change may be why the upgrade has failed."""
+
+
 class Options(NamedTuple):
     """The flags of `deliver`."""
 
@@ -172,6 +181,13 @@ class _Planner:
             key=lambda step: (step.phase.value, step.phase is Phase.RESTART_NODES and step.name == leader)
         )
         warnings = list(self._warnings(steps))
+        if self._options.software.rolls_back:
+            steps, pending = self._of_rollback(steps)
+            if pending:
+                warnings.append(
+                    f"a rollback changes only the release; run {seen.mention('deliver')} for the other "
+                    f"changes to {', '.join(sorted(pending))}"
+                )
         for problem in self._unfinished_upgrades(steps):
             if restores:  # it must not count as failed for that
                 warnings.append(f"{problem.subject}: {problem}")
@@ -343,6 +359,20 @@ class _Planner:
 
     # Steps
 
+    def _of_rollback(self, steps: Sequence[Step]) -> tuple[list[Step], set[str]]:
+        """Return the steps that a rollback takes, and the machines whose other changes it leaves pending. It
+        starts and checks no service on a machine that has yet to join, or to get other services."""
+        waiting = {step.name for step in steps if step.phase is Phase.CHANGE_MEMBERS and step.is_final}
+        waiting |= {machine.name for machine in self._description.machines if not self._is_set_up(machine)}
+        of_services = (Phase.START, Phase.CHECK_CLIENTS, Phase.CHECK_BACKUP)
+        taken = [
+            step
+            for step in steps
+            if step.phase in _OF_ROLLBACK and not (step.phase in of_services and step.name in waiting)
+        ]
+        with_files = {name for name, preview in self._seen.previews.items() if preview.files}
+        return taken, waiting | with_files | {it.name for it in steps if it.is_final and it not in taken}
+
     def _of_cluster(self, conflict: str, *, is_new: bool) -> Iterator[Step]:
         if conflict:
             yield Step(Phase.TAKE_OVER, CLUSTER, f"take over, although {conflict}", is_final=True)
@@ -459,10 +489,12 @@ class _Planner:
         running = [unit for unit in units if facts and unit in facts["running"]]
         preview = self._preview(machine) or Reply(stopped=units, stale=running)
         stopped, stale = set(preview.stopped), set(preview.stale)
-        if self._options.software.replaces:
-            stale |= set(self._rollout.outdated(name))
         if self._seen.retiring:
             stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
+        if self._options.software.rolls_back:
+            stale.clear()
+        if self._options.software.replaces:
+            stale |= set(self._rollout.outdated(name))
         if is_new and machine.role is Role.NODE:
             yield Step(Phase.BOOTSTRAP, name, "bootstrap a new cluster")
         if (is_new or self._options.restores) and machine.role is Role.NODE:
@@ -483,7 +515,7 @@ class _Planner:
         if NGINX_UNIT in stale:
             yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}", units=[NGINX_UNIT])
             stale |= set(units) - {BACKUP_UNIT}
-        elif NGINX_UNIT in running and machine in self._gets_software:
+        elif NGINX_UNIT in running and machine in self._gets_software and self._options.software.upgrades:
             yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}, if that release needs it")
         if surplus := [unit for unit in preview.surplus if unit != BACKUP_UNIT]:
             yield Step(Phase.START, name, f"stop {', '.join(surplus)}, whose clients will reconnect")
@@ -525,6 +557,14 @@ class _Planner:
 
     def _requires_auth(self) -> bool:
         return bool(self._seen.last_seen.requires_auth) and not self._options.accepts_open
+
+    def _is_set_up(self, machine: Machine) -> bool:
+        """False if a machine is seen to have other services than its folder."""
+        if (facts := self._facts.get(machine.name)) is None:
+            return True
+        units = (facts["units"][unit] for unit in expected_units(machine, self._description))
+        has_surplus = bool((self._preview(machine) or Reply()).surplus)
+        return facts["is_configured"] and all(unit["is_enabled"] for unit in units) and not has_surplus
 
     def _with_nginx(self) -> dict[str, Facts]:
         """Return the facts of the machines that are to run NGINX, by name."""

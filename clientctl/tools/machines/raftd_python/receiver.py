@@ -388,7 +388,8 @@ class Receiver:
 
     def _apply(self, edit: _Edit) -> None:
         for unit in edit.outdates:
-            undoing.keep_settings(self._systemd, unit, (edit.path, self._delivered / edit.path.name))
+            paths = () if _only_moves_endpoints(edit) else (edit.path, self._delivered / edit.path.name)
+            undoing.keep_settings(self._systemd, unit, paths)
             self._systemd.mark_stale(unit)
         write_text(edit.path, edit.text, edit.mode)
         if edit.path in (self._nginx_unit, self._drop_in):
@@ -540,6 +541,11 @@ class Receiver:
         if systemd.is_present:
             self.started |= {unit: systemd.invocation(unit) for unit in units}
             self.changes += [f"{verb}ed {unit}" for unit in units]
+
+
+def _only_moves_endpoints(edit: _Edit) -> bool:
+    """Such an edit is never undone, because the former machines may be gone."""
+    return edit.path.name == CLIENT_FILE and differs_only_in_machines(read_text(edit.path) or "", edit.text)
 
 
 def _hand_over(directory: Path) -> None:

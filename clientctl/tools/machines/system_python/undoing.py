@@ -26,9 +26,10 @@ def exits(invocations: dict[str, str]) -> dict[str, str]:
     }
 
 
-def running_releases() -> list[str]:
+def running_releases() -> dict[str, str]:
+    """Return the release of each running service, by unit."""
     systemd = Systemd(root())
-    return [release_of_process(systemd.show(unit, "MainPID")) for unit in systemd.services("active")]
+    return {unit: release_of_process(systemd.show(unit, "MainPID")) for unit in systemd.services("active")}
 
 
 def stop(units: list[str]) -> None:

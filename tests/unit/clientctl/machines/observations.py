@@ -49,7 +49,7 @@ def stored(*releases, kept=""):
 
 def facts_of(machine):
     running = expected_units(machine, DESCRIPTION)
-    units = {unit: {"release": OLD["name"], "invocation": "1"} for unit in running}
+    units = {unit: {"release": OLD["name"], "invocation": "1", "is_enabled": True} for unit in running}
     return FACTS | {"running": running, "units": units, "releases": stored(OLD)}
 
 

@@ -238,6 +238,13 @@ def test_an_upgrade_counts_as_attempted_however_early_it_fails(made, monkeypatch
     assert attempts.changed_no_server(made, number=7) == counts
 
 
+@pytest.mark.parametrize("flag", ["--replace=n1", "--new-cluster", "--enable-auth"])
+def test_a_rollback_refuses_the_flags_of_other_changes(made, monkeypatch, capsys, flag):
+    monkeypatch.setenv("RAFTD_SSH", "false")
+    assert run(["deliver", "--rollback", flag, f"--dir={made}"]) != 0
+    assert "--rollback changes only the release" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("has_auth", [True, False])
 @pytest.mark.slow
 def test_a_new_directory_advises_authentication_only_where_it_is_off(

@@ -7,9 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from clientctl.main import run
 from clientctl.tools.machines.apply import fallback
 from clientctl.tools.machines.observe.offers import Choice, Offer
+from clientctl.tools.machines.observe.preflight import server_unit
 from clientctl.tools.machines.plan.outcomes import CLUSTER, Outcomes
+from clientctl.tools.machines.raftd_python import receiver
 from clientctl.tools.machines.system_python import undoing
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, Systemd
@@ -42,7 +45,7 @@ class Machines:
             case "installed_release":
                 return self.installed[name]
             case "running_releases":
-                return self.running[name]
+                return {server_unit(MACHINES[name]): release for release in self.running[name]}
             case "exits":
                 return dict.fromkeys(self.exited & given["invocations"].keys(), "exit status 1")
             case "stop":
@@ -184,6 +187,18 @@ def test_a_later_failure_does_not_undo_settings_that_have_worked(service):
     change("second")
     service["InvocationID"] = "3"
     assert undoing.restore_settings({"proxyd": "2"}, ["proxyd"]) == []
+
+
+def test_the_endpoints_of_former_machines_are_not_put_back(service, made, tmp_path):
+    def install():
+        receiver.Receiver(receiver.read_folder(made / "p1"), str(tmp_path)).install(updates=True)
+
+    install()
+    assert run(["setup", f"--dir={made}", "--proxy=p2=10.0.0.9", "--node=n4=10.0.0.14"]) == 0
+    before = (path := tmp_path / "etc/raftd/clientctl.toml").read_text()
+    install()
+    undoing.restore_settings({BACKUP_UNIT: "1"}, [BACKUP_UNIT])
+    assert path.read_text() != before
 
 
 def test_the_stored_format_of_former_settings(service):

@@ -25,6 +25,7 @@ from tests.unit.clientctl.machines.observations import (
     observed,
     plan,
     stored,
+    survey,
     wipe,
 )
 
@@ -126,6 +127,19 @@ def test_a_rollback_switches_each_machine_and_restarts_what_ran_the_new_release(
     assert lines(made) == dict.fromkeys(MACHINES, text)
     assert sorted(step.name for step in made.steps if step.units) == restarted
     assert not made.problems
+
+
+def test_a_rollback_leaves_other_changes_pending(deliver):
+    """n3 has data but is no member, n2 has a new setting, and the uploader has yet to be set up."""
+    seen = switch(observed(cluster=survey(["n1", "n2"])), NEW, restarts=[])
+    seen.previews["n2"] = Reply(node=MEMBER, files=["n2.toml"], stale=["raftd@n2"])
+    seen.previews["n3"] = Reply(node=MEMBER, stopped=["raftd@n3"])
+    seen.previews["p1"] = seen.previews["p1"]._replace(stopped=["raftd-backup"])
+    seen.inspection.facts["p1"]["units"]["raftd-backup"]["is_enabled"] = False
+    made = deliver(seen, ROLLBACK)
+    phases = {step.phase for step in made.steps}
+    assert phases == {Phase.INSTALL_SOFTWARE, Phase.CHECK_SERVERS, Phase.CHECK_CLIENTS}
+    assert made.warnings[-1].endswith("run `clientctl deliver` for the other changes to n2, n3, p1")
 
 
 def test_a_repeated_rollback_resumes_and_never_goes_forward(deliver):
