@@ -85,9 +85,7 @@ def test_the_name_of_a_build_of_the_last_release_is_predicted(tmp_path, monkeypa
     archive.write_bytes(small_release())
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr("subprocess.run", lambda *_, **__: pytest.fail("it builds"))
-    assert (
-        runpy.run_path(str(tree / "deploy/release/__main__.py"))["archive_of"](tree, "x86_64", "") == archive
-    )
+    assert runpy.run_path(str(tree / "deploy/release/__main__.py"))["archive_of"]("x86_64", "") == archive
 
 
 def test_the_format_level_is_read_from_a_data_directory(tmp_path):
