@@ -216,7 +216,7 @@ class PeerLinks:
         self.counters: Counter[str] = Counter()
         self.on_vitals: Callable[[int, peer_pb2.Vitals], None] = lambda sender, vitals: None
         self.expectation_of: Callable[[int], peer_pb2.Expectation] = lambda peer: peer_pb2.Expectation()
-        self.is_caller_left_out: Callable[[int, peer_pb2.Expectation | None], bool] = lambda *_: False
+        self.is_caller_left_out: Callable[[int, peer_pb2.Expectation | None], bool] = _is_never_left_out
         """Called with the cluster id and the expectation of another cluster's member that opens a stream."""
         self._process = token_hex(8)
         self.arrivals = 0
@@ -711,6 +711,10 @@ class PeerLinks:
     def check_member(self, call: Call) -> None:
         """Raise Status unless a member makes the call."""
         self._check_sender(call)
+
+
+def _is_never_left_out(cluster_id: int, expected: peer_pb2.Expectation | None) -> bool:
+    return False
 
 
 def _expectation_in(metadata: Mapping[str, str]) -> peer_pb2.Expectation | None:
