@@ -109,8 +109,10 @@ class Registration:
             self._running.cancel()
             with trio.CancelScope(shield=True):  # revoking the lease has its own timeout
                 await self._has_ended.wait()
-            with trio.move_on_after(DELETE_WAIT_S, shield=True), suppress(trio.ClosedResourceError):
+            with trio.move_on_after(DELETE_WAIT_S, shield=True) as check, suppress(trio.ClosedResourceError):
                 await self._delete_foreign_version()
+            if check.cancelled_caught:
+                self._log_unchecked("no server has answered in time")
 
     async def _run(self, task_status: trio.TaskStatus[None]) -> None:
         try:
@@ -148,11 +150,10 @@ class Registration:
                 if await self._client.txn([unchanged], [delete_request(self.key)]):
                     return
         except KeyValueError as error:
-            log(
-                "the registration of %s could not check that its key is gone: %s",
-                quoted(self.key),
-                error.text,
-            )
+            self._log_unchecked(error.text)
+
+    def _log_unchecked(self, reason: str) -> None:
+        log("the registration of %s could not check that its key is gone: %s", quoted(self.key), reason)
 
     async def _take_key(self) -> AsyncExitStack:
         """Take the key, whoever has it: that is most likely a predecessor that has crashed. Returns the open

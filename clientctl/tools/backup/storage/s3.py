@@ -197,7 +197,7 @@ def _machines_authorities() -> str | None:
 @cache
 def _joined(*paths: str) -> IO[bytes]:
     """The file has no name, so that nothing can delete it under an uploader that runs for months."""
-    file = TemporaryFile()  # noqa: SIM115
+    file = TemporaryFile()  # noqa: SIM115 (it stays open for as long as the process runs)
     file.write(b"\n".join(Path(path).read_bytes() for path in paths))
     file.flush()
     return file

@@ -135,8 +135,8 @@ def check_backup(
             f"{folder}/backup.env to keep both there; then run `clientctl deliver`"
         )
     problem = "does not work" if is_failing else f"is not up to date after {wait_s:g} s"
-    patience = "" if is_failing else "a large database may need a longer --wait; otherwise "
-    raise error(f"the backup {problem} ({said}); {patience}see `sudo journalctl -u raftd-backup` there")
+    advice = "" if is_failing else "a large database may need a longer --wait; otherwise "
+    raise error(f"the backup {problem} ({said}); {advice}see `sudo journalctl -u raftd-backup` there")
 
 
 async def until_backup_is_reported(client: Administration, wait_s: float = BACKUP_REPORTED_S) -> None:

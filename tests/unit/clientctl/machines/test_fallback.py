@@ -57,7 +57,7 @@ class Machines:
         self.actions.append(f"{function.__name__} {name}")
         return None
 
-    def fall_back(self, started, choice=Choice(upgrades=True)):  # noqa: B008
+    def fall_back(self, started, choice=Choice(upgrades=True)):  # noqa: B008 (it is immutable)
         """`started` has the `started` of each machine's reply."""
         made = fallback.Fallback(
             self.seen,

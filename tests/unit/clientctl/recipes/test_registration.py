@@ -72,6 +72,13 @@ async def test_a_put_just_before_the_end_does_not_leave_the_key_behind(on_trio, 
     assert not await on_trio.get("service")
 
 
+async def test_a_final_check_that_times_out_is_logged(on_trio, monkeypatch, caplog):
+    monkeypatch.setattr(registration, "DELETE_WAIT_S", 0)
+    async with on_trio.register("service", "mine", ttl=TTL_S):
+        pass
+    await until(lambda: "could not check that its key is gone" in caplog.text)
+
+
 async def test_the_end_of_an_earlier_registration_spares_a_later_one(on_trio, cluster):
     with ExitStack() as later:
         async with on_trio.register("service", "earlier", ttl=TTL_S):
