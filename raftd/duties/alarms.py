@@ -24,7 +24,7 @@ from raftd.duties.compactor import has_old_versions
 from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm, is_exhausted
 from raftd.kv.applied import Applied
-from raftd.node.health import Ailment
+from raftd.node.health import HealthCondition
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
@@ -113,7 +113,7 @@ class Alarms:
                     await trio.sleep(RETRY_S)  # a new leader's first writes are more urgent than no news
 
     def _has_any(self) -> bool:
-        return bool(self.raised() or self.corrupt() or self.own.is_reclaiming or self._node.health.ailment)
+        return bool(self.raised() or self.corrupt() or self.own.is_reclaiming or self._node.health.condition)
 
     @property
     def are_known(self) -> bool:
@@ -317,7 +317,7 @@ class Alarms:
             can_compact=self.can_compact(space),
             is_dispensable=self._node.health.is_dispensable(self._node.node_id, counts_slow=can_wait),
         )
-        self._node.health.note(Ailment.FULL_DISK, self.own.is_disk_full)
+        self._node.health.note(HealthCondition.FULL_DISK, self.own.is_disk_full)
         self._publish()
         if self.own.is_raised is not self._was_raised:
             self._was_raised = self.own.is_raised

@@ -92,13 +92,13 @@ class LeaderPriority:
         ready = {
             candidate: priorities[candidate] for candidate in self._caught_up() if candidate in priorities
         }
-        is_choice = len(set(ready.values())) > 1 or self._node.health.ailments().keys() & priorities.keys()
+        is_choice = len(set(ready.values())) > 1 or self._node.health.conditions().keys() & priorities.keys()
         return max(ready, key=ready.__getitem__) if ready and is_choice else None
 
     def _caught_up(self) -> list[int]:
         """Return the healthy voters that are in contact with this leader, and have what was committed a check
         ago."""
-        node, sick = self._node, self._node.health.ailments()
+        node, sick = self._node, self._node.health.conditions()
         return [
             follower.node_id
             for follower in node.raft_status().followers

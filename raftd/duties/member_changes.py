@@ -270,7 +270,7 @@ class MemberChanges:
 
     def _unfit(self) -> list[int]:
         """Return the members that are out of space, or sick."""
-        return [*self._alarms.raised(), *self._node.health.ailments()]
+        return [*self._alarms.raised(), *self._node.health.conditions()]
 
     def _caught_up(self) -> list[int]:
         status, unfit = self._node.raft_status(), self._unfit()

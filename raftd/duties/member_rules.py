@@ -294,9 +294,9 @@ def removal_refusal(
 
 
 def _depends_on(unfit: Member, writers: Collection[int]) -> Status:
-    ailment = "has an alarm or is sick" if unfit.id in writers else "is not writing to its disk"
+    problem = "has an alarm or is sick" if unfit.id in writers else "is not writing to its disk"
     text = (
-        f"raftd: the cluster would depend on {unfit.name}, which {ailment}: repair or remove that member "
+        f"raftd: the cluster would depend on {unfit.name}, which {problem}: repair or remove that member "
         "first"
     )
     return _refused(errors.FAILED_PRECONDITION, text)

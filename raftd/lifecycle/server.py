@@ -191,5 +191,5 @@ class Server:
         state = self.node.soft_state
         leader = self.membership.name_of(state.leader) if state.leader else "none"
         leaving = ", leaving" if self.node.is_leaving else ""
-        sick = f", {self.node.health.ailment}" if self.node.health.ailment else ""
+        sick = f", {self.node.health.condition}" if self.node.health.condition else ""
         return f"{state.role.value}, term {state.term}, leader {leader}{leaving}{sick}"

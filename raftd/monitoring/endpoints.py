@@ -7,7 +7,7 @@ from prometheus_client import Metric
 
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics, disk_metrics
-from raftd.node.health import Ailment
+from raftd.node.health import HealthCondition
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
@@ -84,7 +84,7 @@ class NodeMonitoring:
     async def _network_paths(self) -> str:
         """A member with a broken path may serve reads, and may have to stay, but its writes fail."""
         is_broken = self._node and self._node.health.is_stalled
-        return f"the member {Ailment.BROKEN_PATH.value}" if is_broken else ""
+        return f"the member {HealthCondition.BROKEN_PATH.value}" if is_broken else ""
 
     async def _joined(self) -> str:
         """Fail until a new or replaced member votes, so that a rolling operation waits for that."""

@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 
 from raftd.core.ready import Role
 from raftd.duties.alarms import Alarms
-from raftd.node.health import Ailment, Work
+from raftd.node.health import HealthCondition, Work
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.slow_work import SlowWork
@@ -136,8 +136,12 @@ class NodeMetrics:
 
     def _health(self) -> Iterator[Metric]:
         node = self._node
-        ailments = {ailment.name.lower(): float(node.health.has(ailment)) for ailment in Ailment}
-        yield gauges("raftd_member_sick", "Whether this member has the ailment.", "ailment", ailments)
+        conditions = {
+            condition.name.lower(): float(node.health.has(condition)) for condition in HealthCondition
+        }
+        yield gauges(
+            "raftd_member_sick", "Whether this member has the health condition.", "ailment", conditions
+        )
         ages_s = {work.name.lower(): node.health.ages_s.get(work, 0.0) for work in Work}
         about = "The age of this member's oldest unfinished work of each kind, in steps of 0.2 s."
         yield gauges("raftd_oldest_work_seconds", about, "work", ages_s)

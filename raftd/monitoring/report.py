@@ -99,7 +99,7 @@ class Reporter:
             syncing_ms=0 if sync_began_s is None else max(0, int((time.monotonic() - sync_began_s) * 1000)),
             contradictions=self._contradictions(),
             declared=dict(cluster.declaration.members) if cluster.declaration else None,
-            ailments=self._node.health.ailments(),
+            ailments=self._node.health.conditions(),
             short_memory_bytes=budgets.limit_bytes() if self._node.applier.page_cache.lacks_memory else 0,
             absent=self._absent.clusters(),
             revision_times_s={revision: time_s for revision, time_s in times_s.items() if time_s},

@@ -1,13 +1,13 @@
 """The one place where a member reports that it cannot do all of its work, and learns which other members
 cannot.
 
-A member with an ailment is *sick*. It is *dispensable* while a majority of the voters is healthy without it,
-and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership, and reports that it is
-not ready. It keeps replicating and voting. If it is merely slow, it still serves the clients that have no
-other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so that they treat it as
-dead, until it has recovered or is needed.
+A member with a health condition is *sick*. It is *dispensable* while a majority of the voters is healthy
+without it, and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership, and reports
+that it is not ready. It keeps replicating and voting. If it is merely slow, it still serves the clients that
+have no other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so that they treat
+it as dead, until it has recovered or is needed.
 
-Ailments are not in the log. Vitals carry them to the leader, and carry the leader's view back.
+Health conditions are not in the log. Vitals carry them to the leader, and carry the leader's view back.
 
 A sick member does not exit, so that it is back within seconds if another one fails.
 """
@@ -25,7 +25,7 @@ from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.tasks.awake_clock import awake_time
 
 
-class Ailment(Enum):
+class HealthCondition(Enum):
     """Each value completes a sentence about a member, for logs and for `clientctl doctor`. Other members
     go by its name, in lower case."""
 
@@ -38,14 +38,19 @@ class Ailment(Enum):
     LAGGING = "is lagging behind the others: it is catching up, or its network or CPU is too slow"
 
 
-_CAUSES: Final = (Ailment.SLOW_DISK, Ailment.STUCK_FLUSH, Ailment.BROKEN_PATH, Ailment.LAGGING)
-"""Each explains overdue work. The other ailments are plain flags."""
+_CAUSES: Final = (
+    HealthCondition.SLOW_DISK,
+    HealthCondition.STUCK_FLUSH,
+    HealthCondition.BROKEN_PATH,
+    HealthCondition.LAGGING,
+)
+"""Each explains overdue work. The other conditions are plain flags."""
 _SLOWNESS: Final = ("slow_disk", "stuck_flush", "lagging")
-"""The names of the ailments with which a member still serves, and which may be over in a moment."""
+"""The names of the conditions with which a member still serves, and which may be over in a moment."""
 
 
 class _Report(NamedTuple):
-    """Another member's ailment, which this release need not know, and when that news expires."""
+    """Another member's health condition, which this release need not know, and when that news expires."""
 
     name: str
     text: str
@@ -64,10 +69,10 @@ class Work(Enum):
 
 class Health:
     def __init__(self, raft: Raft, election_timeout_ticks: int, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when `ailment` has changed."""
-        self.ailment = ""
-        """The text of this member's gravest ailment; empty while it is healthy."""
-        self.ailment_name = ""
+        """`on_change` is called when `condition` has changed."""
+        self.condition = ""
+        """The text of this member's gravest condition; empty while it is healthy."""
+        self.condition_name = ""
         self.ages_s: dict[Work, float] = {}
         """The age of each kind of work that was unfinished at the last sample."""
         self.forwarding: list[Pipeline] = []
@@ -78,7 +83,7 @@ class Health:
         self._raft = raft
         self._silent_ticks = LEADERLESS_TIMEOUTS * election_timeout_ticks
         self._on_change = on_change
-        self._own: set[Ailment] = set()
+        self._own: set[HealthCondition] = set()
         self._others: dict[int, _Report] = {}
         self._present = list(raft.voters)
         self._present_until = -math.inf
@@ -89,41 +94,41 @@ class Health:
         a full disk would raise NOSPACE each time."""
         self._present_until = awake_time() + config.ALARM_TTL_S
 
-    def note(self, ailment: Ailment, is_present: bool) -> None:
-        """Record whether this member has an ailment now."""
-        if is_present == (ailment in self._own):
+    def note(self, condition: HealthCondition, is_present: bool) -> None:
+        """Record whether this member has a health condition now."""
+        if is_present == (condition in self._own):
             return
-        self._own ^= {ailment}
-        own = [known for known in Ailment if known in self._own]
-        self.ailment, self.ailment_name = (own[0].value, own[0].name.lower()) if own else ("", "")
+        self._own ^= {condition}
+        own = [known for known in HealthCondition if known in self._own]
+        self.condition, self.condition_name = (own[0].value, own[0].name.lower()) if own else ("", "")
         self._raft.set_sick(bool(self._own))
         self._on_change()
 
-    def note_overdue(self, cause: Ailment | None) -> None:
+    def note_overdue(self, cause: HealthCondition | None) -> None:
         """Record why this member's work is overdue; None if it is not."""
-        for ailment in _CAUSES:
-            self.note(ailment, ailment is cause)
+        for condition in _CAUSES:
+            self.note(condition, condition is cause)
 
-    def has(self, ailment: Ailment) -> bool:
-        return ailment in self._own
+    def has(self, condition: HealthCondition) -> bool:
+        return condition in self._own
 
     @property
     def has_flag(self) -> bool:
-        """True if this member has an ailment that was observed directly, rather than inferred from its
-        waiting times."""
+        """True if this member has a health condition that was observed directly, rather than inferred from
+        its waiting times."""
         return not self._own.issubset(_CAUSES)
 
     def note_report(self, member: int, text: str, name: str) -> None:
-        """Record another member's ailment, or that it has none."""
+        """Record another member's health condition, or that it has none."""
         self._others[member] = _Report(name, text, awake_time() + config.ALARM_TTL_S)
 
     def note_leaders_view(
-        self, healthy: Iterable[int], ailments: Mapping[int, str], names: Mapping[int, str]
+        self, healthy: Iterable[int], conditions: Mapping[int, str], names: Mapping[int, str]
     ) -> None:
-        """On a follower: adopt the leader's `healthy_voters`, `ailments` and `ailment_names`."""
-        self._present, self._present_until = [*healthy, *ailments], awake_time() + config.ALARM_TTL_S
+        """On a follower: adopt the leader's `healthy_voters`, `conditions` and `condition_names`."""
+        self._present, self._present_until = [*healthy, *conditions], awake_time() + config.ALARM_TTL_S
         self._others = {}
-        for member, text in ailments.items():
+        for member, text in conditions.items():
             self.note_report(member, text, names.get(member, ""))
 
     def note_majority_slow(self, is_slow: bool) -> None:
@@ -131,15 +136,15 @@ class Health:
         self.is_majority_slow = is_slow
         self._raft.set_quorum_slow(is_slow)
 
-    def ailments(self) -> dict[int, str]:
-        """Return the ailment of each member that is known to be sick, in words."""
+    def conditions(self) -> dict[int, str]:
+        """Return the health condition of each member that is known to be sick, in words."""
         return {member: report.text for member, report in self._sick().items()}
 
-    def ailment_names(self) -> dict[int, str]:
+    def condition_names(self) -> dict[int, str]:
         return {member: report.name for member, report in self._sick().items()}
 
     def _sick(self) -> dict[int, _Report]:
-        now, own = awake_time(), _Report(self.ailment_name, self.ailment, math.inf)
+        now, own = awake_time(), _Report(self.condition_name, self.condition, math.inf)
         reports = self._others | {self._raft.node_id: own}
         return {member: report for member, report in reports.items() if report.text and report.until > now}
 
@@ -159,7 +164,7 @@ class Health:
     def is_dispensable(self, member: int, *, counts_slow: bool = False) -> bool:
         """True if a majority of the voters is healthy without this member or, with `counts_slow`, at worst
         slow. A reaction that fails calls must count those, since a moment's lag must not set it off."""
-        names = self.ailment_names()
+        names = self.condition_names()
         others = [
             voter
             for voter in self._present_voters()

@@ -339,7 +339,7 @@ class Node:
         """The reason for standing aside, as words that follow "this member"."""
         if self.is_expected_elsewhere:
             return "has bootstrapped its own cluster at the address of another cluster's member"
-        return self.health.ailment or "was sick"
+        return self.health.condition or "was sick"
 
     @property
     def is_writer_hung(self) -> bool:

@@ -116,7 +116,7 @@ class Deflection:
 
     def _refusal_of(self, call: Call) -> errors.Status:
         if HAS_OTHER_ENDPOINTS in call.metadata:
-            return errors.stands_aside(self._node.health.ailment)
+            return errors.stands_aside(self._node.health.condition)
         return NO_CONNECTION.status()
 
 

@@ -53,7 +53,7 @@ class SessionWrites(UnaryWrites):
             and self._node.is_standing_aside
             and self._node.health.ages_s.get(Work.COMMIT, 0.0) > FAR_BEHIND_S
         ):
-            raise errors.stands_aside(self._node.health.ailment).with_outcome(Outcome.NOT_DONE)
+            raise errors.stands_aside(self._node.health.condition).with_outcome(Outcome.NOT_DONE)
         if self._node.has_leader and len(request) <= REQUEST_BYTES_MAX and self._may_fit(request):
             self.add(kind, request, call)
         else:

@@ -338,7 +338,7 @@ CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
 STOPPING: Final = OwnError(UNAVAILABLE, "the server is stopping", Reason.STOPPING)
 NO_ANSWER: Final = OwnError(UNAVAILABLE, "the server does not answer", Reason.NO_ANSWER)
 STANDS_ASIDE_TEXT: Final = "raftd: this member {}, so it stands aside: use another one"
-"""What a sick member tells its clients. The blank is for its ailment."""
+"""What a sick member tells its clients. The blank is for its health condition."""
 REVISION_UNREACHABLE: Final = OwnError(
     UNAVAILABLE,
     "raftd: there is no quorum, and this member lacks a revision that the connection has already seen",
@@ -351,10 +351,10 @@ WRONG_DATA: Final = Error(
 WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
 
 
-def stands_aside(ailment: str) -> Status:
+def stands_aside(condition: str) -> Status:
     """Return what a sick member tells its clients."""
-    text = STANDS_ASIDE_TEXT.format(ailment)
-    return Status(UNAVAILABLE, text, reason=Reason.STANDS_ASIDE, details={"ailment": ailment})
+    text = STANDS_ASIDE_TEXT.format(condition)
+    return Status(UNAVAILABLE, text, reason=Reason.STANDS_ASIDE, details={"ailment": condition})
 
 
 def is_etcd_error(failure: Failure) -> bool:

@@ -57,14 +57,14 @@ class Reports:
     def has_hung_disk(self, member_id: int) -> bool:
         return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
 
-    def ailment_of(self, member_id: int) -> str:
+    def health_condition_of(self, member_id: int) -> str:
         """Return why a member is sick, in its own words or else the leader's; empty if it is not."""
         report = self.nodes.get(member_id) or self.leader
         return "" if report is None else report.node.ailments.get(member_id, "")
 
     def stands_aside(self, member_id: int) -> bool:
         """True if the member is sick, and turns its clients away."""
-        return member_id not in self.nodes and bool(self.ailment_of(member_id))
+        return member_id not in self.nodes and bool(self.health_condition_of(member_id))
 
     def absent(self) -> dict[str, int]:
         """Return what answers in the place of the nodes that others miss: the id of each one's cluster by

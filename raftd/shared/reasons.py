@@ -23,7 +23,7 @@ class Reason(Enum):
     HANDSHAKE_FAILED = "handshake-failed"
     """If a certificate has `expired`, that says whose: "server" or "client"."""
     CONNECTION_FAILED = "connection-failed"
-    """In any other way. If the member stands aside, there is its `ailment` too."""
+    """In any other way. If the member stands aside, the detail `ailment` says why."""
 
     # A server does not serve.
     DIAL_TIMED_OUT = "dial-timed-out"
@@ -32,7 +32,8 @@ class Reason(Enum):
     """The server has fallen silent on an open connection."""
     STOPPING = "stopping"
     STANDS_ASIDE = "stands-aside"
-    """The member has an `ailment`, and leaves its clients to the others."""
+    """The member has a health condition, which the detail `ailment` describes, and leaves its clients to the
+    others."""
     METHOD_NOT_FOUND = "method-not-found"
     """This port does not serve the `method`."""
 

@@ -50,9 +50,9 @@ async def survey_with_paths(client: Administration) -> Survey:
     return found
 
 
-def ailment_in(failure: KeyValueError) -> str:
-    """Return the ailment that a member has named when it turned this client away; empty if it is another
-    failure."""
+def health_condition_in(failure: KeyValueError) -> str:
+    """Return the health condition that a member has named when it turned this client away; empty if it is
+    another failure."""
     return errors.root_cause(failure.as_status()).details.get("ailment", "")
 
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup.times import format_time, now_ms
-from clientctl.tools.doctor.broken_paths import ailment_in, broken_paths, has_broken_path
+from clientctl.tools.doctor.broken_paths import broken_paths, has_broken_path, health_condition_in
 from clientctl.tools.failures import reason_of
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import Problem, Survey
@@ -67,7 +67,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
 def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
     problems = [*survey.machine_problems, *_endpoints(survey)]
     problems += map(Problem._make, broken_paths(survey))
-    if not survey.members and any(map(ailment_in, survey.failures.values())):
+    if not survey.members and any(map(health_condition_in, survey.failures.values())):
         summary = "The other members are serving in its place: give them as --endpoints to check the cluster."
         return Diagnosis(summary, -1, problems)
     if not survey.members:
@@ -79,7 +79,7 @@ def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
     healthy = [
         voter
         for voter in quorum.voting
-        if (voter, rpc_pb2.NOSPACE) not in survey.alarms() and not survey.ailment_of(voter)
+        if (voter, rpc_pb2.NOSPACE) not in survey.alarms() and not survey.health_condition_of(voter)
     ]
     problems += _quorum(survey, quorum)
     for member in survey.members:
@@ -165,8 +165,8 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
     for endpoint, failure in sorted(survey.failures.items()):
         if parse_endpoint(endpoint) in covered:
             continue
-        if ailment := ailment_in(failure):
-            yield Problem(endpoint, f"{ailment}, so it is not serving clients", _CURE)
+        if condition := health_condition_in(failure):
+            yield Problem(endpoint, f"{condition}, so it is not serving clients", _CURE)
         else:
             problem = f"does not answer ({reason_of(failure)})"
             remedy = _RENEW_EXPIRED if _is_expiry(failure) else "start it, or correct the endpoints"
@@ -254,7 +254,7 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this persists, check its log")
     elif survey.stands_aside(member.id):
-        yield Problem(name, f"{survey.ailment_of(member.id)}, so it is not serving clients", _CURE)
+        yield Problem(name, f"{survey.health_condition_of(member.id)}, so it is not serving clients", _CURE)
     elif report is None and (foreign := survey.foreign_urls.intersection(member.client_urls)):
         problem = f"advertises {min(foreign)}, which reaches a different cluster from this machine"
         yield Problem(
@@ -269,8 +269,10 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     elif survey.has_hung_disk(member.id):
         problem = f"has a hung disk: a sync has been running for {report.node.syncing_ms // 1000} s"
         yield Problem(name, problem, "check its disk; if it has failed, replace the machine")
-    elif survey.ailment_of(member.id) and all(member.id != alarmed for alarmed, _ in survey.alarms()):
-        yield Problem(name, survey.ailment_of(member.id), _CURE)
+    elif survey.health_condition_of(member.id) and all(
+        member.id != alarmed for alarmed, _ in survey.alarms()
+    ):
+        yield Problem(name, survey.health_condition_of(member.id), _CURE)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
     elif behind is not None and behind >= LAGGING_ENTRIES:

@@ -15,7 +15,7 @@ from raftd.duties.health.reach import keep_probing
 from raftd.duties.health.rule import PATIENCE_S, Conduct, Observations, decide, judge
 from raftd.duties.health.waits import SAMPLE_S, Waits
 from raftd.duties.leader_priority import LeaderPriority
-from raftd.node.health import Ailment
+from raftd.node.health import HealthCondition
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared.log import get_logger
@@ -89,8 +89,8 @@ class HealthCheck:
         oldest = waits.now - config.ALARM_TTL_S
         self._heard = {member: (vitals, at) for member, (vitals, at) in self._heard.items() if at > oldest}
         waits.sample(self._leaders_view(), tasks)
-        node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
-        node.health.note(Ailment.FAILING_DUTY, has_broken_task())
+        node.health.note(HealthCondition.WRONG_DATA, node.has_wrong_data)
+        node.health.note(HealthCondition.FAILING_DUTY, has_broken_task())
         if waits.stalled and self._probing is None:
             self._probing = trio.CancelScope()
             tasks.start_soon(self._probe_others, self._probing)
@@ -108,7 +108,7 @@ class HealthCheck:
             if view is not None:
                 health.note_leaders_view(view.healthy, dict(view.ailments), dict(view.ailment_names))
         if is_stalled and not health.is_stalled:
-            log.warning("work is stalled", reason=f"this member {Ailment.BROKEN_PATH.value}")
+            log.warning("work is stalled", reason=f"this member {HealthCondition.BROKEN_PATH.value}")
         health.is_stalled = is_stalled
         self._conduct = decide(self._conduct, self._observe(view), self._waits.now)
         self._act(self._conduct)
@@ -137,8 +137,8 @@ class HealthCheck:
             term=self._term,
             recent_wait_ms=self._waits.recent_ms,
             longest_wait_ms=self._waits.longest_ms,
-            ailment=self._node.health.ailment,
-            ailment_name=self._node.health.ailment_name,
+            ailment=self._node.health.condition,
+            ailment_name=self._node.health.condition_name,
             is_stalled=bool(self._waits.stalled),
             reached=[member for member, is_reached in self._reached.items() if is_reached],
             view=view,
@@ -160,7 +160,7 @@ class HealthCheck:
         health.note_majority_slow(found.is_majority_slow)
         if found.successors:
             node.step_down(max(sorted(found.successors), key=lambda member: followers[member].match_index))
-        healthy, ailments, names = health.healthy_voters(), health.ailments(), health.ailment_names()
+        healthy, conditions, names = health.healthy_voters(), health.conditions(), health.condition_names()
         for follower in status.followers:
             self._views[follower.node_id] = LeadersView(
                 last_index=0 if follower.state is ProgressState.SNAPSHOT else status.last_index,
@@ -168,7 +168,7 @@ class HealthCheck:
                 is_overdue=follower.node_id in found.overdue,
                 is_unheard=follower.node_id not in followers,
                 healthy=healthy,
-                ailments=ailments,
+                ailments=conditions,
                 ailment_names=names,
             )
         return found.is_leader_stalled
@@ -176,9 +176,9 @@ class HealthCheck:
     def _act(self, conduct: Conduct) -> None:
         node, health = self._node, self._node.health
         health.note_overdue(self._waits.cause if conduct.is_overdue else None)
-        was_sick, self._is_sick = self._is_sick, bool(health.ailment)
+        was_sick, self._is_sick = self._is_sick, bool(health.condition)
         if self._is_sick and not was_sick:
-            log.warning("this member is sick", reason=f"it {health.ailment}")
+            log.warning("this member is sick", reason=f"it {health.condition}")
         elif was_sick and not self._is_sick:
             log.info("this member is healthy again")
         node.stand_aside(conduct.stands_aside, refuses_clients=conduct.refuses_clients)

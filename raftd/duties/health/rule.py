@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from raftd.core.quorum import majority
-from raftd.node.health import Ailment, Work
+from raftd.node.health import HealthCondition, Work
 from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
 
 PATIENCE_S: Final = 0.5
@@ -57,7 +57,7 @@ class Observations(NamedTuple):
     """The current leader's judgement, even if that is this member."""
     is_late: bool = False
     """True if some work has recently outlasted the patience."""
-    cause: Ailment = Ailment.LAGGING
+    cause: HealthCondition = HealthCondition.LAGGING
     stalled: Collection[Work] = ()
     """The work of which nothing crosses the path to the leader."""
     has_flag: bool = False
@@ -79,7 +79,7 @@ class Conduct(NamedTuple):
 def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     """A member that is only slow stands aside, which fails no call. It refuses its clients at once if their
     calls do not reach the leader, and after the grace period if it is otherwise unfit to serve them."""
-    has_slow_disk = seen.cause in (Ailment.SLOW_DISK, Ailment.STUCK_FLUSH)
+    has_slow_disk = seen.cause in (HealthCondition.SLOW_DISK, HealthCondition.STUCK_FLUSH)
     # An unheard member with no long wait may merely have been paused.
     is_unheard = seen.view is not None and seen.view.is_unheard and seen.is_late
     overdue_until = before.overdue_until
@@ -89,7 +89,7 @@ def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     yields = is_overdue and seen.is_dispensable
 
     # A broken path carries a few bytes with each new connection, which must not reopen the ports.
-    stays_broken = before.refuses_clients and seen.cause is Ailment.BROKEN_PATH
+    stays_broken = before.refuses_clients and seen.cause is HealthCondition.BROKEN_PATH
     is_cut_off = yields and (Work.FORWARDED in seen.stalled or stays_broken)
     # A slow disk holds entries back too, but its member can still pass keepalives on.
     gets_no_entries = (is_unheard or Work.ENTRIES in seen.stalled) and not has_slow_disk

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from raftd.duties.health.rule import RECENT_S
-from raftd.node.health import Ailment, Work
+from raftd.node.health import HealthCondition, Work
 from raftd.node.node import Node
 from raftd.node.transfers import PROGRESS_BYTES
 from raftd.peers.links import PeerLinks
@@ -31,7 +31,7 @@ work to compare it with."""
 
 _LAG: Final = (Work.ENTRIES, Work.COMMIT)
 """This work arrives whether or not a member serves clients, so one that has caught up is well at once."""
-_AILMENTS: Final = {Work.SYNC: Ailment.SLOW_DISK, Work.FLUSH: Ailment.STUCK_FLUSH}
+_DISK_CONDITIONS: Final = {Work.SYNC: HealthCondition.SLOW_DISK, Work.FLUSH: HealthCondition.STUCK_FLUSH}
 
 
 class Waits:
@@ -39,7 +39,7 @@ class Waits:
 
     def __init__(self, node: Node, links: PeerLinks, patience_s: float) -> None:
         self.now = 0.0
-        self.cause = Ailment.LAGGING
+        self.cause = HealthCondition.LAGGING
         """What the last long wait was for."""
         self.stalled: list[Work] = []
         """The work that waits for the path to the leader, and of which nothing arrives."""
@@ -167,8 +167,14 @@ class Waits:
     def _name_cause(self, ages: dict[Work, float]) -> None:
         """Update `cause`. A slow disk holds up the other work too, so it comes first."""
         if (oldest_s := max(ages.values(), default=0.0)) >= self._patience_s:
-            of_disk = (ailment for work, ailment in _AILMENTS.items() if ages.get(work, 0.0) >= oldest_s / 2)
-            self.cause = next(of_disk, Ailment.BROKEN_PATH if self.stalled else Ailment.LAGGING)
+            of_disk = (
+                condition
+                for work, condition in _DISK_CONDITIONS.items()
+                if ages.get(work, 0.0) >= oldest_s / 2
+            )
+            self.cause = next(
+                of_disk, HealthCondition.BROKEN_PATH if self.stalled else HealthCondition.LAGGING
+            )
 
 
 def _longest_ms(samples: Iterable[dict[Work, float]]) -> int:

@@ -148,7 +148,7 @@ class Maintenance:
         if request.targetID == self._node.soft_state.leader:
             return rpc_pb2.MoveLeaderResponse()
         health = self._node.health
-        if request.targetID in health.ailments() and health.is_dispensable(request.targetID):
+        if request.targetID in health.conditions() and health.is_dispensable(request.targetID):
             raise errors.BAD_LEADER_TRANSFEREE.status()  # it would hand the leadership on at once
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             while self._node.soft_state.leader != request.targetID:

@@ -13,11 +13,11 @@ from clientctl.cli.hints import hint_for
 from clientctl.client import Client
 from clientctl.connection.link import dialling
 from clientctl.errors import NotDone, ReplyLost
-from clientctl.tools.doctor.broken_paths import ailment_in
+from clientctl.tools.doctor.broken_paths import health_condition_in
 from clientctl.tools.members.survey import survey
 from clientctl.user import User
 from raftd.config import LARGE_REPLY_BYTES
-from raftd.node.health import Ailment
+from raftd.node.health import HealthCondition
 from raftd.peers.bootstrap import ClusterExists, FormationRefused, OtherOrigin, address_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -41,7 +41,7 @@ from tests.support.waiting import BOUND_S, until
 
 @pytest.fixture(autouse=True)
 def reword(monkeypatch):
-    """Replace every word of every failure that is not etcd's, and of every ailment."""
+    """Replace every word of every failure that is not etcd's, and of every health condition."""
     initialize = Status.__init__
 
     def reworded(status, *arguments, **facts):
@@ -52,8 +52,8 @@ def reword(monkeypatch):
 
     monkeypatch.setattr(Status, "__init__", reworded)
     monkeypatch.setattr("raftd.kv.sessions.REPLY_GONE_TEXT", "word")
-    for number, ailment in enumerate(Ailment):
-        monkeypatch.setattr(ailment, "_value_", f"word {number}")
+    for number, condition in enumerate(HealthCondition):
+        monkeypatch.setattr(condition, "_value_", f"word {number}")
 
 
 @pytest.mark.parametrize(
@@ -171,15 +171,15 @@ async def test_a_revoked_certificate_is_named_as_the_cause(tmp_path, has_passwor
     assert "new certificate" in hint_for(refused.value)
 
 
-async def test_doctor_learns_the_ailment_of_a_member_that_stands_aside(tmp_path, full):
+async def test_doctor_learns_the_health_condition_of_a_member_that_stands_aside(tmp_path, full):
     async with serving(tmp_path, 3) as members:
         sick, _ = await members.followers()
         full.add(sick)
         await until_closed(sick)
 
-        async def names_its_ailment():
+        async def names_its_condition():
             async with Client([sick.address], dial_timeout=0.01) as client:
                 failures = (await survey(client)).failures.values()
-            return list(map(ailment_in, failures)) == [Ailment.FULL_DISK.value]
+            return list(map(health_condition_in, failures)) == [HealthCondition.FULL_DISK.value]
 
-        await until(names_its_ailment)
+        await until(names_its_condition)

@@ -43,7 +43,7 @@ async def hold_back(member, leader, patch):
         patch.setattr(judged.server.duties.health_check, "_patience_s", SAMPLE_S)
     await execute(leader.node, single(Kind.REGISTER, b""), "", math.inf)
     await until(
-        lambda: member.node.is_standing_aside and member.node.node_id in leader.node.health.ailments()
+        lambda: member.node.is_standing_aside and member.node.node_id in leader.node.health.conditions()
     )
 
 

@@ -8,7 +8,7 @@ from clientctl.client import Client
 from clientctl.tools.doctor.broken_paths import survey_with_paths
 from clientctl.tools.doctor.cluster import diagnose
 from raftd.duties.health.check import HealthCheck
-from raftd.node.health import Ailment
+from raftd.node.health import HealthCondition
 from raftd.peers import links
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -64,7 +64,7 @@ async def test_a_member_with_a_broken_path_is_not_ready_even_if_it_must_stay(tmp
         monkeypatch.setattr(HealthCheck, "_judge", lambda _: True)
         await until(lambda: only.node.health.is_stalled)
         ready = await get(only.address, "/readyz")
-        assert (ready.status, Ailment.BROKEN_PATH.value in ready.text) == (503, True)
+        assert (ready.status, HealthCondition.BROKEN_PATH.value in ready.text) == (503, True)
 
 
 async def test_a_follower_relays_a_session_with_its_own_header(tmp_path):

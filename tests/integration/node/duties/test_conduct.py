@@ -3,11 +3,11 @@
 import pytest
 
 from raftd.duties.health.rule import GRACE_S, Conduct, Observations, decide
-from raftd.node.health import Ailment, Work
+from raftd.node.health import HealthCondition, Work
 from raftd.shared.pb.peer_pb2 import LeadersView
 
 OVERDUE = Observations(LeadersView(is_overdue=True), is_late=True)
-SLOW_DISK = OVERDUE._replace(cause=Ailment.SLOW_DISK)
+SLOW_DISK = OVERDUE._replace(cause=HealthCondition.SLOW_DISK)
 SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
 
 

@@ -106,7 +106,7 @@ async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp
         target = rpc_pb2.MoveLeaderRequest(targetID=wrong[0].node.raft.node_id)
         leader = await members.leader()
         # A sick member is refused the leadership until the leader knows that the other is sick too.
-        await until(lambda: all(it.node.node_id in leader.node.health.ailments() for it in wrong))
+        await until(lambda: all(it.node.node_id in leader.node.health.conditions() for it in wrong))
         await leader.call(MAINTENANCE["MoveLeader"], target)
         await compare(members)
         assert not right.server.duties.alarms.own_data.is_raised

@@ -1,5 +1,5 @@
 """A sick member stands aside while a healthy majority exists, and serves while it is needed.
-`tests/full_stack/test_service.py` has all ailments, as clients see them."""
+`tests/full_stack/test_service.py` has all health conditions, as clients see them."""
 
 import h11
 import pytest
@@ -36,7 +36,7 @@ async def answers(address):
         return None
 
 
-async def tells_only_its_ailment(member):
+async def tells_only_its_condition(member):
     async with Client([member.address]) as client:
         problems = diagnose(await survey(client), expects_backup=False).problems
     return [it.problem.startswith("has a disk that is full") for it in problems] == [True]
@@ -59,7 +59,9 @@ async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full)
         assert (await get(monitoring, "/livez")).status == 200
         shown = await metrics(monitoring)
         assert shown["raftd_nospace"] == shown["raftd_member_standing_aside"] == 1
-        await until(lambda: tells_only_its_ailment(sick))  # a busy machine may outlast one survey's timeouts
+        await until(
+            lambda: tells_only_its_condition(sick)
+        )  # a busy machine may outlast one survey's timeouts
         move = rpc_pb2.MoveLeaderRequest(targetID=sick.node.raft.node_id)
         assert (await refused(leader, MAINTENANCE["MoveLeader"], move))[:2] == errors.BAD_LEADER_TRANSFEREE
         async with Client([leader.address]) as client:
@@ -98,7 +100,7 @@ async def test_lag_at_one_member_does_not_turn_anothers_low_disk_into_an_alarm(t
     async with serving(tmp_path, 3) as members:
         leader, (low, slow) = await members.leader(), await members.followers()
         await hold_back(slow, leader, monkeypatch)
-        await until(lambda: slow.node.node_id in low.node.health.ailments())
+        await until(lambda: slow.node.node_id in low.node.health.conditions())
         full.add(low)
         await until_closed(low)
         await leader.put(b"k", b"v")
