@@ -7,7 +7,8 @@ that it is not ready. It keeps replicating and voting. If it is merely slow, it 
 have no other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so that they treat
 it as dead, until it has recovered or is needed.
 
-Health conditions are not in the log. Vitals carry them to the leader, and carry the leader's view back.
+Health conditions are not in the log. Health reports carry them to the leader, and carry the leader's view
+back.
 
 A sick member does not exit, so that it is back within seconds if another one fails.
 """

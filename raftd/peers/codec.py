@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from raftd.core import messages as raft
 from raftd.shared.encoding.protobuf_wire import read_varint, varint
-from raftd.shared.pb.peer_pb2 import Batch, Vitals
+from raftd.shared.pb.peer_pb2 import Batch, HealthReport
 
 
 class MalformedMessage(Exception):
@@ -41,7 +41,7 @@ _KINDS: Final = (
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 _TAG: Final = b"\x0a"
 """The protobuf tag of `Batch.messages`."""
-_VITALS_TAG: Final = b"\x1a"
+_HEALTH_REPORT_TAG: Final = b"\x1a"
 
 
 def _shape(kind: type[raft.Message]) -> type[msgspec.Struct]:
@@ -79,10 +79,11 @@ def decode(batch: bytes) -> list[raft.Message]:
     return [tuple.__new__(_KINDS_BY_SHAPE[type(item)], msgspec.structs.astuple(item)) for item in decoded]
 
 
-def decode_vitals(batch: bytes) -> Vitals | None:
-    """Return the vitals in a serialized `Batch`; None if it has Raft's messages. Raises MalformedMessage."""
+def decode_health_report(batch: bytes) -> HealthReport | None:
+    """Return the health report in a serialized `Batch`; None if it has Raft's messages. Raises
+    MalformedMessage."""
     try:
-        return Batch.FromString(batch).vitals if batch.startswith(_VITALS_TAG) else None
+        return Batch.FromString(batch).vitals if batch.startswith(_HEALTH_REPORT_TAG) else None
     except DecodeError as error:
         raise MalformedMessage(str(error)) from None
 

@@ -24,7 +24,7 @@ from google.protobuf.message import DecodeError
 from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, PRUNING_FORMAT
-from raftd.peers.codec import MalformedMessage, decode, decode_vitals, encode
+from raftd.peers.codec import MalformedMessage, decode, decode_health_report, encode
 from raftd.serving.transport.round_trips import measure_round_trips
 from raftd.shared import errors
 from raftd.shared.errors import NotConnected, Status
@@ -214,7 +214,7 @@ class PeerLinks:
         configured: Mapping[str, str] = frozendict(),
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self.on_vitals: Callable[[int, peer_pb2.Vitals], None] = lambda sender, vitals: None
+        self.on_health_report: Callable[[int, peer_pb2.HealthReport], None] = lambda sender, report: None
         self.expectation_of: Callable[[int], peer_pb2.Expectation] = lambda peer: peer_pb2.Expectation()
         self.is_caller_left_out: Callable[[int, peer_pb2.Expectation | None], bool] = _is_never_left_out
         """Called with the cluster id and the expectation of another cluster's member that opens a stream."""
@@ -258,9 +258,9 @@ class PeerLinks:
         for (to, is_bulk, is_reply), messages in small.items():
             self._offer(to, is_bulk, is_reply, encode(messages), len(messages))
 
-    def send_vitals(self, to: int, vitals: peer_pb2.Vitals, *, is_to_leader: bool) -> None:
+    def send_health_report(self, to: int, report: peer_pb2.HealthReport, *, is_to_leader: bool) -> None:
         """Send or drop them, on the stream that heartbeats or their replies take."""
-        self._offer(to, False, is_to_leader, peer_pb2.Batch(vitals=vitals).SerializeToString(), 0)
+        self._offer(to, False, is_to_leader, peer_pb2.Batch(vitals=report).SerializeToString(), 0)
 
     def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
         peer = self._peers.get(to)
@@ -609,8 +609,8 @@ class PeerLinks:
         for batch in batches:
             peer.traffic.received_bytes += len(batch)
             try:
-                if (vitals := decode_vitals(batch)) is not None:
-                    self.on_vitals(peer.node_id, vitals)
+                if (report := decode_health_report(batch)) is not None:
+                    self.on_health_report(peer.node_id, report)
                     continue
                 messages = decode(batch)
             except MalformedMessage as malformed:

@@ -74,13 +74,13 @@ class FalseAlarms(ExitStack):
     def overdue_member(self) -> None:
         suspect, until = 0, 0.0
 
-        def judge(real, vitals, voters, *arguments):
+        def judge(real, reports, voters, *arguments):
             nonlocal suspect, until
             if self._world.now >= until:
                 suspect = self._random.choice(sorted(voters))
                 until = self._world.now + self._random.uniform(*VERDICT_S)
                 self._story.tell(f"false alarm: the work of {suspect:x} is overdue")
-            return real(vitals, voters, *arguments)._replace(overdue=frozenset([suspect]))
+            return real(reports, voters, *arguments)._replace(overdue=frozenset([suspect]))
 
         self._wrap(check, "judge", judge)
 

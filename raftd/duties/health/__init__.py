@@ -9,7 +9,8 @@ which distinguishes a dead network path from a slow one.
 
 Slow syncs are also detected in two other places, which have to work even when this package cannot:
 - `raftd.core.leader` steps down if the other members have overtaken its hung sync. By contrast, the
-  leadership transfer that this package requests needs a healthy majority, and vitals from the same term.
+  leadership transfer that this package requests needs a healthy majority, and health reports from the same
+  term.
 - `raftd.monitoring.liveness` gets the process restarted. It needs neither a leader nor a comparison with
   other members.
 

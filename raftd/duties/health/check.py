@@ -1,7 +1,7 @@
-"""Exchanges vitals with the other members, and acts on the leader's judgement (`raftd.node.health`).
+"""Exchanges health reports with the other members, and acts on the leader's judgement (`raftd.node.health`).
 
-Vitals travel alongside the heartbeats, so they arrive wherever a member has a leader. They go to all members,
-so that a new leader can judge at once, but an idle cluster repeats them only now and then.
+The reports travel alongside the heartbeats, so they arrive wherever a member has a leader. They go to all
+members, so that a new leader can judge at once, but an idle cluster repeats them only now and then.
 """
 
 from functools import partial
@@ -19,7 +19,7 @@ from raftd.node.health import HealthCondition
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared.log import get_logger
-from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
+from raftd.shared.pb.peer_pb2 import HealthReport, LeadersView
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.containment import has_broken_task
 from raftd.shared.tasks.waiters import Waiters
@@ -27,7 +27,7 @@ from raftd.shared.tasks.waiters import Waiters
 log = get_logger()
 
 REPEAT_S: Final = config.ALARM_TTL_S / 3
-"""Unchanged vitals are sent again after this time, because they expire like alarms."""
+"""An unchanged report is sent again after this time, because reports expire like alarms."""
 
 
 class HealthCheck:
@@ -42,8 +42,8 @@ class HealthCheck:
         self._patience_s = round(PATIENCE_S + election_timeout_ms / 1000, 3)
         self._waits = Waits(node, links, self._patience_s)
         self._term = self._arrivals = 0
-        self._heard: dict[int, tuple[Vitals, float]] = {}
-        self._sent: dict[int, tuple[Vitals, float]] = {}
+        self._heard: dict[int, tuple[HealthReport, float]] = {}
+        self._sent: dict[int, tuple[HealthReport, float]] = {}
         self._views: dict[int, LeadersView] = {}
         """On the leader: its judgement of each member."""
         self._conduct = Conduct()
@@ -51,7 +51,7 @@ class HealthCheck:
         self._reached: dict[int, bool] = {}
         self._probing: trio.CancelScope | None = None
         self._news = Waiters()
-        links.on_vitals = self._on_vitals
+        links.on_health_report = self._on_health_report
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -70,16 +70,16 @@ class HealthCheck:
             return True
         return False
 
-    def _on_vitals(self, sender: int, vitals: Vitals) -> None:
-        before, _ = self._heard.get(sender, (Vitals(), 0.0))
-        self._heard[sender] = vitals, self._waits.now
-        if self._gist(vitals) != self._gist(before):
+    def _on_health_report(self, sender: int, report: HealthReport) -> None:
+        before, _ = self._heard.get(sender, (HealthReport(), 0.0))
+        self._heard[sender] = report, self._waits.now
+        if self._gist(report) != self._gist(before):
             self._news.unpark()
 
-    def _gist(self, vitals: Vitals) -> object:
+    def _gist(self, report: HealthReport) -> object:
         """Return the part that must not wait for the next sample."""
-        is_late = vitals.recent_wait_ms >= self._patience_s * 1000
-        return is_late, vitals.ailment, vitals.reached, vitals.view.is_overdue, vitals.view.healthy
+        is_late = report.recent_wait_ms >= self._patience_s * 1000
+        return is_late, report.ailment, report.reached, report.view.is_overdue, report.view.healthy
 
     def _sample(self, tasks: trio.Nursery) -> None:
         node, waits = self._node, self._waits
@@ -87,7 +87,7 @@ class HealthCheck:
             self._term = node.term
             waits.on_new_leader(is_to_blame=self._conduct.is_overdue)
         oldest = waits.now - config.ALARM_TTL_S
-        self._heard = {member: (vitals, at) for member, (vitals, at) in self._heard.items() if at > oldest}
+        self._heard = {member: (report, at) for member, (report, at) in self._heard.items() if at > oldest}
         waits.sample(self._leaders_view(), tasks)
         node.health.note(HealthCondition.WRONG_DATA, node.has_wrong_data)
         node.health.note(HealthCondition.FAILING_DUTY, has_broken_task())
@@ -128,12 +128,12 @@ class HealthCheck:
 
     def _leaders_view(self) -> LeadersView | None:
         state = self._node.soft_state
-        vitals, _ = self._heard.get(state.leader or 0, (None, 0.0))
-        is_current = vitals is not None and vitals.term == state.term and vitals.HasField("view")
-        return vitals.view if vitals is not None and is_current else None
+        report, _ = self._heard.get(state.leader or 0, (None, 0.0))
+        is_current = report is not None and report.term == state.term and report.HasField("view")
+        return report.view if report is not None and is_current else None
 
-    def _own_vitals(self, view: LeadersView | None = None) -> Vitals:
-        return Vitals(
+    def _own_report(self, view: LeadersView | None = None) -> HealthReport:
+        return HealthReport(
             term=self._term,
             recent_wait_ms=self._waits.recent_ms,
             longest_wait_ms=self._waits.longest_ms,
@@ -148,13 +148,13 @@ class HealthCheck:
         """Apply the rule, as the leader. Return True if no majority has a working path to this node."""
         node, health, status = self._node, self._node.health, self._node.raft_status()
         followers = {peer.node_id: peer for peer in status.followers if node.is_in_contact(peer)}
-        vitals = {member: heard for member, (heard, _) in self._heard.items() if member in followers}
-        if {self._term, *(heard.term for heard in vitals.values())} != {status.term}:
+        reports = {member: heard for member, (heard, _) in self._heard.items() if member in followers}
+        if {self._term, *(heard.term for heard in reports.values())} != {status.term}:
             return False  # until their next samples, some waits are those for the former leader
-        for member, heard in vitals.items():
+        for member, heard in reports.items():
             health.note_report(member, heard.ailment, heard.ailment_name)
         found = judge(
-            vitals | {node.node_id: self._own_vitals()}, node.voters, node.node_id, self._patience_s
+            reports | {node.node_id: self._own_report()}, node.voters, node.node_id, self._patience_s
         )
         self._views[node.node_id] = LeadersView(is_overdue=node.node_id in found.overdue)
         health.note_majority_slow(found.is_majority_slow)
@@ -188,13 +188,15 @@ class HealthCheck:
     def _send(self) -> None:
         now, before, self._sent = self._waits.now, self._sent, {}
         for member in self._links.peers:
-            vitals = self._own_vitals(self._views.get(member))
+            report = self._own_report(self._views.get(member))
             last, sent_at = before.get(member, (None, now))
             # A member that has just started has heard nothing yet.
-            if vitals != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:
-                self._links.send_vitals(member, vitals, is_to_leader=member == self._node.soft_state.leader)
+            if report != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:
+                self._links.send_health_report(
+                    member, report, is_to_leader=member == self._node.soft_state.leader
+                )
                 sent_at = now
-            self._sent[member] = vitals, sent_at
+            self._sent[member] = report, sent_at
         self._arrivals = self._links.arrivals
 
     async def _probe_others(self, scope: trio.CancelScope) -> None:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from raftd.core.quorum import majority
 from raftd.node.health import HealthCondition, Work
-from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
+from raftd.shared.pb.peer_pb2 import HealthReport, LeadersView
 
 PATIENCE_S: Final = 0.5
 """Any work may wait for this long, plus an election timeout."""
@@ -32,19 +32,23 @@ class Judgement(NamedTuple):
     """The members that do reach a majority then. The leader should yield to one of them."""
 
 
-def judge(vitals: Mapping[int, Vitals], voters: Collection[int], leader: int, patience_s: float) -> Judgement:
-    """Compare the members that are in contact with the leader, itself included. A voter without vitals counts
-    as waiting forever, so that no member that the cluster needs is judged sick."""
+def judge(
+    reports: Mapping[int, HealthReport], voters: Collection[int], leader: int, patience_s: float
+) -> Judgement:
+    """Compare the members that are in contact with the leader, itself included. A voter without a report
+    counts as waiting forever, so that no member that the cluster needs is judged sick."""
     needed = majority(len(voters))
-    longest_ms = sorted(vitals[voter].longest_wait_ms if voter in vitals else math.inf for voter in voters)
+    longest_ms = sorted(reports[voter].longest_wait_ms if voter in reports else math.inf for voter in voters)
     majority_ms = longest_ms[needed - 1]
     limit_ms = patience_s * 1000 + MAJORITY_FACTOR * majority_ms
-    overdue = frozenset(member for member in vitals if vitals[member].recent_wait_ms >= limit_ms)
+    overdue = frozenset(member for member in reports if reports[member].recent_wait_ms >= limit_ms)
 
-    followers = vitals.keys() & set(voters) - {leader}
-    stalled = {member for member in followers if vitals[member].is_stalled}
+    followers = reports.keys() & set(voters) - {leader}
+    stalled = {member for member in followers if reports[member].is_stalled}
     is_leader_stalled = bool(stalled) and 1 + len(followers - stalled) < needed
-    able = (member for member in stalled if 1 + len(followers.intersection(vitals[member].reached)) >= needed)
+    able = (
+        member for member in stalled if 1 + len(followers.intersection(reports[member].reached)) >= needed
+    )
     return Judgement(
         overdue, majority_ms > 0, is_leader_stalled, frozenset(able if is_leader_stalled else ())
     )

@@ -57,7 +57,7 @@ class Batch(_message.Message):
     newer_messages: _builtins.bytes
     """More messages, which only members up to 0.4.0 send."""
     @_builtins.property
-    def vitals(self) -> Global___Vitals:
+    def vitals(self) -> Global___HealthReport:
         """Alone in its batch, on the control stream."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Batch(_message.Message):
         *,
         messages: _builtins.bytes = ...,
         newer_messages: _builtins.bytes = ...,
-        vitals: Global___Vitals | None = ...,
+        vitals: Global___HealthReport | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
@@ -76,7 +76,7 @@ class Batch(_message.Message):
 Global___Batch: _TypeAlias = Batch  # noqa: Y015
 
 @_typing.final
-class Vitals(_message.Message):
+class HealthReport(_message.Message):
     """How a member is doing (`raftd/duties/health`)."""
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -124,7 +124,7 @@ class Vitals(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___Vitals: _TypeAlias = Vitals  # noqa: Y015
+Global___HealthReport: _TypeAlias = HealthReport  # noqa: Y015
 
 @_typing.final
 class LeadersView(_message.Message):

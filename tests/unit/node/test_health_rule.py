@@ -6,12 +6,14 @@ from hypothesis import strategies as st
 
 from raftd.duties.health.rule import judge
 from raftd.serving.backlog import MARKS_MAX, Backlog
-from raftd.shared.pb.peer_pb2 import Vitals
+from raftd.shared.pb.peer_pb2 import HealthReport
 
 
 def overdue(waits_ms, voters=(1, 2, 3)):
-    vitals = {member: Vitals(recent_wait_ms=ms, longest_wait_ms=ms) for member, ms in enumerate(waits_ms, 1)}
-    return judge(vitals, voters, 1, 0.8).overdue
+    reports = {
+        member: HealthReport(recent_wait_ms=ms, longest_wait_ms=ms) for member, ms in enumerate(waits_ms, 1)
+    }
+    return judge(reports, voters, 1, 0.8).overdue
 
 
 @pytest.mark.parametrize(
@@ -47,7 +49,9 @@ def test_a_majority_always_remains(waits_ms):
 )
 def test_the_leader_yields_only_to_a_member_that_would_do_better(second, third, successors):
     assert (
-        judge({1: Vitals(), 2: Vitals(**second), 3: Vitals(**third)}, (1, 2, 3), 1, 0.8).successors
+        judge(
+            {1: HealthReport(), 2: HealthReport(**second), 3: HealthReport(**third)}, (1, 2, 3), 1, 0.8
+        ).successors
         == successors
     )
 
