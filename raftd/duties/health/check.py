@@ -12,7 +12,7 @@ import trio
 from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.duties.health.reach import keep_probing
-from raftd.duties.health.rule import PATIENCE_S, Conduct, Observations, decide, judge
+from raftd.duties.health.rule import PATIENCE_S, HealthState, Observations, decide, judge
 from raftd.duties.health.waits import SAMPLE_S, Waits
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.node.health import HealthCondition
@@ -46,7 +46,7 @@ class HealthCheck:
         self._sent: dict[int, tuple[HealthReport, float]] = {}
         self._views: dict[int, LeadersView] = {}
         """On the leader: its judgement of each member."""
-        self._conduct = Conduct()
+        self._health_state = HealthState()
         self._is_sick = False
         self._reached: dict[int, bool] = {}
         self._probing: trio.CancelScope | None = None
@@ -85,7 +85,7 @@ class HealthCheck:
         node, waits = self._node, self._waits
         if node.term != self._term:
             self._term = node.term
-            waits.on_new_leader(is_to_blame=self._conduct.is_overdue)
+            waits.on_new_leader(is_to_blame=self._health_state.is_overdue)
         oldest = waits.now - config.ALARM_TTL_S
         self._heard = {member: (report, at) for member, (report, at) in self._heard.items() if at > oldest}
         waits.sample(self._leaders_view(), tasks)
@@ -110,8 +110,8 @@ class HealthCheck:
         if is_stalled and not health.is_stalled:
             log.warning("work is stalled", reason=f"this member {HealthCondition.BROKEN_PATH.value}")
         health.is_stalled = is_stalled
-        self._conduct = decide(self._conduct, self._observe(view), self._waits.now)
-        self._act(self._conduct)
+        self._health_state = decide(self._health_state, self._observe(view), self._waits.now)
+        self._act(self._health_state)
         self._send()
 
     def _observe(self, view: LeadersView | None) -> Observations:
@@ -173,16 +173,16 @@ class HealthCheck:
             )
         return found.is_leader_stalled
 
-    def _act(self, conduct: Conduct) -> None:
+    def _act(self, health_state: HealthState) -> None:
         node, health = self._node, self._node.health
-        health.note_overdue(self._waits.cause if conduct.is_overdue else None)
+        health.note_overdue(self._waits.cause if health_state.is_overdue else None)
         was_sick, self._is_sick = self._is_sick, bool(health.condition)
         if self._is_sick and not was_sick:
             log.warning("this member is sick", reason=f"it {health.condition}")
         elif was_sick and not self._is_sick:
             log.info("this member is healthy again")
-        node.stand_aside(conduct.stands_aside, refuses_clients=conduct.refuses_clients)
-        if conduct.stands_aside and node.is_leader:
+        node.stand_aside(health_state.stands_aside, refuses_clients=health_state.refuses_clients)
+        if health_state.stands_aside and node.is_leader:
             node.transfer_leadership(self._priority.successor())
 
     def _send(self) -> None:

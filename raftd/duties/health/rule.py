@@ -70,7 +70,7 @@ class Observations(NamedTuple):
     """Like `is_dispensable`, but slow members count too."""
 
 
-class Conduct(NamedTuple):
+class HealthState(NamedTuple):
     """What a member does, and the two times that `decide` needs again."""
 
     is_overdue: bool = False
@@ -80,7 +80,7 @@ class Conduct(NamedTuple):
     unfit_since: float = math.inf
 
 
-def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
+def decide(before: HealthState, seen: Observations, now: float) -> HealthState:
     """A member that is only slow stands aside, which fails no call. It refuses its clients at once if their
     calls do not reach the leader, and after the grace period if it is otherwise unfit to serve them."""
     has_slow_disk = seen.cause in (HealthCondition.SLOW_DISK, HealthCondition.STUCK_FLUSH)
@@ -100,4 +100,4 @@ def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     is_unfit = (seen.has_flag and seen.do_others_serve) or (yields and gets_no_entries)
     unfit_since = min(before.unfit_since, now) if is_unfit else math.inf
     refuses = is_cut_off or now >= unfit_since + GRACE_S
-    return Conduct(is_overdue, yields or refuses, refuses, overdue_until, unfit_since)
+    return HealthState(is_overdue, yields or refuses, refuses, overdue_until, unfit_since)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftd.duties.health.rule import GRACE_S, Conduct, Observations, decide
+from raftd.duties.health.rule import GRACE_S, HealthState, Observations, decide
 from raftd.node.health import HealthCondition, Work
 from raftd.shared.pb.peer_pb2 import LeadersView
 
@@ -31,8 +31,8 @@ SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
     ],
 )
 def test_only_a_member_that_cannot_serve_refuses_its_clients(seen, at_first, after_grace):
-    conduct = Conduct()
+    health_state = HealthState()
     for now, expected in (0, at_first), (GRACE_S, after_grace):
-        conduct = decide(conduct, seen, now)
-        assert (conduct.stands_aside, conduct.refuses_clients) == expected
-    assert decide(conduct, Observations(LeadersView()), GRACE_S) == Conduct()
+        health_state = decide(health_state, seen, now)
+        assert (health_state.stands_aside, health_state.refuses_clients) == expected
+    assert decide(health_state, Observations(LeadersView()), GRACE_S) == HealthState()
