@@ -45,11 +45,11 @@ class EndpointRace:
         self._timeout_s = timeout_s
         self._silent_until: dict[str, float] = {}
 
-    def enter(self, link: Link, failed_rounds: int = 0, standing_aside: Iterable[str] = ()) -> None:
-        """Let `link` give way to the other endpoints whenever it connects, except to those `standing_aside`.
+    def enter(self, link: Link, failed_rounds: int = 0, out_of_rotation: Iterable[str] = ()) -> None:
+        """Let `link` give way to the other endpoints whenever it connects, except to those `out_of_rotation`.
         Its head start grows with each round in which no endpoint has served, because the only one that can
         may be far away."""
-        channel, excluded = unwrapped(link), set(standing_aside)
+        channel, excluded = unwrapped(link), set(out_of_rotation)
         if not isinstance(channel, Channel):
             return
         address, share_s = channel.address, 0.0

@@ -1,4 +1,4 @@
-"""Returns to a member that stands aside if no other endpoint can serve.
+"""Returns to a member that is out of rotation if no other endpoint can serve.
 
 Such a member refuses the calls of a client that says it has other endpoints (`raftd.services.deflection`).
 """
@@ -20,7 +20,7 @@ _NO_OTHERS: Final = {HAS_OTHER_ENDPOINTS: "false"}
 
 
 class LastResort(WrappedLink):
-    """A link whose calls wait at a member that stands aside, instead of being refused."""
+    """A link whose calls wait at a member that is out of rotation, instead of being refused."""
 
     async def unary(
         self,

@@ -195,7 +195,7 @@ class SharedLink:
             self._set(None)
 
     def return_to(self, address: str) -> None:
-        """Go back to a member that stands aside, and ask it to serve nevertheless."""
+        """Go back to a member that is out of rotation, and ask it to serve nevertheless."""
         self.move_to(address)
         self._deflections.addresses.add(address)
 

@@ -50,7 +50,7 @@ def call_on(
     method: MethodDescriptor, request: Any, link: Link, remaining_s: float, *, wants_leader: bool = False
 ) -> Awaitable[Any]:
     """Make the call on one connection. With `wants_leader`, a server refuses it if it has no leader, or
-    stands aside."""
+    is out of rotation."""
     return link.unary(method, request, timeout=remaining_s, metadata=REQUIRE_HEALTH if wants_leader else None)
 
 

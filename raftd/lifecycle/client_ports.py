@@ -22,7 +22,7 @@ from raftd.serving.gateway.client_port import ClientPort
 from raftd.serving.gateway.routes import routes
 from raftd.serving.process.monitoring import Monitoring
 from raftd.serving.transport.grpc_server import serve
-from raftd.shared.errors import STOPPING, Status, stands_aside
+from raftd.shared.errors import STOPPING, Status, out_of_rotation
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
@@ -31,7 +31,7 @@ from raftd.shared.transport.options import RECEIVE_BYTES
 
 log = get_logger()
 
-_STANDING_ASIDE: Final = "standing aside: clients are refused while the other members are healthy"
+_REFUSING_CLIENTS: Final = "standing aside: clients are refused while the other members are healthy"
 WATCH_HANDOVER_S: Final = SHUTDOWN_STEP_S / 4
 DRAIN_S: Final = 2 * SHUTDOWN_STEP_S
 """How long a node that closes its ports waits for watchers to be told where to resume, and then for unary
@@ -43,8 +43,8 @@ class ClientPorts:
         self._core = core
         self._services = services
         self._security = security
-        self._has_stood_aside = False
-        """True from when the node stands aside until its ports are open again."""
+        self._has_closed_ports = False
+        """True from when the node begins to refuse clients until its ports are open again."""
 
     async def run(
         self, monitoring: Monitoring, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -52,22 +52,22 @@ class ClientPorts:
         """Serve until cancelled, and then drain. Raises AddressInUse or CannotListen."""
         node = self._core.node
         while True:
-            is_aside = self._has_stood_aside = node.refuses_clients
+            refuses_clients = self._has_closed_ports = node.refuses_clients
             async with trio.open_nursery() as serving:
-                gateway = await self._open(serving, monitoring, is_aside=is_aside)
+                gateway = await self._open(serving, monitoring, refuses_clients=refuses_clients)
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
                 try:
-                    while node.refuses_clients == is_aside:
+                    while node.refuses_clients == refuses_clients:
                         await node.wait_change()
-                    if not is_aside:
-                        self._has_stood_aside = True
+                    if not refuses_clients:
+                        self._has_closed_ports = True
                         if not node.is_expected_elsewhere:
-                            log.warning(_STANDING_ASIDE)
+                            log.warning(_REFUSING_CLIENTS)
                             await trio.sleep(config.SHUTDOWN_SETTLE_S)
                         await self.hand_over_watches()
                         # Unlike a write, a read is better repeated elsewhere than drained.
-                        node.reads.refuse_waiting(self._why_aside())
+                        node.reads.refuse_waiting(self._out_of_rotation_error())
                 finally:
                     gateway.stop(DRAIN_S, self._why_closed())
                 serving.cancel_scope.cancel()  # drains
@@ -77,13 +77,13 @@ class ClientPorts:
         with trio.move_on_after(WATCH_HANDOVER_S):
             await self._services.watch.hand_over()
 
-    async def _open(self, serving: trio.Nursery, monitoring: Monitoring, *, is_aside: bool) -> Gateway:
+    async def _open(self, serving: trio.Nursery, monitoring: Monitoring, *, refuses_clients: bool) -> Gateway:
         configuration, security, services = (
             self._core.configuration,
             self._security,
             self._services.for_clients,
         )
-        if is_aside:
+        if refuses_clients:
             services = [service.wrapped(lambda method, start: self._refuse) for service in services]
         streams_max, traffic = configuration.max_concurrent_streams, self._services.metrics.traffic
         json_routes = routes(services) if configuration.enable_grpc_gateway else {}
@@ -103,24 +103,28 @@ class ClientPorts:
                 traffic=traffic,
                 receive_bytes=_receive_bytes(configuration),
                 streams_max=streams_max,
-                serves_http2=not is_aside,
+                serves_http2=not refuses_clients,
                 why_closed=self._why_closed,
             )
             if urls:
                 await serving.start(drained, [address_of(url) for url in urls], services)
-        if not is_aside:
+        if not refuses_clients:
             log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
         return gateway
 
     def _why_closed(self) -> Status:
         node = self._core.node
-        return STOPPING.status() if node.is_leaving or not self._has_stood_aside else self._why_aside()
+        return (
+            STOPPING.status()
+            if node.is_leaving or not self._has_closed_ports
+            else self._out_of_rotation_error()
+        )
 
-    def _why_aside(self) -> Status:
-        return stands_aside(self._core.node.why_aside)
+    def _out_of_rotation_error(self) -> Status:
+        return out_of_rotation(self._core.node.out_of_rotation_reason)
 
     def _refuse(self, request: object, call: Call) -> None:
-        raise self._why_aside().with_outcome(Outcome.NOT_DONE)
+        raise self._out_of_rotation_error().with_outcome(Outcome.NOT_DONE)
 
 
 def _receive_bytes(configuration: NodeConfiguration) -> int:

@@ -38,7 +38,7 @@ class NodeMonitoring:
                 "data_corruption": self._data_corruption,
                 "network_paths": self._network_paths,
                 "joined": self._joined,
-                "not_standing_aside": self._not_standing_aside,
+                "not_standing_aside": self._in_rotation,
                 "not_stopping": self._not_stopping,
             },
             collect=self._collect,
@@ -91,10 +91,10 @@ class NodeMonitoring:
         me = self._membership and self._membership.cluster.member(self._store.identity.member_id)
         return "the member is not a voter yet" if me and me.role is MemberRole.JOINING else ""
 
-    async def _not_standing_aside(self) -> str:
+    async def _in_rotation(self) -> str:
         node = self._node
-        is_aside = node and (node.is_standing_aside or node.refuses_clients)
-        return f"the member {node.why_aside}" if node and is_aside else ""
+        is_out = node and (node.is_out_of_rotation or node.refuses_clients)
+        return f"the member {node.out_of_rotation_reason}" if node and is_out else ""
 
     async def _not_stopping(self) -> str:
         return "the node is shutting down" if self._node and self._node.is_leaving else ""

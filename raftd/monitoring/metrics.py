@@ -146,7 +146,7 @@ class NodeMetrics:
         about = "The age of this member's oldest unfinished work of each kind, in steps of 0.2 s."
         yield gauges("raftd_oldest_work_seconds", about, "work", ages_s)
         about = "Whether this member is sick and is leaving the work to the others."
-        yield gauge("raftd_member_standing_aside", about, node.is_standing_aside)
+        yield gauge("raftd_member_standing_aside", about, node.is_out_of_rotation)
 
     def _raft(self) -> Iterator[Metric]:
         node, status, position = self._node, self._node.raft_status(), self._store.position

@@ -2,10 +2,11 @@
 cannot.
 
 A member with a health condition is *sick*. It is *dispensable* while a majority of the voters is healthy
-without it, and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership, and reports
-that it is not ready. It keeps replicating and voting. If it is merely slow, it still serves the clients that
-have no other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so that they treat
-it as dead, until it has recovered or is needed.
+without it, and then `raftd.duties.health` takes it *out of rotation*: it hands over the leadership, and
+reports that it is not ready. It keeps replicating and voting. If it is merely slow, it still serves the
+clients that have no other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so
+that they treat it as dead, until it has recovered or is needed. Messages and metrics call being out of
+rotation "standing aside".
 
 Health conditions are not in the log. Health reports carry them to the leader, and carry the leader's view
 back.

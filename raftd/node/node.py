@@ -97,7 +97,7 @@ class Node:
     """Set by `raftd.lifecycle.former_cluster`."""
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
-    _wants_to_stand_aside = False
+    _wants_to_leave_rotation = False
     _wants_to_refuse = False
     _awaited_index = 0
     """The last entry for which the reply to a forwarded write has waited."""
@@ -265,7 +265,7 @@ class Node:
         that this node has answered and, unless applying is slow, all that it knows to be committed."""
         for read in reads:
             if not (read.linearizable or read.internal):
-                is_slow = self.applier.is_stalled or self.is_standing_aside
+                is_slow = self.applier.is_stalled or self.is_out_of_rotation
                 committed_index = 0 if is_slow else self.applier.last_index
                 read.min_applied_index = max(read.min_applied_index, self.answered_index, committed_index)
         is_first = not self.reads.pending
@@ -318,25 +318,25 @@ class Node:
         self.is_leaving = True
         self.announce()
 
-    def stand_aside(self, is_wanted: bool, *, refuses_clients: bool) -> None:
+    def set_out_of_rotation(self, is_wanted: bool, *, refuses_clients: bool) -> None:
         """Begin or end leaving the work to the other members. It takes effect only on a follower."""
-        if (is_wanted, refuses_clients) != (self._wants_to_stand_aside, self._wants_to_refuse):
-            self._wants_to_stand_aside, self._wants_to_refuse = is_wanted, refuses_clients
+        if (is_wanted, refuses_clients) != (self._wants_to_leave_rotation, self._wants_to_refuse):
+            self._wants_to_leave_rotation, self._wants_to_refuse = is_wanted, refuses_clients
             self.announce()
 
     @property
-    def is_standing_aside(self) -> bool:
+    def is_out_of_rotation(self) -> bool:
         """True while this member is sick, and leaves the work to the others (`raftd.node.health`)."""
-        return self._wants_to_stand_aside and not self.is_leader
+        return self._wants_to_leave_rotation and not self.is_leader
 
     @property
     def refuses_clients(self) -> bool:
-        """True while it stands aside, and cannot even pass its clients' calls on to the leader."""
+        """True while it is out of rotation, and cannot even pass its clients' calls on to the leader."""
         return self.is_expected_elsewhere or (self._wants_to_refuse and not self.is_leader)
 
     @property
-    def why_aside(self) -> str:
-        """The reason for standing aside, as words that follow "this member"."""
+    def out_of_rotation_reason(self) -> str:
+        """The reason for being out of rotation, as words that follow "this member"."""
         if self.is_expected_elsewhere:
             return "has bootstrapped its own cluster at the address of another cluster's member"
         return self.health.condition or "was sick"

@@ -1,4 +1,4 @@
-"""While a member stands aside, redirects its clients to their other endpoints.
+"""While a member is out of rotation, redirects its clients to their other endpoints.
 
 Such a member may be far behind, and most calls wait until it has caught up. It refuses a call instead only if
 the client will retry that call by itself, so that a false suspicion causes no failures:
@@ -59,7 +59,7 @@ class Deflection:
         self._watch = watch
         self._refusals: dict[Hashable, int] = {}
         self._movable: dict[Call, None] = {}
-        """The open calls that are to move when this member next stands aside."""
+        """The open calls that are to move when this member next leaves the rotation."""
 
     def guarded(self, method: Method, start: Start) -> Start:
         """Return an implementation that runs `start` unless the call is deflected."""
@@ -69,24 +69,24 @@ class Deflection:
         return partial(self._start, start) if is_deflected else start
 
     async def run(self) -> None:
-        """Move the open calls each time that this member stands aside, until cancelled."""
+        """Move the open calls each time that this member leaves the rotation, until cancelled."""
         while True:
-            await self._until(is_standing_aside=True)
+            await self._until(is_out_of_rotation=True)
             moving = dict(self._movable)
             with trio.move_on_after(ATTEMPT_S):
                 await self._watch.hand_over(moving)
             for call in moving:
                 refusal = self._refusal_of(call)
                 call.end(refusal if call.method.is_stream else refusal.with_outcome(Outcome.NOT_DONE))
-            await self._until(is_standing_aside=False)
+            await self._until(is_out_of_rotation=False)
             self._refusals.clear()
 
-    async def _until(self, *, is_standing_aside: bool) -> None:
-        while self._node.is_standing_aside != is_standing_aside:
+    async def _until(self, *, is_out_of_rotation: bool) -> None:
+        while self._node.is_out_of_rotation != is_out_of_rotation:
             await self._node.wait_change()
 
     def _start(self, start: Start, request: Any, call: Call) -> None:
-        if self._node.is_standing_aside and _retries(call) and not self._stays(call):
+        if self._node.is_out_of_rotation and _retries(call) and not self._stays(call):
             raise self._refusal_of(call).with_outcome(Outcome.NOT_DONE)
         start(request, call)
 
@@ -116,7 +116,7 @@ class Deflection:
 
     def _refusal_of(self, call: Call) -> errors.Status:
         if HAS_OTHER_ENDPOINTS in call.metadata:
-            return errors.stands_aside(self._node.health.condition)
+            return errors.out_of_rotation(self._node.health.condition)
         return NO_CONNECTION.status()
 
 

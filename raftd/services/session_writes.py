@@ -50,10 +50,10 @@ class SessionWrites(UnaryWrites):
         """
         if (
             kind in _REFUSED_FAR_BEHIND
-            and self._node.is_standing_aside
+            and self._node.is_out_of_rotation
             and self._node.health.ages_s.get(Work.COMMIT, 0.0) > FAR_BEHIND_S
         ):
-            raise errors.stands_aside(self._node.health.condition).with_outcome(Outcome.NOT_DONE)
+            raise errors.out_of_rotation(self._node.health.condition).with_outcome(Outcome.NOT_DONE)
         if self._node.has_leader and len(request) <= REQUEST_BYTES_MAX and self._may_fit(request):
             self.add(kind, request, call)
         else:

@@ -141,9 +141,9 @@ class WatchStream(WatchFrontend):
             done()
 
     def _has_come_back(self, request: rpc_pb2.WatchCreateRequest) -> bool:
-        """True for a permitted watch that no other member could serve while this one stands aside."""
+        """True for a permitted watch that no other member could serve while this one is out of rotation."""
         return (
-            self._service.node.is_standing_aside
+            self._service.node.is_out_of_rotation
             and self._stream.metadata.get(HAS_OTHER_ENDPOINTS) == "false"
             and self._may_watch(key_range(request.key, request.range_end))
         )

@@ -337,7 +337,7 @@ TIMEOUT_APPLIED_INDEX: Final = Error(
 CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
 STOPPING: Final = OwnError(UNAVAILABLE, "the server is stopping", Reason.STOPPING)
 NO_ANSWER: Final = OwnError(UNAVAILABLE, "the server does not answer", Reason.NO_ANSWER)
-STANDS_ASIDE_TEXT: Final = "raftd: this member {}, so it stands aside: use another one"
+OUT_OF_ROTATION_TEXT: Final = "raftd: this member {}, so it stands aside: use another one"
 """What a sick member tells its clients. The blank is for its health condition."""
 REVISION_UNREACHABLE: Final = OwnError(
     UNAVAILABLE,
@@ -351,9 +351,9 @@ WRONG_DATA: Final = Error(
 WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
 
 
-def stands_aside(condition: str) -> Status:
+def out_of_rotation(condition: str) -> Status:
     """Return what a sick member tells its clients."""
-    text = STANDS_ASIDE_TEXT.format(condition)
+    text = OUT_OF_ROTATION_TEXT.format(condition)
     return Status(UNAVAILABLE, text, reason=Reason.STANDS_ASIDE, details={"ailment": condition})
 
 

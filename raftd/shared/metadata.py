@@ -22,5 +22,5 @@ TAKES_PENDING: Final = "raftd-pending"
 USER_AGENT: Final = "raftd-python"
 """The value of `user-agent` on the calls of our transport. A proxy moves only clients that it knows."""
 HAS_OTHER_ENDPOINTS: Final = "raftd-other-endpoints"
-"""Set to "true" by the library on a call that it would repeat elsewhere. A member that stands aside then
-refuses the call, instead of holding it until it has caught up. "false" if the others cannot serve it."""
+"""Set to "true" by the library on a call that it would repeat elsewhere. A member that is out of rotation
+then refuses the call, instead of holding it until it has caught up. "false" if the others cannot serve it."""

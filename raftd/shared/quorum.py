@@ -62,7 +62,7 @@ class Reports:
         report = self.nodes.get(member_id) or self.leader
         return "" if report is None else report.node.ailments.get(member_id, "")
 
-    def stands_aside(self, member_id: int) -> bool:
+    def refuses_clients(self, member_id: int) -> bool:
         """True if the member is sick, and turns its clients away."""
         return member_id not in self.nodes and bool(self.health_condition_of(member_id))
 
@@ -136,7 +136,7 @@ def _takes_part(reports: Reports, member_id: int) -> bool:
     """True if the quorum can count on this member."""
     leader = reports.leader
     is_corrupt = (member_id, CORRUPT) in reports.alarms()
-    if is_corrupt or reports.has_hung_disk(member_id) or reports.stands_aside(member_id):
+    if is_corrupt or reports.has_hung_disk(member_id) or reports.refuses_clients(member_id):
         return False
     if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
         return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES

@@ -23,7 +23,7 @@ class Reason(Enum):
     HANDSHAKE_FAILED = "handshake-failed"
     """If a certificate has `expired`, that says whose: "server" or "client"."""
     CONNECTION_FAILED = "connection-failed"
-    """In any other way. If the member stands aside, the detail `ailment` says why."""
+    """In any other way. If the member is out of rotation, the detail `ailment` says why."""
 
     # A server does not serve.
     DIAL_TIMED_OUT = "dial-timed-out"

@@ -193,7 +193,7 @@ def test_disks_that_are_all_at_their_limit_make_nobody_sick(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("last", ["n1", "n2"], ids=["leader", "follower"])
-def test_the_last_member_to_regain_space_does_not_stand_aside(tmp_path, last):
+def test_the_last_member_to_regain_space_stays_in_rotation(tmp_path, last):
     faults = [f"1 {node} has a full disk for {4.8 if node == last else 4} s" for node in NODES]
     story = replay(tmp_path, "0 administrator lets n1 lead", *faults, "8 plain-at-p1 reads a")
     during = story.partition("has a full disk")[2].partition("plain-at-p1 reads a")[0]

@@ -1,4 +1,4 @@
-"""Finds the network paths that do not work, and the members that stand aside, for `clientctl doctor`."""
+"""Finds the network paths that do not work, and the members that refuse clients, for `clientctl doctor`."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -63,8 +63,10 @@ def broken_paths(found: Survey) -> Iterator[Finding]:
     for name, report in found.servers():
         port = "peer" if report.table.member_id else "client"
         for path in report.broken_paths:
-            is_aside = found.stands_aside(path.member_id)
-            if (is_aside and port == "peer") or (not is_aside and found.is_running(path.member_id)):
+            refuses_clients = found.refuses_clients(path.member_id)
+            if (refuses_clients and port == "peer") or (
+                not refuses_clients and found.is_running(path.member_id)
+            ):
                 target = f"the {port} port of {found.name_of(path.member_id)}, {path.address}"
                 yield _finding(name, target, path.fault)
 

@@ -253,7 +253,7 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this persists, check its log")
-    elif survey.stands_aside(member.id):
+    elif survey.refuses_clients(member.id):
         yield Problem(name, f"{survey.health_condition_of(member.id)}, so it is not serving clients", _CURE)
     elif report is None and (foreign := survey.foreign_urls.intersection(member.client_urls)):
         problem = f"advertises {min(foreign)}, which reaches a different cluster from this machine"

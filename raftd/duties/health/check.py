@@ -181,8 +181,10 @@ class HealthCheck:
             log.warning("this member is sick", reason=f"it {health.condition}")
         elif was_sick and not self._is_sick:
             log.info("this member is healthy again")
-        node.stand_aside(health_state.stands_aside, refuses_clients=health_state.refuses_clients)
-        if health_state.stands_aside and node.is_leader:
+        node.set_out_of_rotation(
+            health_state.is_out_of_rotation, refuses_clients=health_state.refuses_clients
+        )
+        if health_state.is_out_of_rotation and node.is_leader:
             node.transfer_leadership(self._priority.successor())
 
     def _send(self) -> None:

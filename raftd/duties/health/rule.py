@@ -74,15 +74,15 @@ class HealthState(NamedTuple):
     """What a member does, and the two times that `decide` needs again."""
 
     is_overdue: bool = False
-    stands_aside: bool = False
+    is_out_of_rotation: bool = False
     refuses_clients: bool = False
     overdue_until: float = -math.inf
     unfit_since: float = math.inf
 
 
 def decide(before: HealthState, seen: Observations, now: float) -> HealthState:
-    """A member that is only slow stands aside, which fails no call. It refuses its clients at once if their
-    calls do not reach the leader, and after the grace period if it is otherwise unfit to serve them."""
+    """A member that is only slow leaves the rotation, which fails no call. It refuses its clients at once if
+    their calls do not reach the leader, and after the grace period if it is otherwise unfit to serve them."""
     has_slow_disk = seen.cause in (HealthCondition.SLOW_DISK, HealthCondition.STUCK_FLUSH)
     # An unheard member with no long wait may merely have been paused.
     is_unheard = seen.view is not None and seen.view.is_unheard and seen.is_late

@@ -93,7 +93,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         service.wrapped(authenticator.guarded).wrapped(gate.guarded).wrapped(deflection.guarded)
         for service in unguarded
     ]
-    health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
+    health = Health(node, guarded, lambda: node.is_leaving or node.is_out_of_rotation)
     return Services(
         for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(

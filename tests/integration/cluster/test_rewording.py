@@ -171,7 +171,7 @@ async def test_a_revoked_certificate_is_named_as_the_cause(tmp_path, has_passwor
     assert "new certificate" in hint_for(refused.value)
 
 
-async def test_doctor_learns_the_health_condition_of_a_member_that_stands_aside(tmp_path, full):
+async def test_doctor_learns_the_health_condition_of_a_member_that_is_out_of_rotation(tmp_path, full):
     async with serving(tmp_path, 3) as members:
         sick, _ = await members.followers()
         full.add(sick)

@@ -1,4 +1,4 @@
-"""Makes members sick, and waits until they stand aside."""
+"""Makes members sick, and waits until they are out of rotation."""
 
 import math
 from contextlib import asynccontextmanager
@@ -37,19 +37,21 @@ def full(monkeypatch):
 
 
 async def hold_back(member, leader, patch):
-    """Keep a follower from applying entries, as a slow processor would, and wait until it stands aside."""
+    """Keep a follower from applying entries, as a slow processor would, and wait until it is out of
+    rotation."""
     patch.setattr(member.node.applier, "step", lambda **_: None)
     for judged in (member, leader):
         patch.setattr(judged.server.duties.health_check, "_patience_s", SAMPLE_S)
     await execute(leader.node, single(Kind.REGISTER, b""), "", math.inf)
     await until(
-        lambda: member.node.is_standing_aside and member.node.node_id in leader.node.health.conditions()
+        lambda: member.node.is_out_of_rotation and member.node.node_id in leader.node.health.conditions()
     )
 
 
 @asynccontextmanager
 async def kept_behind(members, member):
-    """Make a member a follower that stands aside, and that gets each entry well after the leader's reply."""
+    """Make a member a follower that is out of rotation, and that gets each entry well after the leader's
+    reply."""
     node, links = member.node, member.server.core.links
     while node.soft_state.leader in (None, node.node_id):
         await node.attempt_transfer()
@@ -67,12 +69,12 @@ async def kept_behind(members, member):
             await trio.sleep_until(due_at)
             node.receive(*received)
 
-    node.stand_aside(True, refuses_clients=False)
+    node.set_out_of_rotation(True, refuses_clients=False)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(deliver)
         with delayed, pytest.MonkeyPatch.context() as patch:
             patch.setattr(links, "_receive", receive)
-            patch.setattr(node, "stand_aside", lambda *_, **__: None)
+            patch.setattr(node, "set_out_of_rotation", lambda *_, **__: None)
             # The member tells the attempts of one call by their deadline. That of etcdctl is in real time, so
             # it drifts on our clock, which stops while this process waits for a core.
             patch.setattr("raftd.services.deflection.RETRY_S", BOUND_S)

@@ -43,7 +43,7 @@ ENDPOINTS = [f"127.0.0.1:{number}" for number in (1, 2, 3)]
 def network(monkeypatch):
     """Servers without sockets. Connecting takes three of a server's `round_trips_s`. `called` has the
     position of each call's server."""
-    state = SimpleNamespace(round_trips_s=(), leaderless=(), standing_aside=(), called=[])
+    state = SimpleNamespace(round_trips_s=(), leaderless=(), out_of_rotation=(), called=[])
 
     async def open_connection(server, hosts, on_progress):
         position = ENDPOINTS.index(server.address)
@@ -54,8 +54,8 @@ def network(monkeypatch):
         async def unary(*_):
             if position in state.leaderless:
                 raise errors.NO_LEADER.not_done()
-            if position in state.standing_aside:
-                raise errors.stands_aside("lags")
+            if position in state.out_of_rotation:
+                raise errors.out_of_rotation("lags")
             state.called.append(position)
             return b""
 
@@ -202,8 +202,10 @@ async def test_the_only_survivor_is_reached_in_time(
     assert network.called == [survivor]
 
 
-async def test_a_near_endpoint_that_stands_aside_does_not_shut_out_distant_ones(autojump_clock, network):
-    network.round_trips_s, network.standing_aside = (0.001, 0.4, 0.4), (0,)
+async def test_a_near_endpoint_that_is_out_of_rotation_does_not_shut_out_distant_ones(
+    autojump_clock, network
+):
+    network.round_trips_s, network.out_of_rotation = (0.001, 0.4, 0.4), (0,)
     async with Client(ENDPOINTS, timeout=1.5) as client:
         await client.leases()
     assert network.called == [1]

@@ -1,4 +1,4 @@
-"""A sick member stands aside while a healthy majority exists, and serves while it is needed.
+"""A sick member is out of rotation while a healthy majority exists, and serves while it is needed.
 `tests/full_stack/test_service.py` has all health conditions, as clients see them."""
 
 import h11
@@ -42,7 +42,7 @@ async def tells_only_its_condition(member):
     return [it.problem.startswith("has a disk that is full") for it in problems] == [True]
 
 
-async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full):
+async def test_a_sick_leader_leaves_the_rotation_until_it_has_recovered(tmp_path, full):
     async with serving(tmp_path, 3) as members:
         full.add(sick := await members.leader())
         await until_closed(sick)
@@ -121,7 +121,7 @@ def test_a_dispensable_member_has_history_compacted_only_if_that_can_cure_it():
         assert alarm.needs_compaction(space, 0) is may_cure
 
 
-async def test_the_streams_of_a_member_that_stands_aside_end_with_the_reason(tmp_path, full):
+async def test_the_streams_of_a_member_that_is_out_of_rotation_end_with_the_reason(tmp_path, full):
     async with serving(tmp_path, 3) as members:
         sick, _ = await members.followers()
         async with sick.channel.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as updates:
@@ -131,7 +131,7 @@ async def test_the_streams_of_a_member_that_stands_aside_end_with_the_reason(tmp
                 await updates.pass_all(lambda _: None)
 
 
-async def test_a_member_that_stands_aside_refuses_the_reads_that_wait_for_it(tmp_path, full):
+async def test_a_member_that_is_out_of_rotation_refuses_the_reads_that_wait_for_it(tmp_path, full):
     async with serving(tmp_path, 3) as members:
         sick, _ = await members.followers()
         read = Read(read_nothing, min_revision=1000, deadline=trio.current_time() + BOUND_S)

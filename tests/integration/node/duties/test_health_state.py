@@ -34,5 +34,5 @@ def test_only_a_member_that_cannot_serve_refuses_its_clients(seen, at_first, aft
     health_state = HealthState()
     for now, expected in (0, at_first), (GRACE_S, after_grace):
         health_state = decide(health_state, seen, now)
-        assert (health_state.stands_aside, health_state.refuses_clients) == expected
+        assert (health_state.is_out_of_rotation, health_state.refuses_clients) == expected
     assert decide(health_state, Observations(LeadersView()), GRACE_S) == HealthState()

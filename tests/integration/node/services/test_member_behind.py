@@ -257,9 +257,9 @@ async def test_a_read_that_already_waits_moves_too(tmp_path, monkeypatch, read):
         leader_and_follower(tmp_path) as (leader, slow),
         Client([slow.address, leader.address], timeout=BOUND_S) as client,
     ):
-        stand_aside = slow.node.stand_aside
-        monkeypatch.setattr(slow.node, "stand_aside", lambda *_, **__: None)
-        monkeypatch.setattr(slow.node, "read", lambda *_: stand_aside(True, refuses_clients=False))
+        set_out_of_rotation = slow.node.set_out_of_rotation
+        monkeypatch.setattr(slow.node, "set_out_of_rotation", lambda *_, **__: None)
+        monkeypatch.setattr(slow.node, "read", lambda *_: set_out_of_rotation(True, refuses_clients=False))
         assert (await read(client)).header.member_id == leader.node.node_id
 
 
@@ -280,8 +280,8 @@ async def test_an_operator_is_served_by_the_other_endpoints(tmp_path, monkeypatc
 
 async def test_only_unary_calls_of_go_are_deflected_and_none_of_a_proxy(tmp_path, monkeypatch):
     async with leader_and_follower(tmp_path) as (_, suspect):
-        suspect.node.stand_aside(True, refuses_clients=False)
-        monkeypatch.setattr(suspect.node, "stand_aside", lambda *_, **__: None)
+        suspect.node.set_out_of_rotation(True, refuses_clients=False)
+        monkeypatch.setattr(suspect.node, "set_out_of_rotation", lambda *_, **__: None)
         assert await error_of(suspect.get(b"k", metadata=OF_GO)) == NO_CONNECTION
         assert await suspect.get(b"k", metadata=OF_GO | {PROXY_METADATA: "true"}) is None
         async with suspect.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
@@ -291,7 +291,7 @@ async def test_only_unary_calls_of_go_are_deflected_and_none_of_a_proxy(tmp_path
 @pytest.mark.parametrize("is_one_call", [True, False], ids=["a call that is retried", "a program that polls"])
 async def test_the_attempts_of_one_call_are_told_by_their_deadline(autojump_clock, is_one_call):
     served, put = [], Method.of(KV["Put"], raw=False)
-    deflection = Deflection(SimpleNamespace(is_standing_aside=True), watch=None)
+    deflection = Deflection(SimpleNamespace(is_out_of_rotation=True), watch=None)
     start = deflection.guarded(put, lambda attempt, _: served.append(attempt))
     for attempt in range(REFUSALS_PER_CALL + 1):
         call = Call(put, start, tuple(OF_GO.items()), "ipv4:127.0.0.1:1")
@@ -366,8 +366,8 @@ async def test_the_library_comes_back_if_its_other_endpoints_are_down(tmp_path, 
         await leader.call(AUTH["UserAdd"], auth.AuthUserAddRequest(name="root", password="p"))
         await leader.call(AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="root", role="root"))
         await leader.call(AUTH["AuthEnable"], auth.AuthEnableRequest())
-        suspect.node.stand_aside(True, refuses_clients=False)
-        monkeypatch.setattr(suspect.node, "stand_aside", lambda *_, **__: None)
+        suspect.node.set_out_of_rotation(True, refuses_clients=False)
+        monkeypatch.setattr(suspect.node, "set_out_of_rotation", lambda *_, **__: None)
         endpoints = [suspect.address, f"unix://{tmp_path}/down"]
         for call in (
             watch,
