@@ -22,7 +22,7 @@ from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.cluster_calls import ClusterCalls
 from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.fork_detection import first_table
-from clientctl.connection.last_resort import Deflections, LastResort
+from clientctl.connection.last_resort import LastResort, Redirects
 from clientctl.connection.leader_check import find_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import (
@@ -339,20 +339,20 @@ class Administration(ClusterCalls):
         deadline = started + timeout_of(timeout, self._timeout)
         leaderless: Status | None = None
         failed_rounds = 0
-        deflections = Deflections()
+        redirects = Redirects()
         while True:
             for endpoint in endpoints:
                 try:
                     async with dial_endpoint(self._dial, endpoint) as link:
                         if len(endpoints) > 1 and not (is_probed and endpoint == endpoints[0]):
-                            self.race.enter(link, failed_rounds, map(parse_endpoint, deflections.addresses))
+                            self.race.enter(link, failed_rounds, map(parse_endpoint, redirects.addresses))
                         remaining_s = max(0.0, deadline - trio.current_time())
-                        return await operate(deflections.link_for(endpoint, link), remaining_s)
+                        return await operate(redirects.link_for(endpoint, link), remaining_s)
                 except Status as status:
                     if isinstance(status, WrongCluster) or not is_retryable(status):
                         raise
                     failure = status
-                    deflections.on_failure(endpoint, status)
+                    redirects.on_failure(endpoint, status)
                     if names_no_leader(status):
                         leaderless = status
             ends_at = deadline if leaderless else min(deadline, started + self._dial_timeout)

@@ -1,6 +1,6 @@
 """Returns to a member that is out of rotation if no other endpoint can serve.
 
-Such a member refuses the calls of a client that says it has other endpoints (`raftd.services.deflection`).
+Such a member refuses the calls of a client that says it has other endpoints (`raftd.services.redirects`).
 """
 
 from collections.abc import Mapping
@@ -41,7 +41,7 @@ class LastResort(WrappedLink):
         return self.wrapped.stream(method, request, metadata={**(metadata or {}), **_NO_OTHERS})
 
 
-class Deflections:
+class Redirects:
     """The endpoints that have sent a caller away since another one was last reached."""
 
     def __init__(self) -> None:

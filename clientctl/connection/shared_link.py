@@ -16,7 +16,7 @@ from clientctl.arguments.endpoints import EndpointSelector
 from clientctl.config import ClientLimits
 from clientctl.connection.advertised import dial_expected
 from clientctl.connection.endpoint_race import EndpointRace
-from clientctl.connection.last_resort import Deflections
+from clientctl.connection.last_resort import Redirects
 from clientctl.connection.link import Dial, Link, unwrapped
 from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
@@ -58,7 +58,7 @@ class SharedLink:
         self._race = race or EndpointRace(addresses, dial)
         # True if the next address to dial has just answered on another connection.
         self._is_probed = False
-        self._deflections = Deflections()
+        self._redirects = Redirects()
         self._wanted = trio.Event()
         self._link: Link | None = None
         self.writes = RunningCalls()
@@ -127,9 +127,9 @@ class SharedLink:
         try:
             async with dial_expected(self.dial, expected) if expected else self.dial(self.address) as link:
                 if not is_probed:
-                    self._race.enter(link, self._selector.failed_rounds, self._deflections.addresses)
+                    self._race.enter(link, self._selector.failed_rounds, self._redirects.addresses)
                 writes = self.writes = RunningCalls()
-                provided = self._deflections.link_for(self.address, link)
+                provided = self._redirects.link_for(self.address, link)
                 self._set(provided)
                 while self._link is provided:
                     await self._changed.wait()
@@ -197,12 +197,12 @@ class SharedLink:
     def return_to(self, address: str) -> None:
         """Go back to a member that is out of rotation, and ask it to serve nevertheless."""
         self.move_to(address)
-        self._deflections.addresses.add(address)
+        self._redirects.addresses.add(address)
 
     def served(self) -> None:
         """Record that a call was answered, which resets the backoff."""
         self._selector.on_served()
-        self._deflections.clear()
+        self._redirects.clear()
         self._leaderless = None
         self.reached()
 
@@ -213,7 +213,7 @@ class SharedLink:
 
     def _record_failure(self, error: Status) -> None:
         self._last_error = error.at(self.address)
-        self._deflections.on_failure(self.address, error)
+        self._redirects.on_failure(self.address, error)
         self.has_reached_server |= not never_sent(error)
         if names_no_leader(error):
             self._leaderless = self.address

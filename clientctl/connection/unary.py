@@ -57,8 +57,8 @@ def call_on(
 def was_turned_away(status: Status) -> bool:
     """True if a call found no connection or no working server, and had no effect. Another may take it."""
     is_refused = errors.NO_LEADER.matches(status) and status.known_outcome != Outcome.UNKNOWN
-    is_deflected = status.reason is Reason.STANDS_ASIDE and status.known_outcome == Outcome.NOT_DONE
-    return is_refused or is_deflected or never_sent(status)
+    is_redirected = status.reason is Reason.STANDS_ASIDE and status.known_outcome == Outcome.NOT_DONE
+    return is_refused or is_redirected or never_sent(status)
 
 
 async def attempt[Value](

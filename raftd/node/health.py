@@ -4,7 +4,7 @@ cannot.
 A member with a health condition is *sick*. It is *dispensable* while a majority of the voters is healthy
 without it, and then `raftd.duties.health` takes it *out of rotation*: it hands over the leadership, and
 reports that it is not ready. It keeps replicating and voting. If it is merely slow, it still serves the
-clients that have no other endpoint (`raftd.services.deflection`). Otherwise it turns all clients away, so
+clients that have no other endpoint (`raftd.services.redirects`). Otherwise it turns all clients away, so
 that they treat it as dead, until it has recovered or is needed. Messages and metrics call being out of
 rotation "standing aside".
 

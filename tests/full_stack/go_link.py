@@ -6,7 +6,7 @@ from itertools import cycle
 import trio
 
 from clientctl.user import AUTH
-from raftd.services.deflection import NO_CONNECTION
+from raftd.services.redirects import NO_CONNECTION
 from raftd.shared.errors import UNAVAILABLE, Status, never_sent
 from raftd.shared.metadata import CLIENT_API_VERSION
 

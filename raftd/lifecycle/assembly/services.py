@@ -21,12 +21,12 @@ from raftd.services.auth.service import Auth
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import Lifetime
 from raftd.services.backend import NodeBackend
-from raftd.services.deflection import Deflection
 from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
 from raftd.services.locks.wait_queue import KeyQueues
 from raftd.services.peer import MemberParts
+from raftd.services.redirects import Redirector
 from raftd.services.session_stream import SessionStreams
 from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
@@ -81,7 +81,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     watch = _watch(core, duties, pacing)
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     auth = Auth(node, authenticator, calls.unary, token_renewals, headers)
-    gate, deflection = LeaderGate(node), Deflection(node, watch)
+    gate, redirector = LeaderGate(node), Redirector(node, watch)
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
@@ -90,7 +90,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         auth.service(),
     ]
     guarded = [
-        service.wrapped(authenticator.guarded).wrapped(gate.guarded).wrapped(deflection.guarded)
+        service.wrapped(authenticator.guarded).wrapped(gate.guarded).wrapped(redirector.guarded)
         for service in unguarded
     ]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_out_of_rotation)
@@ -115,7 +115,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             calls.session_writes.run,
             calls.gets.run,
             token_renewals.run,
-            deflection.run,
+            redirector.run,
             gate.run,
         ],
     )

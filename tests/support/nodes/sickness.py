@@ -77,7 +77,7 @@ async def kept_behind(members, member):
             patch.setattr(node, "set_out_of_rotation", lambda *_, **__: None)
             # The member tells the attempts of one call by their deadline. That of etcdctl is in real time, so
             # it drifts on our clock, which stops while this process waits for a core.
-            patch.setattr("raftd.services.deflection.RETRY_S", BOUND_S)
+            patch.setattr("raftd.services.redirects.RETRY_S", BOUND_S)
             yield
 
 

@@ -16,7 +16,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import single
 from raftd.kv.schema.payload_codec import encode_payload
 from raftd.node.log_replay import LogReplay
-from raftd.services.deflection import NO_CONNECTION, REFUSALS_PER_CALL, Deflection
+from raftd.services.redirects import NO_CONNECTION, REFUSALS_PER_CALL, Redirector
 from raftd.shared import errors
 from raftd.shared.metadata import CLIENT_API_VERSION, PROXY_METADATA
 from raftd.shared.outcomes import Outcome
@@ -278,7 +278,7 @@ async def test_an_operator_is_served_by_the_other_endpoints(tmp_path, monkeypatc
             assert (await call()).header.member_id == leader.node.node_id
 
 
-async def test_only_unary_calls_of_go_are_deflected_and_none_of_a_proxy(tmp_path, monkeypatch):
+async def test_only_unary_calls_of_go_are_redirected_and_none_of_a_proxy(tmp_path, monkeypatch):
     async with leader_and_follower(tmp_path) as (_, suspect):
         suspect.node.set_out_of_rotation(True, refuses_clients=False)
         monkeypatch.setattr(suspect.node, "set_out_of_rotation", lambda *_, **__: None)
@@ -291,8 +291,8 @@ async def test_only_unary_calls_of_go_are_deflected_and_none_of_a_proxy(tmp_path
 @pytest.mark.parametrize("is_one_call", [True, False], ids=["a call that is retried", "a program that polls"])
 async def test_the_attempts_of_one_call_are_told_by_their_deadline(autojump_clock, is_one_call):
     served, put = [], Method.of(KV["Put"], raw=False)
-    deflection = Deflection(SimpleNamespace(is_out_of_rotation=True), watch=None)
-    start = deflection.guarded(put, lambda attempt, _: served.append(attempt))
+    redirector = Redirector(SimpleNamespace(is_out_of_rotation=True), watch=None)
+    start = redirector.guarded(put, lambda attempt, _: served.append(attempt))
     for attempt in range(REFUSALS_PER_CALL + 1):
         call = Call(put, start, tuple(OF_GO.items()), "ipv4:127.0.0.1:1")
         call.deadline = 60 + (0 if is_one_call else trio.current_time())

@@ -37,12 +37,12 @@ REMEMBERED_CALLS_MAX: Final = OPERATIONS
 NO_CONNECTION: Final = errors.Error(errors.UNAVAILABLE, "there is no connection available")
 """The library for Go repeats a write only after these very words."""
 
-_DEFLECTED_PATHS: Final = (
+_REDIRECTED_PATHS: Final = (
     *("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"),
     *("/v3lockpb.Lock/", "/v3electionpb.Election/"),
     *("/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/Alarm"),
 )
-"""Unary calls with these prefixes are deflected. The others are about the member that is called."""
+"""Unary calls with these prefixes are redirected. The others are about the member that is called."""
 _MOVED_PATHS: Final = (
     *(WATCH_METHOD, "/raftd.session.Session/Stream"),
     *("/etcdserverpb.Lease/LeaseTimeToLive", "/etcdserverpb.Lease/LeaseLeases"),
@@ -51,7 +51,7 @@ _MOVED_PATHS: Final = (
 """These streams and reads move even if they have begun. A range stays: the library hedges it."""
 
 
-class Deflection:
+class Redirector:
     """`run` must be running."""
 
     def __init__(self, node: Node, watch: Watch) -> None:
@@ -62,11 +62,11 @@ class Deflection:
         """The open calls that are to move when this member next leaves the rotation."""
 
     def guarded(self, method: Method, start: Start) -> Start:
-        """Return an implementation that runs `start` unless the call is deflected."""
+        """Return an implementation that runs `start` unless the call is redirected."""
         if method.path in _MOVED_PATHS:
             return partial(self._start_movable, start)
-        is_deflected = not method.is_stream and method.path.startswith(_DEFLECTED_PATHS)
-        return partial(self._start, start) if is_deflected else start
+        is_redirected = not method.is_stream and method.path.startswith(_REDIRECTED_PATHS)
+        return partial(self._start, start) if is_redirected else start
 
     async def run(self) -> None:
         """Move the open calls each time that this member leaves the rotation, until cancelled."""
