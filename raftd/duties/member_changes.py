@@ -14,7 +14,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.alarms import Alarms
-from raftd.duties.member_rules import Situation, apply_change, has_reachable_majority, removal_refusal
+from raftd.duties.member_rules import ClusterView, apply_change, has_reachable_majority, removal_refusal
 from raftd.kv.applied import Applied
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Kind, single
 from raftd.node.membership import Membership
@@ -147,7 +147,7 @@ class MemberChanges:
                 if change.action == change.DECLARE and began_at < self._declared_at:
                     return self._reply(0)  # the reply has the later declaration
                 before, term = self._membership.cluster, self._node.term
-                after, member_id = apply_change(before, change, self._situation())
+                after, member_id = apply_change(before, change, self._cluster_view())
                 if change.action == change.JOIN:
                     self._asked_at = {
                         member: at for member, at in self._asked_at.items() if after.member(member)
@@ -183,12 +183,12 @@ class MemberChanges:
                     await self._membership.changed.wait()
 
     def _awaits_promotion(self, removed: int) -> bool:
-        situation, after = self._situation(), self._membership.cluster.without(removed)
+        view, after = self._cluster_view(), self._membership.cluster.without(removed)
         timeout_ms = self._election_timeout_ticks * config.TICK_MS
-        return not has_reachable_majority(after, situation) and any(
+        return not has_reachable_majority(after, view) and any(
             member.role is MemberRole.JOINING
             and member.has_joined
-            and situation.silent_ms.get(member.id, 0) < timeout_ms
+            and view.silent_ms.get(member.id, 0) < timeout_ms
             for member in after.members
         )
 
@@ -224,7 +224,7 @@ class MemberChanges:
                 synced[node.node_id] = status.durable_index
                 writers = [member for member, end in synced.items() if end >= index]
                 refusal = removal_refusal(
-                    self._membership.cluster, after, self._situation(), writers, is_declared=is_declared
+                    self._membership.cluster, after, self._cluster_view(), writers, is_declared=is_declared
                 )
                 if refusal is None or current_time() >= deadline:
                     break
@@ -241,7 +241,7 @@ class MemberChanges:
             members_index=self._membership.changed_at.entry,
         )
 
-    def _situation(self) -> Situation:
+    def _cluster_view(self) -> ClusterView:
         followers = self._node.raft_status().followers
         in_contact = [
             follower.node_id
@@ -257,7 +257,7 @@ class MemberChanges:
             overdue_s = current_time() - asked_at - REQUEST_TIMEOUT_S
             silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
         reachable = [self._node.node_id, *in_contact]
-        return Situation(
+        return ClusterView(
             reachable,
             self._caught_up(),
             new_id,

@@ -25,7 +25,7 @@ MAX_DECLARED_CHARACTERS: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class ClusterView:
     """The leader's view of the cluster, as needed to validate a membership change."""
 
     reachable: Collection[int]
@@ -47,7 +47,7 @@ class Situation:
 
 
 def apply_change(
-    cluster: ClusterIdentity, change: MemberChange, situation: Situation
+    cluster: ClusterIdentity, change: MemberChange, view: ClusterView
 ) -> tuple[ClusterIdentity, int]:
     """Return the cluster after the change, and the id of the affected member. Raises Status."""
     if change.action == MemberChange.DECLARE:
@@ -59,27 +59,27 @@ def apply_change(
     match change.action:
         case MemberChange.ADD:
             if change.is_learner:
-                _check_room_for_learner(cluster, situation)
-            return _added(cluster, change, situation.new_id)
+                _check_room_for_learner(cluster, view)
+            return _added(cluster, change, view.new_id)
         case MemberChange.JOIN:
-            return _joined(cluster, change, situation)
+            return _joined(cluster, change, view)
         case MemberChange.REPLACE:
-            return _replaced(cluster, change, situation)
+            return _replaced(cluster, change, view)
     member = cluster.member(change.id)
     if member is None:
         raise _refused(*errors.MEMBER_NOT_FOUND)
     match change.action:
         case MemberChange.REMOVE:
             after = cluster.without(member.id)
-            _check_majority(after, situation)
+            _check_majority(after, view)
         case MemberChange.PROMOTE:
             if member.role is MemberRole.VOTER:
                 raise _refused(*errors.MEMBER_NOT_LEARNER)
-            if member.id not in situation.caught_up:
+            if member.id not in view.caught_up:
                 raise _refused(*errors.LEARNER_NOT_READY)
             after = cluster.with_member(replace(member, role=MemberRole.VOTER))
         case _:
-            after = _with_new_urls(cluster, change, situation.moving)
+            after = _with_new_urls(cluster, change, view.moving)
     return after, member.id
 
 
@@ -126,9 +126,7 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
     return cluster.with_member(Member(new_id, "", urls, (), role, expected_name=name)), new_id
 
 
-def _joined(
-    cluster: ClusterIdentity, change: MemberChange, situation: Situation
-) -> tuple[ClusterIdentity, int]:
+def _joined(cluster: ClusterIdentity, change: MemberChange, view: ClusterView) -> tuple[ClusterIdentity, int]:
     """Bind a data directory to the member that was added with its peer URL, or to a new member that replaces
     a silent one of the same name. Idempotent for the same directory."""
     if change.directory_id in cluster.removed:
@@ -137,8 +135,8 @@ def _joined(
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
     if namesake := next((member for member in cluster.members if member.name == change.name), None):
-        _check_auto_replacement(cluster, namesake, change, situation)
-        cluster, _ = _replaced(cluster, change, situation)
+        _check_auto_replacement(cluster, namesake, change, view)
+        cluster, _ = _replaced(cluster, change, view)
     urls = set(change.peer_urls)
     awaited = [member for member in cluster.members if not member.has_joined and urls & set(member.peer_urls)]
     if not awaited:
@@ -159,19 +157,19 @@ def _joined(
 
 
 def _check_auto_replacement(
-    cluster: ClusterIdentity, old: Member, change: MemberChange, situation: Situation
+    cluster: ClusterIdentity, old: Member, change: MemberChange, view: ClusterView
 ) -> None:
     """Raise Status unless a node with an empty directory may replace `old` now, without an operator. The
     texts do not vary between attempts, because the node logs each distinct one."""
     taken = f"the cluster already has a member named {old.name} with a different data directory"
-    if not change.replace_after_ms or not situation.replace_after_ms:
+    if not change.replace_after_ms or not view.replace_after_ms:
         text = (
             f"{taken}: replace it with `clientctl member replace {old.name}`, or give this node a different "
             "--name"
         )
         raise _refused(errors.FAILED_PRECONDITION, text)
-    after_ms = max(change.replace_after_ms, situation.replace_after_ms)
-    if old.id in situation.reachable or situation.silent_ms.get(old.id, 0) < after_ms:
+    after_ms = max(change.replace_after_ms, view.replace_after_ms)
+    if old.id in view.reachable or view.silent_ms.get(old.id, 0) < after_ms:
         text = (
             f"{taken}: this node will replace it once it has been unresponsive for {after_ms / 1000:g} s, "
             f"or immediately after `clientctl member replace {old.name}`"
@@ -183,14 +181,14 @@ def _check_auto_replacement(
         other = joining[0].name or f"{joining[0].id:x}"
         text = f"{taken}: this node will replace it once member {other} has caught up or has been removed"
         raise _refused(errors.FAILED_PRECONDITION, text)
-    healthy = set(cluster.voters) & set(situation.reachable) - set(situation.corrupt)
+    healthy = set(cluster.voters) & set(view.reachable) - set(view.corrupt)
     if len(healthy) < majority(len(cluster.voters)):
         text = f"{taken}: this node will replace it once a majority of the members are healthy"
         raise _refused(errors.FAILED_PRECONDITION, text)
 
 
 def _replaced(
-    cluster: ClusterIdentity, change: MemberChange, situation: Situation
+    cluster: ClusterIdentity, change: MemberChange, view: ClusterView
 ) -> tuple[ClusterIdentity, int]:
     """Remove a member that has lost its log, and add a new one in its place. This counts as a single change,
     because the voters change by only one. Its node may retry until it has joined."""
@@ -202,15 +200,15 @@ def _replaced(
                 return cluster, awaited.id
     if member is None or change.id not in (0, member.id):
         raise _refused(errors.NOT_FOUND, removed_text(change.id, change.name), Reason.MEMBER_REMOVED)
-    if member.id in situation.reachable:
+    if member.id in view.reachable:
         # It has only just stopped, or another node is running under its name and must not be evicted.
         text = f"member {change.name} is still active: only one node may have this name"
         raise _refused(errors.FAILED_PRECONDITION, text)
     after = cluster.without(member.id)
-    _check_majority(after, situation)
-    new_urls = _free_urls(after, situation.new_id, change.peer_urls)
+    _check_majority(after, view)
+    new_urls = _free_urls(after, view.new_id, change.peer_urls)
     role = MemberRole.LEARNER if member.role is MemberRole.LEARNER else MemberRole.JOINING
-    added = Member(situation.new_id, "", new_urls, (), role, expected_name=member.name)
+    added = Member(view.new_id, "", new_urls, (), role, expected_name=member.name)
     return after.with_member(added), added.id
 
 
@@ -255,21 +253,21 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     return normalized
 
 
-def has_reachable_majority(cluster: ClusterIdentity, situation: Situation) -> bool:
-    reachable = set(cluster.voters) & set(situation.reachable)
+def has_reachable_majority(cluster: ClusterIdentity, view: ClusterView) -> bool:
+    reachable = set(cluster.voters) & set(view.reachable)
     return bool(cluster.voters) and len(reachable) >= majority(len(cluster.voters))
 
 
-def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
+def _check_majority(after: ClusterIdentity, view: ClusterView) -> None:
     """Refuse a change that would leave the cluster without a reachable quorum."""
-    if not has_reachable_majority(after, situation):
+    if not has_reachable_majority(after, view):
         raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)
 
 
 def removal_refusal(
     cluster: ClusterIdentity,
     after: ClusterIdentity,
-    situation: Situation,
+    view: ClusterView,
     writers: Collection[int],
     *,
     is_declared: bool = False,
@@ -278,9 +276,9 @@ def removal_refusal(
     have just synced a new entry. A member whose disk hangs still answers, so contact proves nothing. If the
     change `is_declared`, a voter that answers stays until all declared ones are fit."""
     removed = set(cluster.voters) - set(after.voters)
-    alarmed = {*situation.corrupt, *situation.out_of_space}
+    alarmed = {*view.corrupt, *view.out_of_space}
     # Alarms must not keep the operator from replacing a member that is down or has one itself.
-    is_working = bool(removed & set(situation.reachable) - alarmed)
+    is_working = bool(removed & set(view.reachable) - alarmed)
     remaining = [member for member in after.members if member.role is MemberRole.VOTER]
     unfit = [
         member for member in remaining if member.id not in writers or (is_working and member.id in alarmed)
@@ -288,7 +286,7 @@ def removal_refusal(
     has_fit_majority = len(remaining) - len(unfit) >= majority(len(remaining))
     if not has_fit_majority:
         return _depends_on(unfit[0], writers)
-    needs_all_declared = is_declared and not removed.isdisjoint(situation.reachable)
+    needs_all_declared = is_declared and not removed.isdisjoint(view.reachable)
     declared = dict(cluster.declaration.members) if needs_all_declared and cluster.declaration else {}
     return next((_depends_on(member, writers) for member in unfit if member.name in declared), None)
 
@@ -302,11 +300,11 @@ def _depends_on(unfit: Member, writers: Collection[int]) -> Status:
     return _refused(errors.FAILED_PRECONDITION, text)
 
 
-def _check_room_for_learner(cluster: ClusterIdentity, situation: Situation) -> None:
+def _check_room_for_learner(cluster: ClusterIdentity, view: ClusterView) -> None:
     """Refuse a learner unless the reachable voters would be a quorum without it after its promotion. Tools
     such as kubeadm rely on this check of etcd's, and wait until the cluster is healthy."""
     voters = set(cluster.voters)
-    if len(voters) > 1 and len(voters & set(situation.reachable)) < majority(len(voters) + 1):
+    if len(voters) > 1 and len(voters & set(view.reachable)) < majority(len(voters) + 1):
         raise _refused(*errors.UNHEALTHY)
 
 

@@ -12,10 +12,10 @@ from clientctl.tools.backup.times import format_time
 class Ambiguous(BackupError):
     """Several timelines fit, so the user must choose."""
 
-    def __init__(self, timelines: Sequence[Timeline], situation: str) -> None:
+    def __init__(self, timelines: Sequence[Timeline], problem: str) -> None:
         self.timelines = sorted(timelines, key=attrgetter("id"))
         listed = " and ".join(map(_described, self.timelines))
-        super().__init__(f"{situation} timelines {listed}: choose one with --timeline")
+        super().__init__(f"{problem} timelines {listed}: choose one with --timeline")
 
 
 def choose_timeline(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftd.duties.member_rules import Situation, apply_change
+from raftd.duties.member_rules import ClusterView, apply_change
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.peer_pb2 import MemberChange
@@ -18,15 +18,13 @@ def member(number: int, role: MemberRole = MemberRole.VOTER, name: str | None = 
 
 
 CLUSTER = ClusterIdentity(1, (member(1), member(2), member(3)))
-ALL = Situation(reachable=(1, 2, 3), caught_up=(2, 3), new_id=NEW_ID)
+ALL = ClusterView(reachable=(1, 2, 3), caught_up=(2, 3), new_id=NEW_ID)
 
 
 def change(
-    action: str, cluster: ClusterIdentity = CLUSTER, situation: Situation = ALL, **fields: object
+    action: str, cluster: ClusterIdentity = CLUSTER, view: ClusterView = ALL, **fields: object
 ) -> ClusterIdentity:
-    after, _ = apply_change(
-        cluster, MemberChange(action=MemberChange.Action.Value(action), **fields), situation
-    )
+    after, _ = apply_change(cluster, MemberChange(action=MemberChange.Action.Value(action), **fields), view)
     assert decode_membership(encode_membership(after), "log", 1) == after
     return after
 

@@ -4,7 +4,7 @@ import pytest
 
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
-from raftd.duties.member_rules import Situation, apply_change
+from raftd.duties.member_rules import ClusterView, apply_change
 from raftd.kv import TABLES, StateMachine
 from raftd.node.membership import Membership
 from raftd.shared import errors
@@ -76,24 +76,26 @@ def test_a_removed_member_is_remembered() -> None:
 
 @pytest.mark.parametrize(("reachable", "may_go"), [((1, 2), {3}), ((1, 2, 3), {1, 2, 3}), ((1,), set())])
 def test_the_rest_must_be_a_majority(reachable: tuple[int, ...], may_go: set[int]) -> None:
-    situation = Situation(reachable, (), NEW_ID)
+    view = ClusterView(reachable, (), NEW_ID)
     for number in (1, 2, 3):
         if number in may_go:
-            change("REMOVE", CLUSTER, situation, id=number)
+            change("REMOVE", CLUSTER, view, id=number)
         else:
-            assert refusal("REMOVE", CLUSTER, situation, id=number) == errors.MEMBER_NOT_ENOUGH_STARTED
+            assert refusal("REMOVE", CLUSTER, view, id=number) == errors.MEMBER_NOT_ENOUGH_STARTED
 
 
 def test_the_last_voter_stays() -> None:
     alone = ClusterIdentity(1, (member(1), member(2, MemberRole.LEARNER)))
-    assert refusal("REMOVE", alone, Situation((1, 2), (2,), NEW_ID), id=1) == errors.MEMBER_NOT_ENOUGH_STARTED
+    assert (
+        refusal("REMOVE", alone, ClusterView((1, 2), (2,), NEW_ID), id=1) == errors.MEMBER_NOT_ENOUGH_STARTED
+    )
 
 
 def test_only_learners_that_have_caught_up_are_promoted() -> None:
     cluster = CLUSTER.with_member(member(4, MemberRole.LEARNER))
     assert refusal("PROMOTE", id=1) == errors.MEMBER_NOT_LEARNER
     assert refusal("PROMOTE", cluster, id=4) == errors.LEARNER_NOT_READY
-    assert change("PROMOTE", cluster, Situation((1,), (4,), NEW_ID), id=4).voters == (1, 2, 3, 4)
+    assert change("PROMOTE", cluster, ClusterView((1,), (4,), NEW_ID), id=4).voters == (1, 2, 3, 4)
 
 
 def test_only_one_directory_can_join_as_a_new_member() -> None:
@@ -128,14 +130,12 @@ def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
 
 def test_an_expected_name_is_replicated_until_the_member_joins() -> None:
     cluster = ClusterIdentity(1, (Member(1, "n1", ("http://n1:2380",), ()),))
-    urls, situation = ["http://n2:2380"], Situation([1], [], 2)
-    added, _ = apply_change(
-        cluster, MemberChange(action=MemberChange.ADD, peer_urls=urls, name="n2"), situation
-    )
+    urls, view = ["http://n2:2380"], ClusterView([1], [], 2)
+    added, _ = apply_change(cluster, MemberChange(action=MemberChange.ADD, peer_urls=urls, name="n2"), view)
     assert decode_membership(encode_membership(added), "", 0) == added
     assert (added.members[1].name, added.members[1].expected_name) == ("", "n2")
     join = MemberChange(action=MemberChange.JOIN, peer_urls=urls, name="other", directory_id=9)
-    joined, _ = apply_change(added, join, situation)
+    joined, _ = apply_change(added, join, view)
     assert (joined.members[1].name, joined.members[1].expected_name) == ("other", "")
 
 
@@ -145,10 +145,10 @@ def test_an_expected_name_is_replicated_until_the_member_joins() -> None:
 )
 def test_a_learner_is_added_only_if_the_quorum_would_not_need_it(voters, reachable, is_added) -> None:
     cluster = ClusterIdentity(1, tuple(member(number) for number in range(1, voters + 1)))
-    situation = Situation(range(1, reachable + 1), (), NEW_ID)
+    view = ClusterView(range(1, reachable + 1), (), NEW_ID)
     urls = ["http://10.0.0.9:2380"]
-    assert change("ADD", cluster, situation, peer_urls=urls).member(NEW_ID), "it may replace a dead member"
+    assert change("ADD", cluster, view, peer_urls=urls).member(NEW_ID), "it may replace a dead member"
     if is_added:
-        assert change("ADD", cluster, situation, peer_urls=urls, is_learner=True).member(NEW_ID)
+        assert change("ADD", cluster, view, peer_urls=urls, is_learner=True).member(NEW_ID)
     else:
-        assert refusal("ADD", cluster, situation, peer_urls=urls, is_learner=True) == errors.UNHEALTHY
+        assert refusal("ADD", cluster, view, peer_urls=urls, is_learner=True) == errors.UNHEALTHY

@@ -27,7 +27,7 @@ FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
 
 
 @pytest.mark.parametrize(
-    ("cluster", "situation", "writers", "reason"),
+    ("cluster", "view", "writers", "reason"),
     [
         (CLUSTER, {}, (1, 2), ""),
         (CLUSTER, {}, (1, 3), "n2, which is not writing"),
@@ -42,8 +42,8 @@ FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
         (FIVE, {}, (1, 2, 3), "n4, which is not writing"),
     ],
 )
-def test_whether_n3_may_be_removed(cluster, situation, writers, reason):
-    refusal = removal_refusal(cluster, cluster.without(3), replace(ALL, **situation), writers)
+def test_whether_n3_may_be_removed(cluster, view, writers, reason):
+    refusal = removal_refusal(cluster, cluster.without(3), replace(ALL, **view), writers)
     assert reason in refusal.text if reason else refusal is None
 
 
@@ -53,8 +53,8 @@ def test_whether_n3_may_be_removed(cluster, situation, writers, reason):
 )
 def test_a_declared_removal_of_a_working_voter_needs_every_declared_one(names, reachable, is_refused):
     cluster = replace(FIVE, declaration=Declaration(1, tuple((it, "") for it in names.split())))
-    situation = replace(ALL, reachable=reachable)
-    refusal = removal_refusal(cluster, cluster.without(3), situation, (1, 2, 5), is_declared=True)
+    view = replace(ALL, reachable=reachable)
+    refusal = removal_refusal(cluster, cluster.without(3), view, (1, 2, 5), is_declared=True)
     assert (refusal is not None) == is_refused
 
 

@@ -10,7 +10,7 @@ import trio
 from structlog.testing import capture_logs
 
 from raftd import config
-from raftd.duties.member_rules import Situation, apply_change
+from raftd.duties.member_rules import ClusterView, apply_change
 from raftd.peers.bootstrap import Introductions, canonical
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -21,7 +21,7 @@ from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S, until
 
 N3 = {"name": "n3", "peer_urls": member(3).peer_urls, "directory_id": 99, "replace_after_ms": 30_000}
-SILENT = Situation((1, 2), (2,), NEW_ID, silent_ms={3: 30_000}, replace_after_ms=30_000)
+SILENT = ClusterView((1, 2), (2,), NEW_ID, silent_ms={3: 30_000}, replace_after_ms=30_000)
 FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
 
 
@@ -40,7 +40,7 @@ def test_a_learner_stays_a_learner() -> None:
 
 
 @pytest.mark.parametrize(
-    ("situation", "asked_ms", "reason"),
+    ("view", "asked_ms", "reason"),
     [
         ({"silent_ms": {3: 29_999}}, 30_000, "unresponsive for 30 s"),
         ({}, 60_000, "unresponsive for 60 s"),
@@ -52,18 +52,18 @@ def test_a_learner_stays_a_learner() -> None:
         ({"corrupt": (2,)}, 30_000, "majority of the members are healthy"),
     ],
 )
-def test_the_node_waits(situation: dict, asked_ms: int, reason: str) -> None:
-    code, text = refusal("JOIN", CLUSTER, replace(SILENT, **situation), **N3 | {"replace_after_ms": asked_ms})
+def test_the_node_waits(view: dict, asked_ms: int, reason: str) -> None:
+    code, text = refusal("JOIN", CLUSTER, replace(SILENT, **view), **N3 | {"replace_after_ms": asked_ms})
     assert code == errors.FAILED_PRECONDITION
     assert reason in text
 
 
 def test_one_voter_is_replaced_at_a_time() -> None:
-    situation = replace(SILENT, reachable=(1, 2, 4))
+    view = replace(SILENT, reachable=(1, 2, 4))
     cluster = FIVE.with_member(member(5, MemberRole.JOINING))
-    assert "once member n5 has caught up" in refusal("JOIN", cluster, situation, **N3)[1]
+    assert "once member n5 has caught up" in refusal("JOIN", cluster, view, **N3)[1]
     both = cluster.with_member(member(3, MemberRole.JOINING))
-    assert change("JOIN", both, situation, **N3).voters == both.voters
+    assert change("JOIN", both, view, **N3).voters == both.voters
 
 
 @pytest.mark.parametrize("knows", ["by its directory", "from a peer"])
