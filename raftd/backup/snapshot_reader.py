@@ -204,7 +204,7 @@ class _Restoration:
         self._state = State()
         self._links = _Links(links)
         self._by_key = new_sort()
-        """For each version: its physical key and its `_METADATA`."""
+        """For each version: its encoded key and its `_METADATA`."""
         self._headers = new_sort()
         """A revision key, and how its row in `revisions` begins unless that is `_CREATION_HEADER`."""
         self._attached = new_sort()
@@ -248,7 +248,7 @@ class _Restoration:
                 keys.append(kv.key)
                 metadata.append(pack(revision, kv.create_revision, kv.version, kv.lease))
             self._by_key.add(
-                list(map(add, key_encoding.physical_keys(links, keys, self._state), metadata, strict=True))
+                list(map(add, key_encoding.encode_keys(links, keys, self._state), metadata, strict=True))
             )
 
     def _key_rows(self, leases: Mapping[int, object]) -> Iterator[Rows]:
@@ -258,18 +258,18 @@ class _Restoration:
             anchors: dict[bytes, tuple[()]] = {}
             headers = []
             for record in records:
-                physical = record[:-_METADATA_BYTES]
+                encoded_key = record[:-_METADATA_BYTES]
                 main, sub, is_tombstone, created, version, lease = _fields_of(record, -_METADATA_BYTES)
-                before = live.pop(physical, None)
+                before = live.pop(encoded_key, None)
                 if not is_tombstone:
                     # Like etcd, keep a key whose lease is missing, and never expire it.
-                    live[physical] = (created, main, sub, version, lease if lease in leases else 0)
+                    live[encoded_key] = (created, main, sub, version, lease if lease in leases else 0)
                 change = DELETED if is_tombstone else CREATED if version == 1 else UPDATED
                 if before or change != CREATED:
                     previous = live_revision_key(before) if before else NO_REVISION_KEY
                     headers.append(_HEADER.pack(main, sub, previous, change))
                 if is_tombstone or version % ANCHOR_INTERVAL == 0:
-                    anchors[physical + revision_key_of(main, sub)] = ()
+                    anchors[encoded_key + revision_key_of(main, sub)] = ()
             self._headers.add(headers)
             # The last key may have further versions in the next batch.
             complete, live = live, dict([live.popitem()] if live else [])
@@ -279,7 +279,7 @@ class _Restoration:
         yield {KEYS: live}
 
     def _attach(self, live: Mapping[bytes, KeyRow]) -> None:
-        self._attached.add([lease_key(row[-1]) + physical for physical, row in live.items() if row[-1]])
+        self._attached.add([lease_key(row[-1]) + encoded_key for encoded_key, row in live.items() if row[-1]])
 
     def _version_rows(self) -> Iterator[Rows]:
         headers = self._headers.sorted()

@@ -51,12 +51,12 @@ def bump_to(transaction: Transaction, revision: int) -> None:
     state = State.load(transaction)
     if revision <= state.revision:
         return
-    physical, revision_key = key_encoding.physical_key(transaction, b"", state), revision_key_of(revision, 0)
-    before = transaction.get(KEYS, physical)
+    encoded_key, revision_key = key_encoding.encode_key(transaction, b"", state), revision_key_of(revision, 0)
+    before = transaction.get(KEYS, encoded_key)
     previous = NO_REVISION_KEY if before is None else live_revision_key(before)
     transaction.insert(REVISIONS, revision_key, b"%b%c" % (previous, UPDATED))
-    transaction.insert(HISTORY, physical + revision_key, ())
-    transaction.put(KEYS, physical, (0, revision, 0, 0, 0))
+    transaction.insert(HISTORY, encoded_key + revision_key, ())
+    transaction.put(KEYS, encoded_key, (0, revision, 0, 0, 0))
     state.revision = revision
     begin_compaction(state, revision)
     state.save(transaction)

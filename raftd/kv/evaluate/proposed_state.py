@@ -45,7 +45,7 @@ def _short_range(view: View, key: bytes, range_end: bytes) -> dict[bytes, KeyRow
     rows = list(islice(view.live(key, range_end), SHORT_RANGE_KEYS_MAX + 1))
     if len(rows) > SHORT_RANGE_KEYS_MAX:
         return None
-    return {view.key_of(physical, live): live for physical, live in rows}
+    return {view.key_of(encoded_key, live): live for encoded_key, live in rows}
 
 
 class ProposedState:

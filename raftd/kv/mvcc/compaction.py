@@ -163,15 +163,17 @@ def _removable(reader: Reader, revision_keys: list[bytes], below: bytes) -> dict
 
 
 def _drop(transaction: Transaction, reader: Reader, versions: Mapping[bytes, Any]) -> None:
-    """Remove existing versions and their anchors. `reader` is used to find the physical keys."""
+    """Remove existing versions and their anchors. `reader` is used to find the encoded keys."""
     if not versions:
         return
     transaction.delete_all(REVISIONS, list(versions), list(versions.values()))
     anchors: list[bytes] = []
     for revision_key, version in versions.items():
         if has_anchor(version):
-            physical = key_encoding.find(reader, key_of(version))
-            assert physical is not None, f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
-            anchors.append(physical + revision_key)
+            encoded_key = key_encoding.find(reader, key_of(version))
+            assert encoded_key is not None, (
+                f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
+            )
+            anchors.append(encoded_key + revision_key)
     # The invariants of `raftd.kv.mvcc.store` say that they exist, and reading each might cost a page.
     transaction.delete_all(HISTORY, anchors, [()] * len(anchors))

@@ -36,7 +36,7 @@ from raftd.kv.schema.version_rows import REVISIONS, KeyRow, delete_rows, live_re
 
 def delete_live(
     transaction: Transaction,
-    physicals: Sequence[bytes],
+    encoded_keys: Sequence[bytes],
     key_rows: Sequence[KeyRow],
     keys: Sequence[bytes],
     changes: Sequence[tuple[int, int]],
@@ -44,9 +44,9 @@ def delete_live(
     """Delete live keys, given with their rows in table `keys`, each at a revision and sub-revision. Return
     the tombstone rows for the caller to insert into `revisions`."""
     revision_keys = list(starmap(revision_key_of, changes))
-    transaction.insert_all(HISTORY, dict.fromkeys(map(add, physicals, revision_keys, strict=True), ()))
-    transaction.delete_all(KEYS, physicals, key_rows)
-    detach_all(transaction, [live[-1] for live in key_rows], physicals)
+    transaction.insert_all(HISTORY, dict.fromkeys(map(add, encoded_keys, revision_keys, strict=True), ()))
+    transaction.delete_all(KEYS, encoded_keys, key_rows)
+    detach_all(transaction, [live[-1] for live in key_rows], encoded_keys)
     rows = delete_rows(live_revision_keys(key_rows), keys, [revision for revision, _ in changes])
     return dict(zip(revision_keys, rows, strict=True))
 
@@ -57,23 +57,23 @@ def run_deletion_step(transaction: Transaction, state: State, most: int) -> None
     oldest, *others = state.deletions
     deletion = tombstone_of(oldest)
     start, end, staging_prefix = deletion.start, deletion.end, deletion.staging_prefix
-    physicals, key_rows = next_rows(deletion.pending_columns(transaction, start, end), most)
+    encoded_keys, key_rows = next_rows(deletion.pending_columns(transaction, start, end), most)
     written, values = next_rows(
         transaction.scan_columns(KEYS, staging_prefix + start, staging_prefix + end), most
     )
-    if len(physicals) >= most:
-        end = physicals[-1] + b"\0"
+    if len(encoded_keys) >= most:
+        end = encoded_keys[-1] + b"\0"
     if len(written) >= most:
         end = min(end, written[-1].removeprefix(staging_prefix) + b"\0")
-    count = bisect_left(physicals, end)
-    physicals, key_rows = physicals[:count], key_rows[:count]
-    if physicals:
-        keys, revision = key_encoding.short_keys(physicals), deletion.revision
-        changes = [(revision, sub) for sub in range(deletion.sub, deletion.sub + len(physicals))]
-        transaction.insert_all(REVISIONS, delete_live(transaction, physicals, key_rows, keys, changes))
+    count = bisect_left(encoded_keys, end)
+    encoded_keys, key_rows = encoded_keys[:count], key_rows[:count]
+    if encoded_keys:
+        keys, revision = key_encoding.short_keys(encoded_keys), deletion.revision
+        changes = [(revision, sub) for sub in range(deletion.sub, deletion.sub + len(encoded_keys))]
+        transaction.insert_all(REVISIONS, delete_live(transaction, encoded_keys, key_rows, keys, changes))
     count = bisect_left(written, staging_prefix + end)
     _unstage(transaction, deletion, written[:count], values[:count])
-    left = [deletion.rest(end, len(physicals)).row()] if is_range(end, deletion.end) else []
+    left = [deletion.rest(end, len(encoded_keys)).row()] if is_range(end, deletion.end) else []
     state.deletions = (*left, *others)
 
 
@@ -84,13 +84,13 @@ def _unstage(
     if not written:
         return
     transaction.delete_all(KEYS, written, values)
-    physicals = [row.removeprefix(deletion.staging_prefix) for row in written]
-    transaction.insert_all(KEYS, dict(zip(physicals, values, strict=True)))
+    encoded_keys = [row.removeprefix(deletion.staging_prefix) for row in written]
+    transaction.insert_all(KEYS, dict(zip(encoded_keys, values, strict=True)))
     lease_ids = [0 if isinstance(value, bytes) else value[-1] for value in values]  # trie links have no lease
     detach_all(transaction, lease_ids, written)
-    for lease_id, physical in zip(lease_ids, physicals, strict=True):
+    for lease_id, encoded_key in zip(lease_ids, encoded_keys, strict=True):
         if lease_id:
-            attach(transaction, lease_id, physical)
+            attach(transaction, lease_id, encoded_key)
 
 
 def finish_oldest(transaction: Transaction, state: State) -> None:

@@ -81,8 +81,8 @@ class MaskedReader:
             return next((value for _, value in self.scan(HISTORY, key, key + b"\0")), None)
         if table == REVISIONS and deletion.will_write(key):
             if key in self._known:
-                physical, live = self._known[key]
-                return self._tombstone_rows([physical], [live])[0]
+                encoded_key, live = self._known[key]
+                return self._tombstone_rows([encoded_key], [live])[0]
             return next((value for _, value in self.scan(REVISIONS, key, key + b"\0")), None)
         if table in (KEYS, LEASE_KEYS):
             return deletion.get_all(self._reader, table, [key])[0]
@@ -130,10 +130,10 @@ class MaskedReader:
             return deletion.columns_of_keys(self._reader, start, end)
         return in_columns(self.scan(table, start, end))
 
-    def _tombstone_rows(self, physicals: Sequence[bytes], key_rows: Sequence[KeyRow]) -> list[bytes]:
+    def _tombstone_rows(self, encoded_keys: Sequence[bytes], key_rows: Sequence[KeyRow]) -> list[bytes]:
         """Return the tombstone rows that `revisions` will have for these keys."""
         revisions = [self._revision] * len(key_rows)
-        return delete_rows(live_revision_keys(key_rows), key_encoding.short_keys(physicals), revisions)
+        return delete_rows(live_revision_keys(key_rows), key_encoding.short_keys(encoded_keys), revisions)
 
     def _scan_revisions(
         self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
@@ -158,26 +158,26 @@ class MaskedReader:
         if reverse:
             subs = count(deletion.sub + deletion.count_pending(self._reader, low, high) - 1, -1)
             rows = deletion.scan_pending(self._reader, low, high, reverse)
-            for number, (physical, live) in zip(subs, rows, strict=False):
+            for number, (encoded_key, live) in zip(subs, rows, strict=False):
                 revision_key = revision_key_of(revision, number)
                 if revision_key < start:
                     return
                 if revision_key < end:
-                    yield revision_key, self._tombstone_rows([physical], [live])[0]
+                    yield revision_key, self._tombstone_rows([encoded_key], [live])[0]
             return
         sub, low = self._near(deletion, start)
-        for physicals, key_rows in deletion.pending_columns(self._reader, low, high):
-            revision_keys = [revision_key_of(revision, sub + number) for number in range(len(physicals))]
+        for encoded_keys, key_rows in deletion.pending_columns(self._reader, low, high):
+            revision_keys = [revision_key_of(revision, sub + number) for number in range(len(encoded_keys))]
             if revision_keys[0] >= end:
                 return
             if revision_keys[-1] >= start:
-                self._reached = sub, physicals[0]
+                self._reached = sub, encoded_keys[0]
                 for revision_key, row in zip(
-                    revision_keys, self._tombstone_rows(physicals, key_rows), strict=True
+                    revision_keys, self._tombstone_rows(encoded_keys, key_rows), strict=True
                 ):
                     if start <= revision_key < end:
                         yield revision_key, row
-            sub += len(physicals)
+            sub += len(encoded_keys)
 
     def _near(self, deletion: Tombstone, start: bytes) -> tuple[int, bytes]:
         """Return a sub-revision shortly before `start`, and the row of `keys` at which it begins."""
@@ -207,13 +207,13 @@ class MaskedReader:
         sub = deletion.sub + deletion.count_pending(self._reader, low, last if reverse else first)
         subs = count(sub - 1, -1) if reverse else count(sub)
         rows = deletion.scan_pending(self._reader, first, last, reverse)
-        for number, (physical, live) in zip(subs, rows, strict=False):
+        for number, (encoded_key, live) in zip(subs, rows, strict=False):
             revision_key = revision_key_of(revision, number)
-            if start <= physical + revision_key and (end is None or physical + revision_key < end):
+            if start <= encoded_key + revision_key and (end is None or encoded_key + revision_key < end):
                 if len(self._known) >= ROW_CACHE_SIZE:
                     self._known.clear()
-                self._known[revision_key] = physical, live
-                yield physical + revision_key, ()
+                self._known[revision_key] = encoded_key, live
+                yield encoded_key + revision_key, ()
 
 
 class MaskedTransaction(MaskedReader):

@@ -34,7 +34,7 @@ from raftd.shared import bulk
 from raftd.shared.etcd.key_ranges import KeyRange
 
 Row = tuple[bytes, KeyRow]
-"""A row of `keys`: the physical key and the version's metadata."""
+"""A row of `keys`: the encoded key and the version's metadata."""
 Columns = tuple[Sequence[bytes], Sequence[KeyRow]]
 """A batch of rows, as one sequence of keys and one of values."""
 
@@ -155,18 +155,20 @@ class RangeScan:
             for key, change in since.items()
         }
         then = [
-            (physical, revision_key)
-            for physical, revision_key in sorted(changed.items())
+            (encoded_key, revision_key)
+            for encoded_key, revision_key in sorted(changed.items())
             if revision_key != NO_REVISION_KEY
         ]
         merged = 0
-        for physicals, key_rows in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
-            up_to = bisect_right(then, physicals[-1], merged, key=itemgetter(0))
-            if up_to == merged and changed.keys().isdisjoint(physicals):
-                yield physicals, key_rows
+        for encoded_keys, key_rows in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
+            up_to = bisect_right(then, encoded_keys[-1], merged, key=itemgetter(0))
+            if up_to == merged and changed.keys().isdisjoint(encoded_keys):
+                yield encoded_keys, key_rows
             else:
                 unchanged = [
-                    (row, live) for row, live in zip(physicals, key_rows, strict=True) if row not in changed
+                    (row, live)
+                    for row, live in zip(encoded_keys, key_rows, strict=True)
+                    if row not in changed
                 ]
                 others = self._rows_at(iter([revision_key for _, revision_key in then[merged:up_to]]))
                 yield from in_columns(merge(unchanged, others))
@@ -247,9 +249,9 @@ class RangeScan:
         while part := list(islice(revision_keys, ROWS_IN_COLUMNS)):
             for revision_key, version in zip(part, self._view.reader.get_all(REVISIONS, part), strict=True):
                 kv = parsed(version)
-                physical = key_encoding.find(self._view.reader, kv.key)
-                assert physical is not None, (
+                encoded_key = key_encoding.find(self._view.reader, kv.key)
+                assert encoded_key is not None, (
                     f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
                 )
                 main, sub = main_and_sub(revision_key)
-                yield physical, (kv.create_revision, main, sub, kv.version, kv.lease)
+                yield encoded_key, (kv.create_revision, main, sub, kv.version, kv.lease)

@@ -12,7 +12,7 @@ from operator import add, itemgetter
 from typing import Any, Final, Self
 
 from raftd.kv.schema.key_encoding import KEYS
-from raftd.kv.schema.lease_rows import LEASE_KEYS, find_lease, lease_key, lease_of, physical_of
+from raftd.kv.schema.lease_rows import LEASE_KEYS, encoded_key_of, find_lease, lease_key, lease_of
 from raftd.kv.schema.metadata import FIELDS_OF_RANGE
 from raftd.kv.schema.tables import Reader, in_columns
 from raftd.kv.schema.version_rows import KeyRow, revision_key_of
@@ -81,7 +81,7 @@ class Tombstone(ABC):
         finished."""
         if table == KEYS:
             return self._stored_keys(reader, keys)
-        rows = self._stored_keys(reader, list(map(physical_of, keys)))
+        rows = self._stored_keys(reader, list(map(encoded_key_of, keys)))
         return list(map(add, map(lease_of, keys), rows, strict=True))
 
     @abstractmethod
@@ -105,14 +105,14 @@ class Tombstone(ABC):
         lease = lease_of(start)
         if end is not None and lease_of(end) == lease:
             if (
-                physical_of(start) >= STAGING_START
+                encoded_key_of(start) >= STAGING_START
             ):  # the reader of a later deletion is scanning its staged rows
                 return reader.scan(LEASE_KEYS, start, end, reverse)
-            return self._scan_lease(reader, lease, physical_of(start), physical_of(end), reverse)
+            return self._scan_lease(reader, lease, encoded_key_of(start), encoded_key_of(end), reverse)
         rows = []
         for key, value in reader.scan(LEASE_KEYS, b"", None):
-            if physical_of(key).startswith(self.staging_prefix):
-                key = lease_of(key) + physical_of(key).removeprefix(self.staging_prefix)
+            if encoded_key_of(key).startswith(self.staging_prefix):
+                key = lease_of(key) + encoded_key_of(key).removeprefix(self.staging_prefix)
             elif self._detaches(reader, key):
                 continue
             if start <= key and (end is None or key < end):
@@ -123,7 +123,7 @@ class Tombstone(ABC):
     def _scan_lease(
         self, reader: Reader, lease: bytes, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        """Yield a lease's rows in `lease_keys`, between two physical keys."""
+        """Yield a lease's rows in `lease_keys`, between two encoded keys."""
 
     @abstractmethod
     def _detaches(self, reader: Reader, key: bytes) -> bool:
@@ -178,7 +178,7 @@ class RangeTombstone(Tombstone):
         )
 
     def _detaches(self, reader: Reader, key: bytes) -> bool:
-        return self.start <= physical_of(key) < self.end
+        return self.start <= encoded_key_of(key) < self.end
 
     def _pieces(self, start: bytes, end: bytes | None) -> list[tuple[bytes, tuple[bytes, bytes]]]:
         """Return where the visible rows of `keys` between two bounds are stored: prefix and bounds of each
@@ -207,18 +207,18 @@ class LeaseTombstone(Tombstone):
 
     def pending_columns(self, reader: Reader, start: bytes, end: bytes) -> Columns:
         for rows, _ in reader.scan_columns(LEASE_KEYS, self._lease + start, self._lease + end):
-            physicals = list(map(physical_of, rows))
-            key_rows = reader.get_all(KEYS, physicals)
+            encoded_keys = list(map(encoded_key_of, rows))
+            key_rows = reader.get_all(KEYS, encoded_keys)
             gone = list(map(self._is_pending, key_rows))
             if any(gone):
-                yield list(compress(physicals, gone)), list(compress(key_rows, gone))
+                yield list(compress(encoded_keys, gone)), list(compress(key_rows, gone))
 
     def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, KeyRow]]:
         for row, _ in reader.scan(LEASE_KEYS, self._lease + start, self._lease + end, reverse):
-            if self._is_pending(live := reader.get(KEYS, physical_of(row))):
-                yield physical_of(row), live
+            if self._is_pending(live := reader.get(KEYS, encoded_key_of(row))):
+                yield encoded_key_of(row), live
 
     def count_pending(self, reader: Reader, start: bytes, end: bytes) -> int:
         if find_lease(reader, self.lease_id) is None:
@@ -286,7 +286,7 @@ class LeaseTombstone(Tombstone):
         return merge(there, unstaged, reverse=reverse)
 
     def _detaches(self, reader: Reader, key: bytes) -> bool:
-        return lease_of(key) == self._lease and self._is_pending(reader.get(KEYS, physical_of(key)))
+        return lease_of(key) == self._lease and self._is_pending(reader.get(KEYS, encoded_key_of(key)))
 
     @property
     def _lease(self) -> bytes:

@@ -11,8 +11,8 @@ key's newest version up to R:
 Three tables hold this:
 
     revisions  revision key                 -> the version, with its value and a pointer to its predecessor
-    keys       physical key                 -> the metadata of the live version; no row for a deleted key
-    history    physical key + revision key  -> (): an *anchor*
+    keys       encoded key                  -> the metadata of the live version; no row for a deleted key
+    history    encoded key + revision key   -> (): an *anchor*
 
 Watches read `revisions` in order. Reads of the latest state go through `keys`. A read of a past revision
 follows the predecessor pointers back, starting at the first anchor that is too new, or else at the live
@@ -151,8 +151,8 @@ class View:
         return next(self.reader.scan(key_encoding.LINKS, *key_encoding.bounds(*keys)), None) is None
 
     def exists(self, key: bytes) -> bool:
-        physical = key_encoding.find(self.reader, key)
-        return physical is not None and self.reader.get(KEYS, physical) is not None
+        encoded_key = key_encoding.find(self.reader, key)
+        return encoded_key is not None and self.reader.get(KEYS, encoded_key) is not None
 
     def lease_exists(self, lease_id: int) -> bool:
         """Return True if a put may use this lease; 0 means no lease."""
@@ -191,8 +191,8 @@ class View:
 
     def few_keys(self, key: bytes, range_end: bytes, most: int) -> Sequence[bytes] | None:
         """Return the live keys of the range, in order; None if there are more than `most`."""
-        physicals, key_rows = next_rows(self._live_columns(key, range_end), most + 1)
-        return None if len(physicals) > most else self.keys_of(physicals, key_rows)
+        encoded_keys, key_rows = next_rows(self._live_columns(key, range_end), most + 1)
+        return None if len(encoded_keys) > most else self.keys_of(encoded_keys, key_rows)
 
     def _live_columns(
         self, key: bytes, range_end: bytes
@@ -270,20 +270,20 @@ class View:
         return self._version_of(key, revision) if keys is None else self._versions(keys, revision)
 
     def _live_row(self, key: bytes) -> Iterator[tuple[bytes, KeyRow]]:
-        physical = key_encoding.find(self.reader, key)
-        live = None if physical is None else self.reader.get(KEYS, physical)
-        if physical is not None and live is not None:
-            yield physical, live
+        encoded_key = key_encoding.find(self.reader, key)
+        live = None if encoded_key is None else self.reader.get(KEYS, encoded_key)
+        if encoded_key is not None and live is not None:
+            yield encoded_key, live
 
     def _version_of(self, key: bytes, revision: int) -> Iterator[bytes]:
-        physical = key_encoding.find(self.reader, key)
-        if physical is None:
+        encoded_key = key_encoding.find(self.reader, key)
+        if encoded_key is None:
             return
         past = revision_key_of(revision + 1, 0)
-        live = self.reader.get(KEYS, physical)
+        live = self.reader.get(KEYS, encoded_key)
         revision_key = NO_REVISION_KEY if live is None else live_revision_key(live)
         if live is None or revision_key >= past:
-            newer = next(self.reader.scan(HISTORY, physical + past, physical + _END_OF_HISTORY), None)
+            newer = next(self.reader.scan(HISTORY, encoded_key + past, encoded_key + _END_OF_HISTORY), None)
             if newer is not None:
                 revision_key = _anchor_revision_key(newer)
         revision_key = self.version_before(revision_key, past)
@@ -295,11 +295,11 @@ class View:
         current = b""
         revision_key, is_anchor = NO_REVISION_KEY, False
         for row, live, table in key_encoding.walk_both(self.reader, keys.start, keys.end):
-            physical = row if table == KEYS else row[:-REVISION_BYTES]
-            if physical != current:
+            encoded_key = row if table == KEYS else row[:-REVISION_BYTES]
+            if encoded_key != current:
                 if (revision_key := self.version_before(revision_key, past)) != NO_REVISION_KEY:
                     yield revision_key
-                current, revision_key, is_anchor = physical, NO_REVISION_KEY, False
+                current, revision_key, is_anchor = encoded_key, NO_REVISION_KEY, False
             if table == KEYS:
                 revision_key = live_revision_key(live)
             elif not is_anchor and row[-REVISION_BYTES:] >= past:
@@ -310,11 +310,11 @@ class View:
     def versions_of(self, key: bytes, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield one key's rows of `revisions` with start ≤ revision key < end. `start` must not be
         compacted."""
-        physical = key_encoding.find(self.reader, key)
-        if physical is None:
+        encoded_key = key_encoding.find(self.reader, key)
+        if encoded_key is None:
             return
-        anchors = self.reader.scan(HISTORY, physical + start, physical + _END_OF_HISTORY)
-        live = self.reader.get(KEYS, physical)
+        anchors = self.reader.scan(HISTORY, encoded_key + start, encoded_key + _END_OF_HISTORY)
+        live = self.reader.get(KEYS, encoded_key)
         newest = () if live is None else (live_revision_key(live),)
         for revision_key in chain(map(_anchor_revision_key, anchors), newest):
             # Walk back to the previous anchor, or to the key's creation.
@@ -393,31 +393,31 @@ class View:
         return merge_sorted(keys, bytes) if self.has_links else keys  # short keys are stored in their order
 
     def _attached_keys(self, lease_id: int) -> Iterator[bytes]:
-        for physicals in in_batches(attached_from(self.reader, lease_id, b""), ROWS_IN_COLUMNS):
-            rows = zip(physicals, self.reader.get_all(KEYS, physicals), strict=True)
-            yield from [self.key_of(physical, live) for physical, live in rows if live is not None]
+        for encoded_keys in in_batches(attached_from(self.reader, lease_id, b""), ROWS_IN_COLUMNS):
+            rows = zip(encoded_keys, self.reader.get_all(KEYS, encoded_keys), strict=True)
+            yield from [self.key_of(encoded_key, live) for encoded_key, live in rows if live is not None]
 
     def is_lease_within(self, lease_id: int, ranges: list[KeyRange]) -> bool:
         """Return True if all keys of a lease lie within these merged ranges. It seeks past each range, so the
         cost grows with the ranges and not with the keys, except for long keys."""
-        physicals = attached_from(self.reader, lease_id, b"")
-        while (physical := next(physicals, None)) is not None:
-            live = self.reader.get(KEYS, physical)
+        encoded_keys = attached_from(self.reader, lease_id, b"")
+        while (encoded_key := next(encoded_keys, None)) is not None:
+            live = self.reader.get(KEYS, encoded_key)
             if live is None:
                 continue
-            permitted = range_with(ranges, self.key_of(physical, live))
+            permitted = range_with(ranges, self.key_of(encoded_key, live))
             if permitted is None:
                 return False
-            if key_encoding.are_short([physical]):
+            if key_encoding.are_short([encoded_key]):
                 _, end = key_encoding.bounds(*permitted)
-                physicals = attached_from(self.reader, lease_id, end)
+                encoded_keys = attached_from(self.reader, lease_id, end)
         return True
 
-    def keys_of(self, physicals: Sequence[bytes], key_rows: Sequence[KeyRow]) -> Sequence[bytes]:
+    def keys_of(self, encoded_keys: Sequence[bytes], key_rows: Sequence[KeyRow]) -> Sequence[bytes]:
         """Decode the keys of rows of `keys`."""
-        if not self.has_links or key_encoding.are_short(physicals):
-            return key_encoding.short_keys(physicals)
-        keys = list(map(key_encoding.short_key, physicals))
+        if not self.has_links or key_encoding.are_short(encoded_keys):
+            return key_encoding.short_keys(encoded_keys)
+        keys = list(map(key_encoding.short_key, encoded_keys))
         revision_keys = [
             live_revision_key(live) for key, live in zip(keys, key_rows, strict=True) if key is None
         ]
@@ -427,9 +427,9 @@ class View:
         their_keys = iter(long_keys)
         return [next(their_keys) if key is None else key for key in keys]
 
-    def key_of(self, physical: bytes, live: KeyRow) -> bytes:
+    def key_of(self, encoded_key: bytes, live: KeyRow) -> bytes:
         """Decode the key of a row of `keys`."""
-        key = key_encoding.short_key(physical)
+        key = key_encoding.short_key(encoded_key)
         return key_of(self._version(live_revision_key(live))) if key is None else key
 
 
@@ -514,20 +514,20 @@ class MvccStore(View):
                 self._write_puts(keys[start:end], puts, leases[start:end], positions[start:end])
 
     def _write_deletes(self, keys: Sequence[bytes], positions: Sequence[tuple[int, int]]) -> None:
-        physicals = key_encoding.physical_keys(self._transaction, keys, self._state)
-        key_rows = self._transaction.get_all(KEYS, physicals)
+        encoded_keys = key_encoding.encode_keys(self._transaction, keys, self._state)
+        key_rows = self._transaction.get_all(KEYS, encoded_keys)
         if None in key_rows:
             self.missed_deletes = True
             found = [live is not None for live in key_rows]
             keys, positions = list(compress(keys, found)), list(compress(positions, found))
-            physicals, key_rows = list(compress(physicals, found)), list(compress(key_rows, found))
-        self._insert_versions(delete_live(self._transaction, physicals, key_rows, keys, positions))
+            encoded_keys, key_rows = list(compress(encoded_keys, found)), list(compress(key_rows, found))
+        self._insert_versions(delete_live(self._transaction, encoded_keys, key_rows, keys, positions))
 
     def _write_puts(
         self, keys: list[bytes], values: list[bytes], leases: list[int], positions: list[tuple[int, int]]
     ) -> None:
         transaction = self._transaction
-        rows = key_encoding.physical_keys(transaction, keys, self._state)
+        rows = key_encoding.encode_keys(transaction, keys, self._state)
         live = dict(zip(rows, transaction.get_all(KEYS, rows), strict=True))
         created = [row for row, before in live.items() if before is None]
         versions: dict[bytes, bytes] = {}
@@ -570,13 +570,13 @@ class MvccStore(View):
         keys = interval(key, range_end)
         found = self._live_columns(key, range_end)
         most = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
-        physicals, key_rows = next_rows(found, most)
-        if keys is not None and len(physicals) > eager_max and self.are_short(keys):
+        encoded_keys, key_rows = next_rows(found, most)
+        if keys is not None and len(encoded_keys) > eager_max and self.are_short(keys):
             count = self._transaction.count_between(KEYS, *key_encoding.bounds(*keys))
             return self._delete_lazily(keys, count)
-        while physicals:
-            self._delete(physicals, key_rows)
-            physicals, key_rows = next_rows(found, DELETE_BATCH_KEYS)
+        while encoded_keys:
+            self._delete(encoded_keys, key_rows)
+            encoded_keys, key_rows = next_rows(found, DELETE_BATCH_KEYS)
         return self._changes - before
 
     def _delete_lazily(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
@@ -614,23 +614,23 @@ class MvccStore(View):
                     and self._transaction.count_between(KEYS, *key_encoding.bounds(*keys)) == found.keys
                 )
                 return self._delete_lazily(keys, found.keys, 0 if are_all else lease_id)
-        physicals = attached(self._transaction, lease_id)
+        encoded_keys = attached(self._transaction, lease_id)
         key_rows: list[KeyRow] = []
-        for first in range(0, len(physicals), DELETE_BATCH_KEYS):
-            key_rows += self._transaction.get_all(KEYS, physicals[first : first + DELETE_BATCH_KEYS])
+        for first in range(0, len(encoded_keys), DELETE_BATCH_KEYS):
+            key_rows += self._transaction.get_all(KEYS, encoded_keys[first : first + DELETE_BATCH_KEYS])
         assert None not in key_rows, f"table {KEYS} lacks a key of lease {lease_id}"
         if self.has_links:  # otherwise the rows are already in key order
-            in_order = sorted(zip(self.keys_of(physicals, key_rows), physicals, key_rows, strict=True))
-            physicals, key_rows = [row for _, row, _ in in_order], [live for _, _, live in in_order]
-        self._delete(physicals, key_rows)
-        return len(physicals)
+            in_order = sorted(zip(self.keys_of(encoded_keys, key_rows), encoded_keys, key_rows, strict=True))
+            encoded_keys, key_rows = [row for _, row, _ in in_order], [live for _, _, live in in_order]
+        self._delete(encoded_keys, key_rows)
+        return len(encoded_keys)
 
-    def _delete(self, physicals: Sequence[bytes], key_rows: Sequence[KeyRow]) -> None:
+    def _delete(self, encoded_keys: Sequence[bytes], key_rows: Sequence[KeyRow]) -> None:
         """Delete live keys, given with their rows in `keys`."""
         transaction, revision = self._transaction, self._state.revision + 1
-        for first in range(0, len(physicals), DELETE_BATCH_KEYS):
+        for first in range(0, len(encoded_keys), DELETE_BATCH_KEYS):
             give_way()
-            gone = physicals[first : first + DELETE_BATCH_KEYS]
+            gone = encoded_keys[first : first + DELETE_BATCH_KEYS]
             before = key_rows[first : first + DELETE_BATCH_KEYS]
             keys = self.keys_of(gone, before)
             positions = [(revision, sub) for sub in range(self._changes, self._changes + len(gone))]

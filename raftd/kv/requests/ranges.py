@@ -70,21 +70,21 @@ def execute_range(
     if is_by_key(request) and not request.count_only:
         columns = scan.columns()
         most = request.limit + 1 if is_page else KEYS_READ_TO_COUNT
-        physicals, key_rows = next_rows(columns, most)
+        encoded_keys, key_rows = next_rows(columns, most)
         # Most ranges end within this first read, and need no separate count.
-        count = len(physicals) if len(physicals) < most else None
-        columns = chain([(physicals, key_rows)], columns)
+        count = len(encoded_keys) if len(encoded_keys) < most else None
+        columns = chain([(encoded_keys, key_rows)], columns)
     if count is None:
         count = scan.count()
     reply = [header_only(view.revision)]
     if not request.count_only:
         left = request.limit if request.limit > 0 else sys.maxsize
         found = _ReplyBuilder(min(left, count), bytes_max, expected_bytes_max)
-        for batch_physicals, batch_lives in columns or _in_order(view, scan, request, left):
+        for batch_encoded_keys, batch_lives in columns or _in_order(view, scan, request, left):
             sent = batch_lives[:left]
             left -= len(sent)
             if request.keys_only:
-                found.add(in_reply(without_values(view.keys_of(batch_physicals[: len(sent)], sent), sent)))
+                found.add(in_reply(without_values(view.keys_of(batch_encoded_keys[: len(sent)], sent), sent)))
             else:
                 found.read(view, sent)
             if len(sent) < len(batch_lives):
@@ -233,10 +233,12 @@ def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: in
 
 
 def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]:
-    for physicals, key_rows in in_columns(rows):
+    for encoded_keys, key_rows in in_columns(rows):
         key_values = map(kv_pb2.KeyValue.FromString, view.versions(live_revision_keys(key_rows)))
         yield from zip(
-            [key_value.value for key_value in key_values], zip(physicals, key_rows, strict=True), strict=True
+            [key_value.value for key_value in key_values],
+            zip(encoded_keys, key_rows, strict=True),
+            strict=True,
         )
 
 

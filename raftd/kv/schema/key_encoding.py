@@ -1,13 +1,13 @@
 """Encodes etcd keys of any length as LMDB keys of at most 511 bytes, preserving their order.
 
 A key is escaped (0x00 becomes 0x00 0xFF), so that a terminator (0x00 and a byte below 0xFF) sorts before
-every continuation, and no *physical key* is a prefix of another. A *long key*, one that exceeds a chunk,
+every continuation, and no *encoded key* is a prefix of another. A *long key*, one that exceeds a chunk,
 becomes a path in a trie: each full chunk is a *link* to a node of the next level, which has an 8-byte id.
 
-    physical key = trie node id (8 bytes, 0 = root) + chunk + END               the key ends here
+    encoded key = trie node id (8 bytes, 0 = root) + chunk + END               the key ends here
                    trie node id                     + chunk + LINK -> child id  longer keys continue there
 
-Table `keys` has one row per live key under its physical key; `history` has rows under the physical key plus
+Table `keys` has one row per live key under its encoded key; `history` has rows under the encoded key plus
 a revision key (`raftd.kv.mvcc.store`). Both also hold every link, where the longer keys sort, and a walk
 descends into it. Table `links` holds only the links, so that counts can exclude them. A link's value is an
 id as bytes; all other values in `keys` and `history` are tuples. Compactions remove unused links
@@ -63,7 +63,7 @@ def _chunks(key: bytes) -> list[bytes]:
 
 
 def find(reader: Reader, key: bytes) -> bytes | None:
-    """Return the physical key of `key`; None if its path does not exist, and so it has no versions."""
+    """Return the encoded key of `key`; None if its path does not exist, and so it has no versions."""
     escaped = key.replace(b"\x00", b"\x00\xff")
     if len(escaped) <= CHUNK_BYTES:
         return _ROOT + escaped + _END
@@ -94,21 +94,21 @@ def is_empty(reader: Reader, node: bytes) -> bool:
 
 
 def row_before(bound: bytes) -> bytes:
-    """Return the physical key of the short key with which a bound in table `history` begins, or else the
+    """Return the encoded key of the short key with which a bound in table `history` begins, or else the
     bound itself."""
     end = bound.find(_END, _ID_BYTES)  # escaping keeps this sequence out of keys
     return bound if end < 0 else bound[: end + len(_END)]
 
 
-def physical_keys(transaction: Transaction, keys: Sequence[bytes], state: State) -> list[bytes]:
-    """Return `physical_key` of each key."""
+def encode_keys(transaction: Transaction, keys: Sequence[bytes], state: State) -> list[bytes]:
+    """Return `encode_key` of each key."""
     if b"\x00" in b"".join(keys) or max(map(len, keys)) > CHUNK_BYTES:
-        return [physical_key(transaction, key, state) for key in keys]
+        return [encode_key(transaction, key, state) for key in keys]
     return [_ROOT + key + _END for key in keys]
 
 
-def physical_key(transaction: Transaction, key: bytes, state: State) -> bytes:
-    """Return the physical key of `key`, creating its path in the trie if necessary."""
+def encode_key(transaction: Transaction, key: bytes, state: State) -> bytes:
+    """Return the encoded key of `key`, creating its path in the trie if necessary."""
     *links, last = _chunks(key)
     node = _ROOT
     for chunk in links:
@@ -189,13 +189,13 @@ def columns(
     that contains a trie link is expanded row by row."""
     if end is not None and end <= start:
         return
-    for physicals, values in reader.scan_columns(KEYS, *bounds(start, end)):
+    for encoded_keys, values in reader.scan_columns(KEYS, *bounds(start, end)):
         if has_links and bytes in set(map(type, values)):
             level = _root_level(partial(reader.scan, KEYS), start, end)
-            level.rows = zip(physicals, values, strict=True)
+            level.rows = zip(encoded_keys, values, strict=True)
             yield from in_columns(_rows_below(level))
         else:
-            yield physicals, values
+            yield encoded_keys, values
 
 
 def walk_back(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:
@@ -210,22 +210,22 @@ def bounds(start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
     return _bounds(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))
 
 
-def are_short(physicals: Sequence[bytes]) -> bool:
-    """Return True if all these physical keys are in the root node of the trie."""
-    return set(map(_node_of, physicals)) <= {_ROOT}
+def are_short(encoded_keys: Sequence[bytes]) -> bool:
+    """Return True if all these encoded keys are in the root node of the trie."""
+    return set(map(_node_of, encoded_keys)) <= {_ROOT}
 
 
-def short_keys(physicals: Sequence[bytes]) -> Sequence[bytes]:
-    """Decode the physical keys of short keys."""
-    keys = list(map(_escaped, physicals))
+def short_keys(encoded_keys: Sequence[bytes]) -> Sequence[bytes]:
+    """Decode the encoded keys of short keys."""
+    keys = list(map(_escaped, encoded_keys))
     return [key.replace(b"\x00\xff", b"\x00") for key in keys] if b"\x00" in b"".join(keys) else keys
 
 
-def short_key(physical: bytes) -> bytes | None:
-    """Decode a physical key; None for a long key, whose beginning is in its links."""
-    if not physical.startswith(_ROOT):
+def short_key(encoded_key: bytes) -> bytes | None:
+    """Decode an encoded key; None for a long key, whose beginning is in its links."""
+    if not encoded_key.startswith(_ROOT):
         return None
-    return _escaped(physical).replace(b"\x00\xff", b"\x00")
+    return _escaped(encoded_key).replace(b"\x00\xff", b"\x00")
 
 
 def walk(reader: Reader, table: str, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:

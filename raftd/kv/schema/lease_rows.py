@@ -1,7 +1,7 @@
 """The tables of leases. A lease's remaining time is not stored; the leader counts it down.
 
     leases      id (8 bytes)                 -> (ttl in seconds, grant), and `renewed_ms` if the lease has one
-    lease_keys  id (8 bytes) + physical key  -> (): a live key that is attached to the lease
+    lease_keys  id (8 bytes) + encoded key   -> (): a live key that is attached to the lease
 
 A lease id is any int64 but 0, and may be reused after the lease is revoked. `grant`, the position of the
 LEASE_GRANT in the log, is unique. `raftd.kv.mvcc.store` attaches and detaches keys;
@@ -62,8 +62,8 @@ def lease_of(row: bytes) -> bytes:
     return row[:_ID_BYTES]
 
 
-def physical_of(row: bytes) -> bytes:
-    """Return the physical key in a row key of `lease_keys`."""
+def encoded_key_of(row: bytes) -> bytes:
+    """Return the encoded key in a row key of `lease_keys`."""
     return row[_ID_BYTES:]
 
 
@@ -96,42 +96,42 @@ def remove_lease(transaction: Transaction, lease_id: int) -> None:
     transaction.delete(LEASES, lease_key(lease_id))
 
 
-def attach(transaction: Transaction, lease_id: int, physical: bytes) -> None:
-    transaction.put(LEASE_KEYS, lease_key(lease_id) + physical, ())
+def attach(transaction: Transaction, lease_id: int, encoded_key: bytes) -> None:
+    transaction.put(LEASE_KEYS, lease_key(lease_id) + encoded_key, ())
 
 
-def detach(transaction: Transaction, lease_id: int, physical: bytes) -> None:
-    there = transaction.delete(LEASE_KEYS, lease_key(lease_id) + physical)
-    assert there, f"lease {lease_id} lacks {physical.hex()}"
+def detach(transaction: Transaction, lease_id: int, encoded_key: bytes) -> None:
+    there = transaction.delete(LEASE_KEYS, lease_key(lease_id) + encoded_key)
+    assert there, f"lease {lease_id} lacks {encoded_key.hex()}"
 
 
-def detach_all(transaction: Transaction, lease_ids: Sequence[int], physicals: Sequence[bytes]) -> None:
+def detach_all(transaction: Transaction, lease_ids: Sequence[int], encoded_keys: Sequence[bytes]) -> None:
     """Detach each key from its lease; a lease id of 0 means none."""
     prefixes = {lease_id: lease_key(lease_id) for lease_id in set(lease_ids)}
     rows = [
-        prefixes[lease_id] + physical
-        for lease_id, physical in zip(lease_ids, physicals, strict=True)
+        prefixes[lease_id] + encoded_key
+        for lease_id, encoded_key in zip(lease_ids, encoded_keys, strict=True)
         if lease_id
     ]
     transaction.delete_all(LEASE_KEYS, rows, [()] * len(rows))
 
 
 def attached(reader: Reader, lease_id: int) -> list[bytes]:
-    """Return the physical keys that are attached to a lease. They are in key order only if all keys are
+    """Return the encoded keys that are attached to a lease. They are in key order only if all keys are
     short."""
     columns = reader.scan_columns(LEASE_KEYS, *_rows_of(lease_id))
-    return [physical_of(key) for keys, _ in columns for key in keys]
+    return [encoded_key_of(key) for keys, _ in columns for key in keys]
 
 
 def attached_from(reader: Reader, lease_id: int, start: bytes) -> Iterator[bytes]:
-    """Yield the physical keys that are attached to a lease, from the physical key `start` on."""
+    """Yield the encoded keys that are attached to a lease, from the encoded key `start` on."""
     first, end = _rows_of(lease_id)
     for row, _ in reader.scan(LEASE_KEYS, first + start, end):
-        yield physical_of(row)
+        yield encoded_key_of(row)
 
 
 class KeySpan(NamedTuple):
-    """The first and last physical key that are attached to a lease, and the number of keys."""
+    """The first and last encoded key that are attached to a lease, and the number of keys."""
 
     first: bytes
     last: bytes
@@ -144,11 +144,11 @@ def key_span(transaction: Transaction, lease_id: int) -> KeySpan | None:
     for first, _ in transaction.scan(LEASE_KEYS, *rows):
         last, _ = next(transaction.scan(LEASE_KEYS, *rows, reverse=True))
         keys = transaction.count_between(LEASE_KEYS, *rows)
-        return KeySpan(physical_of(first), physical_of(last), keys)
+        return KeySpan(encoded_key_of(first), encoded_key_of(last), keys)
     return None
 
 
 def _rows_of(lease_id: int) -> tuple[bytes, bytes]:
     """Return the half-open range of a lease's rows in `lease_keys`."""
     first = lease_key(lease_id)
-    return first, first + b"\xff"  # a physical key begins with a zero byte
+    return first, first + b"\xff"  # an encoded key begins with a zero byte

@@ -411,7 +411,7 @@ EDITS = (
         0,
         "the check of a lease reads each of its keys",
         "raftd/kv/mvcc/store.py",
-        "if key_encoding.are_short([physical]):\n                _, end",
+        "if key_encoding.are_short([encoded_key]):\n                _, end",
         "if False:\n                _, end",
         "tests/unit/kv/requests/test_renewals.py",
     ),

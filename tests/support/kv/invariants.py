@@ -39,8 +39,8 @@ def check_versions(transaction: MemoryTransaction) -> None:
     history: dict[bytes, list[tuple[int, int, bool]]] = {}
     anchors = set()
     for revision_key, row in transaction.scan(REVISIONS, b"", None):
-        physical = find(transaction, key_of(row))
-        assert physical is not None
+        encoded_key = find(transaction, key_of(row))
+        assert encoded_key is not None
         main, sub = main_and_sub(revision_key)
         key_value = parsed(row)
         assert row.endswith(key_value.SerializeToString()), "not as protobuf writes it"
@@ -48,7 +48,7 @@ def check_versions(transaction: MemoryTransaction) -> None:
         assert (key_value.key, key_value.mod_revision) == (key_of(row), main if key_value_of(row) else 0)
         assert (change_of(row) == CREATED) == (key_value.version == 1)
         is_tombstone = change_of(row) == DELETED
-        versions = history.setdefault(physical, [])
+        versions = history.setdefault(encoded_key, [])
         previous = main_and_sub(previous_of(row))
         if versions and not versions[-1][2]:
             assert previous == versions[-1][:2]
@@ -56,7 +56,7 @@ def check_versions(transaction: MemoryTransaction) -> None:
             assert previous == (0, 0) or previous < (state.compacted_revision, 0)
         versions.append((main, sub, is_tombstone))
         if is_tombstone or key_value.version % ANCHOR_INTERVAL == 0:
-            anchors.add(physical + revision_key)
+            anchors.add(encoded_key + revision_key)
     assert anchors == {row for row, mark in transaction.scan(HISTORY, b"", None) if mark == ()}
     links = [
         {key: row for key, row in transaction.scan(table, b"", None) if type(row) is bytes}
@@ -69,12 +69,12 @@ def check_versions(transaction: MemoryTransaction) -> None:
         used_nodes = {row[:8] for row in (*history, *links[0])} - {bytes(8)}
         assert set(links[0].values()) == used_nodes, "a link leads to nothing"
     live = {}
-    for physical, row in transaction.scan(KEYS, b"", None):
+    for encoded_key, row in transaction.scan(KEYS, b"", None):
         if type(row) is tuple:
             _, main, sub, _, _ = row
-            live[physical] = (main, sub, False)
-    latest = {physical: versions[-1] for physical, versions in history.items()}
-    assert {physical: version for physical, version in latest.items() if not version[2]} == live
+            live[encoded_key] = (main, sub, False)
+    latest = {encoded_key: versions[-1] for encoded_key, versions in history.items()}
+    assert {encoded_key: version for encoded_key, version in latest.items() if not version[2]} == live
     compacted = min(walked, (state.compacted_revision, 0))
     for versions in history.values():
         old = [version for version in versions if version[:2] < compacted]
@@ -87,11 +87,11 @@ def check_leases(transaction: MemoryTransaction) -> None:
     leases = {lease.id for lease in all_leases(transaction)}
     assert State.load(transaction).lease_count == len(leases)
     named = set()
-    for physical, row in transaction.scan(KEYS, b"", None):
+    for encoded_key, row in transaction.scan(KEYS, b"", None):
         if type(row) is tuple:
             lease = row[4]
             if lease:
-                named.add((lease, physical))
+                named.add((lease, encoded_key))
     rows = {
         (int.from_bytes(row[:8], "big", signed=True), row[8:])
         for row, _ in transaction.scan(LEASE_KEYS, b"", None)

@@ -1,4 +1,4 @@
-"""Keys of any length as physical keys of at most 511 bytes, in etcd's order."""
+"""Keys of any length as encoded keys of at most 511 bytes, in etcd's order."""
 
 from bisect import bisect_left
 
@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftd.kv import TABLES
-from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY, KEYS, find, physical_key, walk
+from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY, KEYS, encode_key, find, walk
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import MAX_KEY_BYTES
 from tests.support.kv.memory_transaction import MemoryTransaction
@@ -28,10 +28,10 @@ def tables_with(keys: list[bytes]) -> MemoryTransaction:
     transaction = MemoryTransaction(TABLES)
     state = State()
     for key in keys:
-        physical = physical_key(transaction, key, state)
-        transaction.put(KEYS, physical, (key,))
-        transaction.put(HISTORY, physical + bytes(7) + b"\x05" + bytes(8), (key,))
-        transaction.put(HISTORY, physical + b"\xff" * 16, (key,))
+        encoded_key = encode_key(transaction, key, state)
+        transaction.put(KEYS, encoded_key, (key,))
+        transaction.put(HISTORY, encoded_key + bytes(7) + b"\x05" + bytes(8), (key,))
+        transaction.put(HISTORY, encoded_key + b"\xff" * 16, (key,))
     return transaction
 
 
@@ -53,20 +53,20 @@ def test_a_walk_visits_the_range_in_the_order_of_the_keys(
 
 
 @given(keys=st.lists(any_key, unique=True, max_size=12), absent=any_key)
-def test_each_key_has_its_own_physical_key(keys: list[bytes], absent: bytes) -> None:
+def test_each_key_has_its_own_encoded_key(keys: list[bytes], absent: bytes) -> None:
     transaction = tables_with(keys)
     for key in keys:
-        physical = find(transaction, key)
-        assert physical is not None
-        assert transaction.get(KEYS, physical) == (key,)
-        assert len(physical) + 16 <= MAX_KEY_BYTES
+        encoded_key = find(transaction, key)
+        assert encoded_key is not None
+        assert transaction.get(KEYS, encoded_key) == (key,)
+        assert len(encoded_key) + 16 <= MAX_KEY_BYTES
     if absent not in keys:
-        physical = find(transaction, absent)
-        assert physical is None or transaction.get(KEYS, physical) is None
+        encoded_key = find(transaction, absent)
+        assert encoded_key is None or transaction.get(KEYS, encoded_key) is None
 
 
 @given(keys=st.lists(any_key, unique=True, min_size=2, max_size=8), data=st.data())
-def test_physical_keys_do_not_depend_on_insertion_order(keys: list[bytes], data: st.DataObject) -> None:
+def test_encoded_keys_do_not_depend_on_insertion_order(keys: list[bytes], data: st.DataObject) -> None:
     """The numbers of the trie's nodes do, the order in which a walk meets the keys does not."""
     shuffled = data.draw(st.permutations(keys))
     walks = [
