@@ -46,9 +46,9 @@ class EndpointRace:
         self._silent_until: dict[str, float] = {}
 
     def enter(self, link: Link, failed_rounds: int = 0, out_of_rotation: Iterable[str] = ()) -> None:
-        """Let `link` give way to the other endpoints whenever it connects, except to those `out_of_rotation`.
-        Its head start grows with each round in which no endpoint has served, because the only one that can
-        may be far away."""
+        """Let `link` fall back to the other endpoints whenever it connects, except to those
+        `out_of_rotation`. Its head start grows with each round in which no endpoint has served, because the
+        only one that can may be far away."""
         channel, excluded = unwrapped(link), set(out_of_rotation)
         if not isinstance(channel, Channel):
             return
@@ -60,7 +60,7 @@ class EndpointRace:
             return self._head_start_s(address, failed_rounds, share_s)
 
         if others := [other for other in self._others(address) if other not in excluded]:
-            channel.give_way_to(Fallback(head_start_s, lambda: self._overtake(address, others, share_s)))
+            channel.set_fallback(Fallback(head_start_s, lambda: self._overtake(address, others, share_s)))
 
     async def is_down(self, endpoint: str) -> bool:
         """True if no connection to `endpoint` can be made, or it is silent while another one answers."""

@@ -23,7 +23,7 @@ BLOCK_ITEMS: Final = 16
 _NEVER: Final = 2**31 - 1
 
 
-def give_way() -> None:
+def yield_gil() -> None:
     """Let a thread that is waiting for the GIL have it. Entering an interpreted function is enough."""
 
 

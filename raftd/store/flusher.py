@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.log import get_logger
 from raftd.shared.tasks.priority import LoopPriority
 from raftd.store.errors import DiskFull
@@ -90,7 +90,7 @@ class Flusher:
             try:
                 with self._store.storage_errors:
                     self._store.undo_flush()
-                self._write(job, give_way)
+                self._write(job, yield_gil)
                 log.info("the disk has space again: the tables have been flushed")
                 return
             except DiskFull:

@@ -20,7 +20,7 @@ import lmdb
 
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.shared import budgets
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
 from raftd.store.errors import CorruptRecord, DiskFull, StoreRefused
@@ -460,7 +460,7 @@ class Store:
         """Return a write transaction, which the caller must close."""
         return WriteTransaction(self.data)
 
-    def write(self, changes: TableChanges, pause: Callable[[], None] = give_way) -> None:
+    def write(self, changes: TableChanges, pause: Callable[[], None] = yield_gil) -> None:
         """Write table changes to LMDB; the next `flush` makes them durable. Call both on the same thread.
         `pause` is called between short steps."""
         for table, rows in changes.items():
@@ -470,7 +470,7 @@ class Store:
         with self.data.write_transaction().cursor(self.data.handles[table]) as cursor:
             rows.write(cursor, self.state.checksums[table], self._blocks.get(table), pause)
 
-    def flush(self, applied_index: int, entry_bytes: int = 0, pause: Callable[[], None] = give_way) -> None:
+    def flush(self, applied_index: int, entry_bytes: int = 0, pause: Callable[[], None] = yield_gil) -> None:
         """Make the written changes durable, together with the applied index. The log must already have all
         entries up to that index on disk. `entry_bytes` is the size of those since the last flush."""
         assert applied_index <= self.position.last_index, (applied_index, self.position)

@@ -8,7 +8,7 @@ from raftd.kv.auth.policy import Access, Policy
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import Kind
 from raftd.shared import errors
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
@@ -133,7 +133,7 @@ class Authorizer:
                 case "request_delete_range":
                     self._check_delete(operation.request_delete_range)
                 case "request_txn":
-                    give_way()
+                    yield_gil()
                     self.check_txn(operation.request_txn)
 
     def _check_put(self, request: rpc_pb2.PutRequest) -> None:

@@ -12,7 +12,7 @@ from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.requests.ranges import execute_range
 from raftd.kv.schema.version_rows import Version, version_of
-from raftd.shared.bulk import give_way, in_batches
+from raftd.shared.bulk import in_batches, yield_gil
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -120,7 +120,7 @@ class _StoreKeySpace(_ViewKeySpace):
     def admit(self, operations: list[Operation]) -> None:
         super().admit(operations)
         for operation in operations:
-            give_way()
+            yield_gil()
             if operation.kind == PUT:
                 self._budget.put(operation)
             elif operation.kind == DELETE:

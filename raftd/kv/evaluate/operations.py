@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.pb import rpc_pb2
 
 # The field numbers of `RequestOp`, and likewise of `ResponseOp`.
@@ -116,7 +116,7 @@ def _operations_of(requests: Sequence[rpc_pb2.RequestOp]) -> list[Operation]:
             operation = Operation(RANGE, request.request_range.key)
             operation.request = request.request_range
         else:
-            give_way()
+            yield_gil()
             operation = Operation(TXN, b"")
             operation.txn = txn_of(request.request_txn)
         operations.append(operation)

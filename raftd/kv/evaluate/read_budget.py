@@ -18,7 +18,7 @@ from raftd.kv.requests.ranges import values_read
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.version_rows import REVISIONS, size_bytes
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.errors import TOO_MUCH_TO_READ
 from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
@@ -105,7 +105,7 @@ class ReadBudget:
         self._metered(row_bytes).look(key, range_end, revision, values)
 
     def _charge_rows(self, row_bytes: int, table: str, rows: Sequence[Any]) -> None:
-        give_way()
+        yield_gil()
         self._spend(sum(map(size_bytes, filter(None, rows))) if table == REVISIONS else row_bytes * len(rows))
 
     def _charge_puts(self, keys: KeyRange | None, key: bytes, values: float) -> None:

@@ -22,7 +22,7 @@ from typing import Any, Final
 from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, Txn, target_field
 from raftd.kv.schema.version_rows import Version, varint
 from raftd.kv.schema.write_batch import Change
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.errors import KEY_NOT_FOUND, LEASE_NOT_FOUND
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -135,7 +135,7 @@ class _Branch:
             if operation.txn is None:
                 flattened.append(operation)
             else:
-                give_way()
+                yield_gil()
                 self._nested.append(_Branch(operation.txn, keys, flattened))
 
     def run(self, keys: KeySpace) -> list[bytes]:
@@ -143,7 +143,7 @@ class _Branch:
         fields = [_SUCCEEDED] if self._succeeded else []
         for operation in self._operations:
             if operation.txn is not None:
-                give_way()
+                yield_gil()
                 reply = [_EMPTY_HEADER, *self._nested.pop(0).run(keys)]
             elif operation.kind in (PUT, DELETE):
                 rest = _put(operation, keys) if operation.kind == PUT else _delete(operation, keys)

@@ -69,7 +69,7 @@ from raftd.kv.schema.version_rows import (
     revision_key_of,
 )
 from raftd.kv.schema.write_batch import Change, WriteBatch
-from raftd.shared.bulk import give_way, in_batches, merge_sorted
+from raftd.shared.bulk import in_batches, merge_sorted, yield_gil
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 from raftd.shared.pb import kv_pb2
@@ -629,7 +629,7 @@ class MvccStore(View):
         """Delete live keys, given with their rows in `keys`."""
         transaction, revision = self._transaction, self._state.revision + 1
         for first in range(0, len(encoded_keys), DELETE_BATCH_KEYS):
-            give_way()
+            yield_gil()
             gone = encoded_keys[first : first + DELETE_BATCH_KEYS]
             before = key_rows[first : first + DELETE_BATCH_KEYS]
             keys = self.keys_of(gone, before)

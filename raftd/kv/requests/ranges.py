@@ -20,7 +20,7 @@ from raftd.kv.mvcc.range_scan import Columns, RangeScan, Row
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns, next_rows
 from raftd.kv.schema.version_rows import KeyRow, in_reply, live_revision_keys, varint, without_values
-from raftd.shared.bulk import give_way, merge_sorted
+from raftd.shared.bulk import merge_sorted, yield_gil
 from raftd.shared.errors import REPLY_TOO_LARGE
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -120,7 +120,7 @@ class _ReplyBuilder:
     def add(self, key_values: Sequence[bytes]) -> None:
         if not key_values:
             return
-        give_way()  # unflushed and cached rows are read without a call that releases the GIL
+        yield_gil()  # unflushed and cached rows are read without a call that releases the GIL
         self.parts.append(b"".join(key_values))
         self._keys += len(key_values)
         self._size_bytes += len(self.parts[-1])

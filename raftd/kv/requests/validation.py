@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from raftd.kv.evaluate.operations import DELETE, PUT, RANGE, Compare, Operation, Txn
 from raftd.kv.limits import ADMITTED, Limits
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.shared.errors import (
     DUPLICATE_KEY,
     INVALID_SORT_OPTION,
@@ -156,7 +156,7 @@ def _check_operation(operation: rpc_pb2.RequestOp, max_operations: int, limits: 
         case "request_delete_range":
             check_delete_range(operation.request_delete_range, limits)
         case "request_txn":
-            give_way()  # nesting allows a hundred thousand operations
+            yield_gil()  # nesting allows a hundred thousand operations
             _check_txn_fields(operation.request_txn, max_operations, limits)
         case None:
             raise KEY_NOT_FOUND.status()  # etcd's answer to an empty operation
@@ -203,7 +203,7 @@ def _check_overlaps(branch: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], _D
     puts: set[bytes] = set()
     for operation in branch:
         if operation.WhichOneof("request") == "request_txn":
-            give_way()
+            yield_gil()
             success_puts, success_deleted = _check_overlaps(operation.request_txn.success)
             failure_puts, failure_deleted = _check_overlaps(operation.request_txn.failure)
             nested = success_puts | failure_puts

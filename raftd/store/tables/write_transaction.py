@@ -9,7 +9,7 @@ from operator import is_, itemgetter
 from typing import Any, Final
 
 from raftd.kv.schema.tables import COUNTED, DELETED_IN_BULK, MAX_KEY_BYTES
-from raftd.shared.bulk import give_way
+from raftd.shared.bulk import yield_gil
 from raftd.store.errors import NeedsWorker, OverBudget
 from raftd.store.files.environment import Environment
 from raftd.store.limits import (
@@ -237,10 +237,10 @@ class WriteTransaction(FlushedTables):
         while count := index.sort_pending(end):
             # Only a backlog justifies retrying a read. Every attempt may find a few newly appended keys.
             self.has_sorted_keys |= count >= SORTED_RUN_KEYS_MIN
-            give_way()
+            yield_gil()
             self._charge(count // SORTED_KEYS_PER_ROW)
         while stale := index.take_stale(start, end):
-            give_way()
+            yield_gil()
             try:
                 keys = sorted(set(stale))
                 # A key that no memtable knows was inserted and deleted again.

@@ -122,7 +122,7 @@ class Server:
     async def _attempt(self) -> DialedConnection:
         """Connect, recording any failure. Raises Status."""
         try:
-            connection = await self._connect_or_give_way()
+            connection = await self._connect_or_fall_back()
         except Status as failure:
             self._failures += 1
             self._last_failure = failure
@@ -132,7 +132,7 @@ class Server:
             raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
         return connection
 
-    async def _connect_or_give_way(self) -> DialedConnection:
+    async def _connect_or_fall_back(self) -> DialedConnection:
         """Connect, unless the server is silent and the fallback answers first. Raises Status."""
         progress, fallback = _Progress(), self.fallback
         if fallback is None:
@@ -334,7 +334,7 @@ class Channel:
         the check's error. A connection that is already open is checked now, which raises that error."""
         await self._server.add_check(self, check)
 
-    def give_way_to(self, fallback: Fallback) -> None:
+    def set_fallback(self, fallback: Fallback) -> None:
         """Stop dialling a silent server as soon as `fallback` answers. Calls then fail as never sent.
 
         :meta private:
