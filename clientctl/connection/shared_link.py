@@ -84,8 +84,8 @@ class SharedLink:
 
     @property
     def is_connected(self) -> bool:
-        """True once the current server has greeted. A program's own kind of link is connected when it has
-        been dialled."""
+        """True once the current server has completed the handshake. A program's own kind of link is connected
+        when it has been dialled."""
         if self._link is None:
             return False
         return not isinstance(channel := unwrapped(self._link), Channel) or channel.is_connected

@@ -8,7 +8,7 @@ import trio
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.administration import Administration
 from clientctl.errors import KeyValueError
-from clientctl.tools.members.survey import Survey, ask_again, survey, was_not_greeted
+from clientctl.tools.members.survey import Survey, ask_again, is_handshake_failure, survey
 from raftd.shared import errors
 from raftd.shared.pb import table_pb2
 from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, PROBE_S
@@ -33,7 +33,7 @@ async def survey_with_paths(client: Administration) -> Survey:
         try:
             await client.call_once(COUNTERS, request, endpoint=endpoint, timeout=2 * PROBE_S)
         except KeyValueError as error:
-            if was_not_greeted(error):
+            if is_handshake_failure(error):
                 return None
             return error.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
         except ValueError:

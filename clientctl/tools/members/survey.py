@@ -115,7 +115,7 @@ async def survey(
     return found
 
 
-def was_not_greeted(failure: KeyValueError) -> bool:
+def is_handshake_failure(failure: KeyValueError) -> bool:
     """True if a connection has failed without being refused. Behind a balancer, the next one may work."""
     return errors.root_cause(failure.as_status()).reason is Reason.CONNECTION_FAILED
 
@@ -124,7 +124,9 @@ async def ask_again(client: Administration, found: Survey) -> None:
     """Ask the endpoints once more that may have led to a hung proxyd, so that a sibling can name it."""
     failures = found.failures
     silent = [
-        url for url in dict.fromkeys(client.endpoints) if url in failures and was_not_greeted(failures[url])
+        url
+        for url in dict.fromkeys(client.endpoints)
+        if url in failures and is_handshake_failure(failures[url])
     ]
     for endpoint in silent:
         del failures[endpoint]

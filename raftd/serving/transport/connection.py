@@ -110,9 +110,9 @@ class ServedConnection:
         """True if the client has been silent since the last ping."""
 
     @property
-    def is_greeted(self) -> bool:
+    def is_handshake_done(self) -> bool:
         """True once the client has sent its HTTP/2 preface and settings."""
-        return self._http2.is_greeted
+        return self._http2.is_handshake_done
 
     @property
     def has_calls(self) -> bool:
@@ -420,7 +420,7 @@ class ServedConnection:
     def send_goaway(self) -> None:
         """Send GOAWAY. Calls that the client sends before it sees this are still served."""
         self._is_leaving = True
-        if not self._http2.is_greeted:
+        if not self._http2.is_handshake_done:
             self.close()
             return
         self._http2.go_away(STREAM_MAX)

@@ -292,14 +292,15 @@ class GrpcServer:
     async def _start_http2(
         self, served: ServedConnection, wrapped: Socket, data: bytes, is_balanced: bool
     ) -> None:
-        """Read the client's greeting, which begins with `data`, and pass the connection to the poller."""
+        """Read the client's HTTP/2 preface, which begins with `data`, and pass the connection to the
+        poller."""
         self.connections.add(served)
         if is_balanced:
             self._balancer.on_opened(served)
         self._port.traffic.on_opened(served)
-        while not served.is_greeted and not wrapped.is_closed:
+        while not served.is_handshake_done and not wrapped.is_closed:
             served.on_data(data)
-            data = b"" if served.is_greeted else await wrapped.receive()
+            data = b"" if served.is_handshake_done else await wrapped.receive()
         if not wrapped.is_closed:
             wrapped.read_by(served.on_data)
 

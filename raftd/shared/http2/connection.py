@@ -75,7 +75,7 @@ class Connection[T]:
         """A stream's window already enforces this, unless messages are compressed."""
         self.last_stream = 0
         """The highest stream id that the client has opened."""
-        self.is_greeted = False
+        self.is_handshake_done = False
         """True once the other side has sent its settings."""
         self.is_over = False
         self._takes_up_to = frames.STREAM_MAX
@@ -118,7 +118,11 @@ class Connection[T]:
         try:
             if self._rest:
                 data = self._rest + data
-            if not self.is_greeted and len(data) > 4 and (data[3] != frames.SETTINGS or data[4] & frames.ACK):
+            if (
+                not self.is_handshake_done
+                and len(data) > 4
+                and (data[3] != frames.SETTINGS or data[4] & frames.ACK)
+            ):
                 raise Failure(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
             self._rest = self._take_frames(data)
             # A sender that is in the middle of a frame is not waiting for a window.
@@ -334,7 +338,7 @@ class Connection[T]:
         settings = dict(_SETTING.iter_unpack(payload))
         for name, value in settings.items():
             self._set(name, value)
-        self.is_greeted = True
+        self.is_handshake_done = True
         self.outgoing.frames.append(frames.frame(frames.SETTINGS, frames.ACK, 0))
         # Only after the acknowledgement: grpcio drops a stream that exceeds the window acknowledged so far.
         if Setting.INITIAL_WINDOW_SIZE in settings:

@@ -56,7 +56,7 @@ def status(code: bytes, *fields: tuple[bytes, bytes]) -> bytes:
 )
 def test_first_frame_brings_settings(received: bytes, code: ErrorCode) -> None:
     connection, _ = called()
-    connection.is_greeted = False
+    connection.is_handshake_done = False
     assert failure(connection, received) == code
 
 

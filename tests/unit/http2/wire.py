@@ -62,7 +62,7 @@ def message(content: bytes, is_compressed: bool = False) -> bytes:
 
 
 def server(**values: int) -> ServerConnection:
-    """A server that has been greeted, and has sent its settings."""
+    """A server that has completed the handshake, and has sent its settings."""
     limits = {"message_bytes_max": MESSAGE_BYTES_MAX, "streams_max": STREAMS_MAX} | values
     connection = ServerConnection(**limits)
     assert connection.receive(frames.PREFACE + SETTINGS) == []
@@ -71,7 +71,7 @@ def server(**values: int) -> ServerConnection:
 
 
 def client() -> ClientConnection:
-    """A client that has been greeted, and has sent its preface and settings."""
+    """A client that has completed the handshake, and has sent its preface and settings."""
     connection = ClientConnection(MESSAGE_BYTES_MAX)
     assert connection.receive(SETTINGS) == []
     connection.data_to_send()

@@ -210,7 +210,7 @@ class Server:
             connection.start()
             spawn_detached(connection.run, "connection", connection.close)
             await self._check(connection, on_progress)
-            await connection.greeted.wait()
+            await connection.handshake_done.wait()
             if connection.takes_calls:
                 return connection
             if isinstance(failure := connection.failure, Status):

@@ -117,7 +117,7 @@ class DialedConnection:
         self._blocks: dict[tuple[str, tuple[tuple[str, str], ...]], bytes] = {}
         self._received_at = time.monotonic()
         self._watching = trio.CancelScope()
-        self.greeted = trio.Event()
+        self.handshake_done = trio.Event()
         """Set when the server has sent its settings, or the connection has ended."""
         self.takes_calls = True
         self._slots = Waiters()
@@ -229,7 +229,7 @@ class DialedConnection:
 
     def _process(self, data: bytes) -> None:
         """Process received bytes. Called by the poller, which Ctrl-C does not interrupt."""
-        was_greeted = self._http2.is_greeted
+        was_handshake_done = self._http2.is_handshake_done
         self._output.wait()
         for event in self._http2.receive(data):
             kind = type(event)
@@ -260,8 +260,8 @@ class DialedConnection:
             elif kind is Broken:
                 self._broken = _not_http2(data, event.text)
                 self.close(self._broken)
-        if self._http2.is_greeted and not was_greeted:
-            self.greeted.set()
+        if self._http2.is_handshake_done and not was_handshake_done:
+            self.handshake_done.set()
         self._output.send()
 
     def _go_away(self, event: GoingAway) -> None:
@@ -367,7 +367,7 @@ class DialedConnection:
         self._watching.cancel()
         while self._pings:
             self._pings.popleft().set()
-        self.greeted.set()
+        self.handshake_done.set()
 
 
 def status_of_trailers(code: int, text: str, metadata: Metadata) -> Status:

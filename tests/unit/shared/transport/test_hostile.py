@@ -58,11 +58,11 @@ async def test_nonsense_on_the_port_disturbs_nobody(said: bytes) -> None:
 async def test_half_open_and_silent_connections_do_not_keep_the_server_from_stopping() -> None:
     async with hosting() as host:
         silent = await trio.open_tcp_stream("127.0.0.1", host.port)
-        greeted = await trio.open_tcp_stream("127.0.0.1", host.port)
-        await greeted.send_all(PREFACE + SETTINGS)
-        assert await greeted.receive_some()
+        established = await trio.open_tcp_stream("127.0.0.1", host.port)
+        await established.send_all(PREFACE + SETTINGS)
+        assert await established.receive_some()
         host.scope.cancel()
-        for connection in (silent, greeted):
+        for connection in (silent, established):
             async with connection:
                 try:
                     while await connection.receive_some():

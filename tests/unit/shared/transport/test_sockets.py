@@ -84,12 +84,12 @@ async def test_data_that_arrives_with_the_handshake_is_read_and_so_is_the_closin
     near, far = socket.socketpair()
 
     async def greet_and_leave():
-        is_greeted = False
-        while not is_greeted:
+        is_handshake_done = False
+        while not is_handshake_done:
             await trio.lowlevel.wait_readable(far)
             incoming.write(far.recv(65_536))
             with suppress(ssl.SSLWantReadError):
-                is_greeted = server.write(b"settings") > 0
+                is_handshake_done = server.write(b"settings") > 0
                 server.unwrap()
             far.sendall(outgoing.read())
 
