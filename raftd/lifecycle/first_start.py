@@ -20,10 +20,10 @@ from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.lifecycle.start_rules import Peers, Step
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import (
+    BootstrapHandshake,
     ClusterExists,
     Dial,
     FormationRefused,
-    Introductions,
     OtherOrigin,
     address_of,
 )
@@ -120,7 +120,7 @@ async def enter_cluster(
     configuration: NodeConfiguration,
     store: Store,
     me: Member,
-    introductions: Introductions,
+    handshake: BootstrapHandshake,
     dial: Dial,
     daemon: Daemon,
 ) -> None:
@@ -128,20 +128,20 @@ async def enter_cluster(
     log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
     StoreRefused."""
     is_existing = await trio.to_thread.run_sync(step_for, configuration, store) is Step.JOIN
-    is_existing |= introductions.has_seen_cluster
+    is_existing |= handshake.has_seen_cluster
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
     daemon.ready()  # or starting the members one by one would block forever
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
     elif refusal := await unless_stopped(
-        daemon, lambda: _form(configuration, store, introductions, dial, daemon)
+        daemon, lambda: _form(configuration, store, handshake, dial, daemon)
     ):
         log.warning(
             "the cluster already exists, and this data directory is not part of it", reason=refusal.text
         )
         daemon.status("joining the cluster")
-        introductions.has_seen_cluster = True
+        handshake.has_seen_cluster = True
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
 
 
@@ -162,12 +162,12 @@ async def unless_stopped[R](daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R
 
 
 async def _form(
-    configuration: NodeConfiguration, store: Store, introductions: Introductions, dial: Dial, daemon: Daemon
+    configuration: NodeConfiguration, store: Store, handshake: BootstrapHandshake, dial: Dial, daemon: Daemon
 ) -> FormationRefused | None:
     """Form the cluster. If the others already have one that this node is to join, return their refusal. Any
     other refusal raises FormationRefused."""
     try:
-        cluster = await introductions.form(
+        cluster = await handshake.form(
             lambda missing: daemon.status(f"forming the cluster: waiting for {', '.join(missing)}")
         )
     except ClusterExists as exists_already:
@@ -181,7 +181,7 @@ async def _form(
         remedy = _RUNNING_REMEDY if step is Step.REFUSE_RESTORE else "restore the same snapshot on all nodes"
         raise FormationRefused(f"{refusal.text}: {remedy}") from refusal
     with trio.CancelScope(shield=True):  # the others may already rely on this node
-        await trio.to_thread.run_sync(adopt_revision, store, introductions.first_revision)
+        await trio.to_thread.run_sync(adopt_revision, store, handshake.first_revision)
         await trio.to_thread.run_sync(store.bootstrap, cluster)
         await trio.to_thread.run_sync(end_bootstrap, store)
     return None

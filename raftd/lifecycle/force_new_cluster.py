@@ -29,7 +29,7 @@ from raftd.kv.fork import begin_lineage, bump_to, read_lineage
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Dial, Introductions, address_of, clusters_at
+from raftd.peers.bootstrap import BootstrapHandshake, Dial, address_of, clusters_at
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
 from raftd.shared.settings.hosts import split_address
@@ -117,7 +117,7 @@ async def ask_and_force(configuration: NodeConfiguration, store: Store, dial: Di
     """Find out which members have come back empty, and then call `force_new_cluster`."""
     others = await trio.to_thread.run_sync(other_members, store) if store.has_log else ()
     me = _own_member(configuration, store)
-    asking = Introductions(configuration.initial_cluster_token, me, configuration.members, dial)
+    asking = BootstrapHandshake(configuration.initial_cluster_token, me, configuration.members, dial)
     await trio.to_thread.run_sync(force_new_cluster, store, await asking.empty_members(others))
 
 

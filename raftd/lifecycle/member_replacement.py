@@ -14,7 +14,7 @@ import trio
 
 from raftd.lifecycle.repair import cluster_of
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Dial, Introductions, address_of
+from raftd.peers.bootstrap import BootstrapHandshake, Dial, address_of
 from raftd.peers.joining import ask_members, check_removal
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
@@ -65,7 +65,7 @@ async def replaced(
     )
     if own is None and member_id:
         me = Member(member_id, configuration.name, configuration.peer_urls, configuration.client_urls)
-        asking = Introductions(configuration.initial_cluster_token, me, configuration.members, dial)
+        asking = BootstrapHandshake(configuration.initial_cluster_token, me, configuration.members, dial)
         request.cluster_id = await asking.own_cluster()
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     try:

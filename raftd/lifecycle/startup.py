@@ -52,7 +52,7 @@ from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
 from raftd.node.node import Node
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Introductions, address_of
+from raftd.peers.bootstrap import BootstrapHandshake, address_of
 from raftd.security import Security
 from raftd.services.peer import PeerService
 from raftd.serving.admission.unsent import UnsentBytes
@@ -330,8 +330,8 @@ async def _serve_as_member(
     """Serve until asked to stop. The server is appended to `servers` as soon as it exists."""
     initial = await trio.to_thread.run_sync(for_bootstrap, configuration, store)
     me = Member(store.identity.member_id, initial.name, initial.peer_urls, initial.client_urls)
-    introductions = await _introductions(initial, security, store, me)
-    peer_service = PeerService(introductions)
+    handshake = await _make_handshake(initial, security, store, me)
+    peer_service = PeerService(handshake)
     monitoring = NodeMonitoring(store, configuration.allowed_hosts)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(security.run)
@@ -354,28 +354,28 @@ async def _serve_as_member(
         )
         await nursery.start(serve_members, addresses, [peer_service.service()])
         if damage.reason or not store.has_log:
-            await enter_cluster(initial, store, me, introductions, security.dial, daemon)
+            await enter_cluster(initial, store, me, handshake, security.dial, daemon)
         if store.has_log and not damage.reason:
             recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
-            introductions.recovery = await trio.to_thread.run_sync(recovery_of, store)  # now with its fork
-            server = Server(configuration, security, store, recovered, peer_service, introductions.recovery)
+            handshake.recovery = await trio.to_thread.run_sync(recovery_of, store)  # now with its fork
+            server = Server(configuration, security, store, recovered, peer_service, handshake.recovery)
             servers.append(server)
             has_restarted, daemon.program = daemon.program is not None, server
             if has_restarted:
                 # The previous server's caches are in reference cycles, and in the heaps of ended threads.
                 release_memory()
             membership = server.membership
-            introductions.joined(membership, None if membership.changed_at.entry else membership.cluster)
+            handshake.joined(membership, None if membership.changed_at.entry else membership.cluster)
             monitoring.show(server.node, server.services.metrics, membership)
             await server.run(daemon, monitoring.pages)
         nursery.cancel_scope.cancel()
 
 
-async def _introductions(
+async def _make_handshake(
     configuration: NodeConfiguration, security: Security, store: Store, me: Member
-) -> Introductions:
+) -> BootstrapHandshake:
     may_bootstrap = await trio.to_thread.run_sync(step_for, configuration, store) is Step.BOOTSTRAP
-    introductions = Introductions(
+    handshake = BootstrapHandshake(
         configuration.initial_cluster_token,
         me,
         configuration.members,
@@ -385,7 +385,7 @@ async def _introductions(
         first_revision=await trio.to_thread.run_sync(proposed_revision, store),
         may_bootstrap=may_bootstrap,
     )
-    introductions.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
-    introductions.may_bootstrap = may_bootstrap
-    introductions.recovery = await trio.to_thread.run_sync(recovery_of, store)
-    return introductions
+    handshake.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
+    handshake.may_bootstrap = may_bootstrap
+    handshake.recovery = await trio.to_thread.run_sync(recovery_of, store)
+    return handshake

@@ -37,7 +37,7 @@ log = get_logger()
 Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 
 _EXISTS = (Reason.CLUSTER_EXISTS, Reason.WAITING_TO_REJOIN)
-"""The refusals that `Introductions.identify` sends once the cluster exists."""
+"""The refusals that `BootstrapHandshake.identify` sends once the cluster exists."""
 _EMPTY = (Reason.WAITING_TO_REJOIN, Reason.OTHER_INITIAL_CLUSTER)
 """Those that it sends only while its node has no data."""
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
@@ -111,7 +111,7 @@ def _refusal(text: str, reason: Reason | None = None) -> Status:
     return Status(errors.FAILED_PRECONDITION, text, reason=reason)
 
 
-class Introductions:
+class BootstrapHandshake:
     """This node's side of the exchange: `form` asks the other nodes, and `identify` answers them."""
 
     def __init__(

@@ -10,7 +10,7 @@ from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
 from raftd.duties.space_reclamation import SpaceReclamation
-from raftd.peers.bootstrap import Introductions
+from raftd.peers.bootstrap import BootstrapHandshake
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
 from raftd.services.session_stream import SessionStreams
@@ -42,8 +42,8 @@ class MemberParts(NamedTuple):
 class PeerService:
     """Handlers of raftd.peer.Peer. All but `Identify` are unavailable until `parts` is set."""
 
-    def __init__(self, introductions: Introductions) -> None:
-        self._introductions = introductions
+    def __init__(self, handshake: BootstrapHandshake) -> None:
+        self._handshake = handshake
         self.parts: MemberParts | None = None
 
     def service(self) -> Service:
@@ -60,14 +60,14 @@ class PeerService:
                 "Hash": self.hash,
                 "Reclaim": self.reclaim,
                 "Echo": self.echo,
-                "Identify": self._introductions.identify,
+                "Identify": self._handshake.identify,
             },
             raw={"Control", "Data"},
         )
 
     async def control(self, call: Call) -> None:
         if self.parts is None:
-            self._introductions.dialled_as(call.metadata.get("raftd-receiver", ""))
+            self._handshake.dialled_as(call.metadata.get("raftd-receiver", ""))
         await self._joined().links.accept(Plane.CONTROL, call)
 
     async def data(self, call: Call) -> None:
@@ -115,7 +115,7 @@ class PeerService:
             if call.identity is not None and call.identity.name != request.name:
                 text = f"the certificate belongs to {call.identity.name}, not to {request.name}"
                 raise Status(errors.PERMISSION_DENIED, text)
-            if request.cluster_token != self._introductions.token:
+            if request.cluster_token != self._handshake.token:
                 request.replace_after_ms = 0  # a namesake from another cluster
             request.cluster_token = ""  # forward it as a member's request
             return await parts.cluster.admit(request, deadline)

@@ -72,19 +72,19 @@ async def test_a_founder_learns_whether_a_cluster_exists_and_who_is_empty(state,
         Newcomer("n2", 22, "other" if state == "has another token" else "token"),
     )
     if state == "knows another directory":
-        peer.introductions.joined(form_cluster("token", [replace(founder.me, id=10), peer.me]))
+        peer.handshake.joined(form_cluster("token", [replace(founder.me, id=10), peer.me]))
     if state == "has other members":
-        peer.introductions.joined(form_cluster("token", [peer.me]))
-    peer.introductions.has_seen_cluster = state == "waits to rejoin"
+        peer.handshake.joined(form_cluster("token", [peer.me]))
+    peer.handshake.has_seen_cluster = state == "waits to rejoin"
 
     async def ask():
         if state == "lists other members":
             del peer.members["n1"]
         with pytest.raises(FormationRefused) as refused:
-            await founder.introductions.form()
+            await founder.handshake.form()
         assert refused.type is refusal
         member = replace(peer.me, peer_urls=(founder.members["n2"],))
-        assert bool(await founder.introductions.empty_members([member])) is is_empty
+        assert bool(await founder.handshake.empty_members([member])) is is_empty
 
     await among([founder, peer], ask)
 

@@ -19,7 +19,7 @@ from raftd.core.messages import (
     RequestVote,
 )
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
-from raftd.peers.bootstrap import Introductions
+from raftd.peers.bootstrap import BootstrapHandshake
 from raftd.peers.codec import encode
 from raftd.peers.links import PeerIdentity, PeerLinks, Plane
 from raftd.services.peer import MemberParts, PeerService
@@ -74,7 +74,7 @@ class Peer:
         self.identity = PeerIdentity(node_id, cluster_id)
         self.links: PeerLinks
         me = Member(node_id, f"n{node_id}", ("http://p:1",), ("http://c:1",))
-        self.service = PeerService(Introductions("token", me, {me.name: "http://p:1"}))
+        self.service = PeerService(BootstrapHandshake("token", me, {me.name: "http://p:1"}))
 
     def join(self, addresses: dict[int, str]) -> None:
         self.links = PeerLinks(

@@ -12,7 +12,7 @@ import trio
 from raftd.lifecycle.restored_cluster import refuse_overlooked_restore, with_restored_address
 from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Introductions, OtherOrigin
+from raftd.peers.bootstrap import BootstrapHandshake, OtherOrigin
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Member, StoreRefused
 from tests.support.backup.snapshots import saved
@@ -100,7 +100,7 @@ async def test_a_restored_node_does_not_set_fallback_the_old_cluster(tmp_path):
     async with serving(tmp_path, 1) as members:
         listed = {**members.all[0].configuration.members, "n2": "http://127.0.0.1:1"}
         me = Member(7, "n2", (listed["n2"],), ())
-        restored = Introductions(
+        restored = BootstrapHandshake(
             "raftd-cluster", me, listed, restored_from=" restored from 12ab", may_bootstrap=True
         )
         restored.dialled_as("8")

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from raftd.peers.bootstrap import Introductions
+from raftd.peers.bootstrap import BootstrapHandshake
 from raftd.services.peer import PeerService
 from raftd.serving.transport.grpc_server import serve
 from raftd.store import Member
@@ -19,12 +19,12 @@ class Newcomer:
         self.member_id = member_id
         self.token = token
         self.members: dict[str, str] = {}
-        """Filled once the ports are known; the introductions see it."""
+        """Filled once the ports are known; the handshake sees it."""
         self.me = Member(member_id, name, (f"http://{name}:2380",), (f"http://{name}:2379",))
-        self.introductions = Introductions(token, self.me, self.members)
+        self.handshake = BootstrapHandshake(token, self.me, self.members)
 
     async def serve(self, task_status: trio.TaskStatus[list[int]]) -> None:
-        await serve(["127.0.0.1:0"], [PeerService(self.introductions).service()], task_status=task_status)
+        await serve(["127.0.0.1:0"], [PeerService(self.handshake).service()], task_status=task_status)
 
 
 async def among(newcomers: list[Newcomer], act: Callable[[], Awaitable[None]]) -> None:

@@ -14,7 +14,7 @@ async def test_all_form_the_same_cluster() -> None:
     formed: list[ClusterIdentity] = []
 
     async def form(newcomer: Newcomer) -> None:
-        formed.append(await newcomer.introductions.form())
+        formed.append(await newcomer.handshake.form())
 
     async def act() -> None:
         async with trio.open_nursery() as nursery:
@@ -31,7 +31,7 @@ async def test_nobody_forms_before_all_have_answered() -> None:
     formed = trio.Event()
 
     async def form() -> None:
-        await one.introductions.form()
+        await one.handshake.form()
         formed.set()
 
     async def act() -> None:
@@ -41,7 +41,7 @@ async def test_nobody_forms_before_all_have_answered() -> None:
             nursery.start_soon(form)
             # n1 answers the others while it is still waiting for their answers.
             late.members["n2"] = "http://127.0.0.1:1"
-            await late.introductions.form()
+            await late.handshake.form()
             assert not formed.is_set()
             nursery.cancel_scope.cancel()
         one.members["n2"] = late.members["n2"] = address
@@ -52,7 +52,7 @@ async def test_nobody_forms_before_all_have_answered() -> None:
 
 async def refused(asker: Newcomer) -> str:
     with pytest.raises(FormationRefused) as raised:
-        await asker.introductions.form()
+        await asker.handshake.form()
     return raised.value.text
 
 
@@ -81,7 +81,7 @@ async def test_a_wiped_member_is_refused_with_the_reason() -> None:
     cluster = form_cluster("token", [one.me, Newcomer("n2", 22).me])
 
     async def act() -> None:
-        one.introductions.joined(cluster)
+        one.handshake.joined(cluster)
         text = await refused(two)
         assert "knows n2 as member 16, but its data directory is 17" in text
         assert "wiped" in text
@@ -94,7 +94,7 @@ async def test_a_non_member_is_refused_with_the_reason() -> None:
     cluster = form_cluster("token", [one.me, Newcomer("n2", 22).me])
 
     async def act() -> None:
-        one.introductions.joined(cluster)
+        one.handshake.joined(cluster)
         assert "node n9 is not a member" in await refused(two)
 
     await among([one, two], act)

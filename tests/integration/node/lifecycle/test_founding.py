@@ -13,7 +13,7 @@ from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.survey import survey
 from clientctl.tools.remedies import Place
 from raftd.backup.__main__ import main as restore_offline
-from raftd.peers.bootstrap import Introductions
+from raftd.peers.bootstrap import BootstrapHandshake
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from tests.integration.node.lifecycle.recoveries import crash, save, start
 from tests.support.nodes.growing import add
@@ -135,14 +135,14 @@ async def test_a_founder_that_is_rebuilt_while_the_others_wait_is_asked_again(tm
 
 
 async def test_a_late_founder_adopts_the_cluster_although_another_is_gone(tmp_path, monkeypatch):
-    form, may_form = Introductions.form, trio.Event()
+    form, may_form = BootstrapHandshake.form, trio.Event()
 
     async def delayed(self, on_waiting):
         if self._me.name == "n2":
             await may_form.wait()
         return await form(self, on_waiting)
 
-    monkeypatch.setattr(Introductions, "form", delayed)
+    monkeypatch.setattr(BootstrapHandshake, "form", delayed)
     async with serving(tmp_path, 3, started=0) as members:
         first, late, gone = members.all
         members.start(late)

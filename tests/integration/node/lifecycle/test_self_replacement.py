@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from raftd import config
 from raftd.duties.member_rules import ClusterView, apply_change
-from raftd.peers.bootstrap import Introductions, canonical
+from raftd.peers.bootstrap import BootstrapHandshake, canonical
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.peer_pb2 import IdentifyRequest, MemberChange
@@ -69,7 +69,9 @@ def test_one_voter_is_replaced_at_a_time() -> None:
 @pytest.mark.parametrize("knows", ["by its directory", "from a peer"])
 async def test_a_node_that_knows_of_a_cluster_helps_to_form_no_other(knows: str) -> None:
     members = {it.name: it.peer_urls[0] for it in CLUSTER.members}
-    asked = Introductions("t", member(3), members, cluster_id=lambda: 1 if "directory" in knows else None)
+    asked = BootstrapHandshake(
+        "t", member(3), members, cluster_id=lambda: 1 if "directory" in knows else None
+    )
     asked.has_seen_cluster = "peer" in knows
     request = IdentifyRequest(
         cluster_token="t",
@@ -84,7 +86,7 @@ async def test_a_node_that_knows_of_a_cluster_helps_to_form_no_other(knows: str)
 
 async def test_a_node_that_a_later_member_dials_forms_no_cluster() -> None:
     """All founders have lost their data, and members that they do not list still have it."""
-    asked = Introductions("t", member(3), {"n1": "http://a:1", "n3": "http://b:1"})
+    asked = BootstrapHandshake("t", member(3), {"n1": "http://a:1", "n3": "http://b:1"})
     asked.dialled_as("3")
     assert not asked.has_seen_cluster, "a fellow founder may have formed the cluster a moment earlier"
     asked.dialled_as("33")
@@ -92,7 +94,7 @@ async def test_a_node_that_a_later_member_dials_forms_no_cluster() -> None:
 
 
 async def test_a_restored_cluster_does_not_ask_for_its_snapshot_again() -> None:
-    asked = Introductions("t", member(3), {}, restored_from=" restored from 12ab")
+    asked = BootstrapHandshake("t", member(3), {}, restored_from=" restored from 12ab")
     asked.joined(CLUSTER)
     request = IdentifyRequest(cluster_token="t", name="n1", member_id=9, format=config.PEER_FORMAT)
     with pytest.raises(Status, match="cluster 1 knows n1"):
@@ -122,9 +124,9 @@ async def test_a_wiped_leader_returns_and_its_old_disk_is_refused(tmp_path: Path
 async def test_an_empty_majority_forms_no_cluster_with_a_member_that_is_starting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    may_recover, recover, identify, askers = threading.Event(), Store.recover, Introductions.identify, []
+    may_recover, recover, identify, askers = threading.Event(), Store.recover, BootstrapHandshake.identify, []
 
-    async def counting(self: Introductions, request: IdentifyRequest, call: object) -> object:
+    async def counting(self: BootstrapHandshake, request: IdentifyRequest, call: object) -> object:
         askers.extend([request.name] * (self._me.name == "n3"))
         return await identify(self, request, call)
 
@@ -134,7 +136,7 @@ async def test_an_empty_majority_forms_no_cluster_with_a_member_that_is_starting
             await each.stop()
         for each in wiped:
             shutil.rmtree(each.configuration.directory)
-        monkeypatch.setattr(Introductions, "identify", counting)
+        monkeypatch.setattr(BootstrapHandshake, "identify", counting)
         monkeypatch.setattr(
             Store, "recover", lambda it: (it.identity.name != "n3" or may_recover.wait()) and recover(it)
         )
