@@ -20,9 +20,9 @@ from raftd.backup.snapshot_reader import (
 )
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.bolt.restore_space import GROWTH_MAX
+from raftd.shared.existence import file_exists
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.snapshots.disk_space import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
@@ -96,7 +96,7 @@ def recorded_source(store: Store) -> Source:
     """Raises StoreRefused."""
     with refused_on_error(store.directory):
         file = store.files / RESTORED_FROM_FILE
-        hex_digest, _, path = (file.read_bytes() if is_present(file) else b"").partition(b" ")
+        hex_digest, _, path = (file.read_bytes() if file_exists(file) else b"").partition(b" ")
     return Source(hex_digest, path)
 
 
@@ -109,7 +109,7 @@ def import_etcd_restore(store: Store) -> None:
     """Fill the tables from what `etcdutl snapshot restore` has written into the data directory, if anything.
     Raises StoreRefused."""
     member = store.files / ETCD_DIRECTORY
-    if not is_present(member):
+    if not file_exists(member):
         return
     if store.identity.cluster_id is not None:
         raise StoreRefused(

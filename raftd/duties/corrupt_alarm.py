@@ -3,8 +3,8 @@
 import threading
 from typing import Final
 
+from raftd.shared.existence import file_exists
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED, Verdict
-from raftd.shared.presence import is_present
 from raftd.store import Store
 from raftd.store.files.directory import CORRUPT_FILE, sync_data, sync_directory
 
@@ -29,7 +29,7 @@ class CorruptAlarm:
         self.has_diverged = False
         """True if the verdict came from a log entry that was inconsistent with the tables. A majority cannot
         overrule that, because most members may have diverged in the same way."""
-        if is_present(self._mark):
+        if file_exists(self._mark):
             text = self._mark.read_text("ascii", "replace").strip()
             states = {mark: state for state, mark in _MARKS.items()}
             self.verdict, self.has_diverged = states.get(text, (UNDECIDED, False))

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftd.etcd_options import ETCD
 from raftd.options import NodeConfiguration
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.sources import SWITCHED_OFF
 from raftd.shared.settings.variables import value_in_file
@@ -22,7 +22,7 @@ _ALLOW_NONE: Final = "ALLOW_NONE_AUTHENTICATION"
 def has_configuration_file() -> bool:
     """True if `CONFIGURATION_FILE` is there, or may be."""
     try:
-        return is_present(CONFIGURATION_FILE) and os.path.isfile(CONFIGURATION_FILE)
+        return file_exists(CONFIGURATION_FILE) and os.path.isfile(CONFIGURATION_FILE)
     except OSError:  # reading it reports the cause
         return True
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from raftd.options import NodeConfiguration
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.store.files.directory import DATA_FILE, FORMER_MEMBER_FILE, JOURNAL_FILE, LOG_FILE
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY
@@ -72,7 +72,7 @@ def has_data(directory: Path) -> bool:
     """True if raftd or etcd has used the directory, or may have."""
     names = (DATA_FILE, LOG_FILE, JOURNAL_FILE, FORMER_MEMBER_FILE, ETCD_DIRECTORY)
     try:
-        return any(is_present(directory / name) for name in names)
+        return any(file_exists(directory / name) for name in names)
     except OSError:  # another user's data, or a failing disk
         return True
 

@@ -12,7 +12,7 @@ from raftd.backup.restore import restored_from
 from raftd.lifecycle.recovery_flags import recovery_flag
 from raftd.lifecycle.start_rules import FirstStart, Peers, Step, first_step
 from raftd.options import NodeConfiguration
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.store import Store
 from raftd.store.files.directory import (
     FORMER_MEMBER_FILE,
@@ -32,7 +32,7 @@ def step_for(configuration: NodeConfiguration, store: Store, peers: Peers = Peer
         lists_others=len(configuration.members) > 1,
         flag=recovery_flag(configuration),
         is_restored=configuration.restore is None and bool(restored_from(store)),
-        is_permitted=is_present(store.files / NEW_CLUSTER_FILE),
+        is_permitted=file_exists(store.files / NEW_CLUSTER_FILE),
         is_former_member=is_former_member(store),
         peers=peers,
     )
@@ -41,7 +41,7 @@ def step_for(configuration: NodeConfiguration, store: Store, peers: Peers = Peer
 
 def is_former_member(store: Store) -> bool:
     """True if the directory belongs to no cluster, but has."""
-    return store.identity.cluster_id is None and is_present(store.files / FORMER_MEMBER_FILE)
+    return store.identity.cluster_id is None and file_exists(store.files / FORMER_MEMBER_FILE)
 
 
 def how_to_bootstrap(store: Store) -> str:

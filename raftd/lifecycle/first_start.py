@@ -30,10 +30,10 @@ from raftd.peers.bootstrap import (
 from raftd.peers.joining import ask_to_join, check_removal
 from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.serving.process.daemon import Daemon
+from raftd.shared.existence import file_exists
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import MemberChangeReply
-from raftd.shared.presence import is_present
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import ClusterIdentity, Member, Removed, Store, StoreRefused
 from raftd.store.errors import SplitOff
@@ -71,7 +71,7 @@ async def _step_after_asking(configuration: NodeConfiguration, store: Store, dia
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
     """Raise StoreRefused if the node can neither bootstrap a cluster nor join one, or if the directory's
     member has split off. Blocks."""
-    if is_present(store.files / SPLIT_OFF_FILE):
+    if file_exists(store.files / SPLIT_OFF_FILE):
         raise SplitOff
     record_state(store)
     if store.identity.cluster_id is not None:

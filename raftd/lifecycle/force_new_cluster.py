@@ -30,8 +30,8 @@ from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import BootstrapHandshake, Dial, address_of, clusters_at
+from raftd.shared.existence import file_exists
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.shared.settings.hosts import split_address
 from raftd.store import (
     ClusterIdentity,
@@ -136,7 +136,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     whose nodes are `empty`.
     """
     mark = store.files / FORCED_NEW_CLUSTER_FILE
-    if is_present(mark) and not _is_retry(mark):
+    if file_exists(mark) and not _is_retry(mark):
         log.warning(
             "--force-new-cluster has already been applied, and is ignored: remove it; it can be used again "
             "after one start without it"
@@ -145,7 +145,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     cluster = stored_cluster(store) if store.has_log else None
     me = None if cluster is None else cluster.member(store.identity.member_id)
     if cluster is not None and me is not None and (live := _reachable_majority(cluster, me, empty)):
-        if not is_present(mark):
+        if not file_exists(mark):
             _write_mark(mark, f"{boot_id()} {int(time.monotonic())}")
         raise StoreRefused(
             f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "

@@ -17,10 +17,10 @@ from raftd.lifecycle.recovery_flags import may_be_left_over
 from raftd.lifecycle.start_rules import Answer, Conflict, answer_to_caller
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
+from raftd.shared.existence import file_exists
 from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import Expectation, Recovery
-from raftd.shared.presence import is_present
 from raftd.shared.settings.hosts import split_address
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.settings.unix_urls import socket_path
@@ -46,7 +46,7 @@ class FormerCluster:
         self._bootstrapped_at = current_time() if is_new else -math.inf
         core.links.expectation_of = self._expectation_of
         core.links.is_caller_left_out = self._answer
-        if is_present(core.store.files / EXPECTED_ELSEWHERE_FILE):
+        if file_exists(core.store.files / EXPECTED_ELSEWHERE_FILE):
             self._stop_serving()
 
     async def listen(self) -> None:

@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 
 from raftd.options import NodeConfiguration
+from raftd.shared.existence import file_exists
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.store import StoreRefused
 from raftd.store.files.directory import LOG_FILE, NO_DATA_FILE, refused_on_error
 
@@ -40,4 +40,4 @@ def refuse_overlooked_data(configuration: NodeConfiguration) -> None:
 
 
 def _has_data(directory: Path) -> bool:
-    return is_present(directory / LOG_FILE) and not is_present(directory / NO_DATA_FILE)
+    return file_exists(directory / LOG_FILE) and not file_exists(directory / NO_DATA_FILE)

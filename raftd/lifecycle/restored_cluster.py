@@ -15,8 +15,8 @@ from raftd.lifecycle.bootstrap_permission import is_former_member
 from raftd.options import NodeConfiguration
 from raftd.options.rules import may_lead_to
 from raftd.peers.bootstrap import Dial, clusters_at
+from raftd.shared.existence import file_exists
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.shared.settings.configuration import member_urls
 from raftd.store import Store, StoreRefused
 from raftd.store.files.directory import LOG_FILE, RESTORED_MEMBERS_FILE, refused_on_error
@@ -35,9 +35,9 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
         if os.path.realpath(directory) == os.path.realpath(configuration.directory):
             continue
         try:
-            is_restore = is_present(directory / RESTORED_MEMBERS_FILE)
+            is_restore = file_exists(directory / RESTORED_MEMBERS_FILE)
             is_restore = is_restore or is_fresh_restore(directory / ETCD_DIRECTORY)
-            has_etcd_data = is_present(directory / ETCD_DIRECTORY / ETCD_DATABASE)
+            has_etcd_data = file_exists(directory / ETCD_DIRECTORY / ETCD_DATABASE)
         except OSError as error:
             doubt = (
                 f"{directory} may contain a restored snapshot, but cannot be read ({error.strerror}): use "
@@ -63,13 +63,13 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
 
 def _is_new(configuration: NodeConfiguration) -> bool:
     with refused_on_error(configuration.directory):
-        return not is_present(configuration.directory / LOG_FILE)
+        return not file_exists(configuration.directory / LOG_FILE)
 
 
 def awaits_bootstrap(store: Store) -> bool:
     """True if `snapshot restore` has filled the directory, and it has no cluster yet. Blocks."""
     # The file outlasts the data of a former member, whose tables --restore may have filled again.
-    is_marked = is_present(store.files / RESTORED_MEMBERS_FILE) and not is_former_member(store)
+    is_marked = file_exists(store.files / RESTORED_MEMBERS_FILE) and not is_former_member(store)
     return store.identity.cluster_id is None and is_marked and bool(restored_from(store))
 
 
@@ -139,7 +139,7 @@ def _read_members(directory: Path) -> tuple[tuple[str, str], ...]:
     path = directory / RESTORED_MEMBERS_FILE
     try:
         with refused_on_error(directory):
-            listed = path.read_text("utf-8-sig").strip() if is_present(path) else ""
+            listed = path.read_text("utf-8-sig").strip() if file_exists(path) else ""
         return member_urls(listed) if listed else ()
     except ValueError:
         raise StoreRefused(

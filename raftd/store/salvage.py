@@ -7,7 +7,7 @@ from typing import Any
 
 import lmdb
 
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.store.errors import StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
@@ -53,7 +53,7 @@ def first_cluster_of(directory: Path) -> ClusterIdentity | None:
 
 
 def _record(directory: Path, file: str, table: str, key: bytes) -> bytes | None:
-    if is_present(directory / file):
+    if file_exists(directory / file):
         with (
             suppress(StoreRefused, lmdb.Error),
             closing(Environment(directory, file, (), MAP_SIZE_BYTES)) as environment,
@@ -67,7 +67,7 @@ def _record(directory: Path, file: str, table: str, key: bytes) -> bytes | None:
 def set_aside(directory: Path, name: str) -> bool:
     """Move the databases into a new subdirectory. Return False if there are none. Raises StoreRefused."""
     with refused_on_error(directory):
-        files = [file for file in (DATA_FILE, LOG_FILE, JOURNAL_FILE) if is_present(directory / file)]
+        files = [file for file in (DATA_FILE, LOG_FILE, JOURNAL_FILE) if file_exists(directory / file)]
         if files:
             (directory / name).mkdir(mode=0o700, exist_ok=True)
             for file in files:

@@ -13,8 +13,8 @@ from pathlib import Path
 import google_crc32c
 import lmdb
 
+from raftd.shared.existence import file_exists
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.store.errors import CorruptRecord, StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
@@ -135,7 +135,7 @@ def discard_part(directory: Path) -> None:
 
 def is_ready(directory: Path) -> bool:
     """True if a snapshot is staged for the next start."""
-    return is_present(directory / SNAPSHOT_FILE)
+    return file_exists(directory / SNAPSHOT_FILE)
 
 
 def install_staged(directory: Path) -> None:
@@ -144,7 +144,7 @@ def install_staged(directory: Path) -> None:
     with refused_on_error(directory):
         discard_part(directory)  # left over from a crash
         ready, tables = directory / SNAPSHOT_FILE, directory / DATA_FILE
-        if not is_present(ready):
+        if not file_exists(ready):
             return
         if not _is_for_this_member(directory):
             log.warning("discarding a staged snapshot that belongs to another member", file=str(ready))

@@ -21,8 +21,8 @@ import lmdb
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.shared import budgets
 from raftd.shared.bulk import yield_gil
+from raftd.shared.existence import file_exists
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.store.errors import CorruptRecord, DiskFull, StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
@@ -180,7 +180,7 @@ class Store:
             with refused_on_error(directory):
                 mark.check()
             begin_first_start(directory)
-            is_new = not is_present(directory / LOG_FILE)
+            is_new = not file_exists(directory / LOG_FILE)
             pinned.check()
             install_staged(directory)
             log = Environment(directory, LOG_FILE, (LOG,), map_size, LOG_MAP_PARTS)

@@ -187,7 +187,7 @@ BUGS = {
         "raftd.lifecycle", "configuration.rejoin_if_removed and has_others(configuration)", "False"
     ),
     "former-members-found-a-cluster": Bug(
-        "raftd.lifecycle", "is_present(store.files / FORMER_MEMBER_FILE)", "False"
+        "raftd.lifecycle", "file_exists(store.files / FORMER_MEMBER_FILE)", "False"
     ),
     "voter-is-removed-onto-a-hung-disk": Bug(
         "raftd.duties", "if set(before.voters) - set(after.voters):", "if False:"

@@ -26,7 +26,7 @@ THE UPLOADER'S TASKS
       maintain    `Maintenance` takes snapshots, and verifies the chain
     expire        applies the retention after each verification, and while the storage fails
     limit         `SizeLimit` applies the size limit, and warns of a lack of space
-    renew         `Presence` renews the mark, and retires those of dead uploaders
+    renew         `MarkWriter` renews the mark, and retires those of dead uploaders
     report        tells the servers what `Status` has collected, for `doctor`
 
 A cluster id does not identify a history. A timeline with the cluster's id is only its *namesake*: it may
@@ -49,7 +49,7 @@ WHO MAY DELETE WHAT
 
     retention.py    what has expired, in the uploader's own timeline
     size_limit.py   above the limit: the oldest restore points of that timeline and of its predecessors
-    presence.py     marks that a newer one supersedes
+    mark_writer.py  marks that a newer one supersedes
     repository.py   its own upload, if that reads back damaged
 
 The first two keep `Timeline.last_verified` and everything after it, and let only a sound snapshot take the

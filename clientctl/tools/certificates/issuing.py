@@ -35,7 +35,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from clientctl.files.output_file import write_output
 from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period, general_name
 from clientctl.tools.certificates.revocation_lists import lists_by, revoked_by
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import RENEWAL_DUE
 from raftd.shared.tls.loader import ListVersion, identity_of, version_of
@@ -107,7 +107,7 @@ class CertificateDirectory:
     @property
     def exists(self) -> bool:
         """True once the authorities have been created."""
-        return is_present(self._register)
+        return file_exists(self._register)
 
     @property
     def cluster(self) -> str:
@@ -144,7 +144,7 @@ class CertificateDirectory:
         self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
     ) -> None:
         """Create the authorities, and issue certificates to each holder."""
-        if is_present(self._register):
+        if file_exists(self._register):
             raise CertificatesRefused(
                 f"{self.directory} already contains CAs; use certs issue or certs renew"
             )
@@ -173,9 +173,11 @@ class CertificateDirectory:
 
     def _hide_from_git(self, holders: Iterable[str]) -> None:
         path, own = self.directory / ".gitignore", ["authorities", REGISTER_FILE, EDITION_FILE, *holders]
-        if not is_present(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *own}:
+        if not file_exists(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *own}:
             write_output(path, b"# This directory has private keys.\n*\n", 0o644)
-        text = path.read_bytes() if is_present(path) else b"# These have private keys, or belong with them.\n"
+        text = (
+            path.read_bytes() if file_exists(path) else b"# These have private keys, or belong with them.\n"
+        )
         lines = set(text.decode(errors="replace").splitlines())
         # If the directory also contains the operator's own files, ignore only ours.
         missing = "".join(f"/{name}\n" for name in own if f"/{name}" not in lines)
@@ -265,14 +267,14 @@ class CertificateDirectory:
         A revocable certificate also keeps its serial number. Revoking it then revokes its extended versions
         too, although the register does not record them.
         """
-        paths = {kind: path for kind in AUTHORITIES if is_present(path := folder / f"{kind}.crt")}
+        paths = {kind: path for kind in AUTHORITIES if file_exists(path := folder / f"{kind}.crt")}
         if not paths:
             raise CertificatesRefused(f"{folder} has no certificates; name a holder's folder")
         period, extended = Period.from_now(days or max(self.default_days, RENEWED_DAYS_MIN)), {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
             lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
-            if any(_is_listed(old, listed) for listed in lists if is_present(listed)):
+            if any(_is_listed(old, listed) for listed in lists if file_exists(listed)):
                 return False
             serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
             authority = self.authority(kind)
@@ -294,7 +296,7 @@ class CertificateDirectory:
     def default_days(self) -> float:
         """The certificate lifetime that `setup` has recorded. It is kept in the register, because the machine
         that renews certificates has no `cluster.toml`."""
-        is_recorded = is_present(self._register)
+        is_recorded = file_exists(self._register)
         return float(self._load().get("days", CERTIFICATE_DAYS)) if is_recorded else CERTIFICATE_DAYS
 
     def record_default_days(self, days: float) -> None:
@@ -645,7 +647,7 @@ def _lists_all(path: Path, serials: Iterable[int]) -> bool:
 
 def _has_own_operator(folder: Path) -> bool:
     """True if a holder's folder has an operator's certificate that no other machine has."""
-    if not is_present(path := folder / OPERATOR_FOLDER / f"{CLIENT}.crt"):
+    if not file_exists(path := folder / OPERATOR_FOLDER / f"{CLIENT}.crt"):
         return False
     certificate = _read_certificate(path, "delete it, and run clientctl setup")
     return identity_of(certificate).name != OPERATOR

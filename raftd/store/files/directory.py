@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from raftd.shared.existence import file_exists
 from raftd.shared.log import get_logger
-from raftd.shared.presence import is_present
 from raftd.store.errors import StoreRefused
 from raftd.store.files.disk_usage import NO_SPACE, disk_full
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY, IMPORTED_DIRECTORY, is_fresh_restore
@@ -95,7 +95,7 @@ def resolve_symlink(directory: Path) -> Path:
         return directory
     target = directory.resolve()
     with refused_on_error(directory):
-        if not is_present(target):  # a disk may be missing; do not create an empty directory
+        if not file_exists(target):  # a disk may be missing; do not create an empty directory
             raise StoreRefused(f"data directory {directory} is a link to {target}, which does not exist")
     return target
 
@@ -103,7 +103,7 @@ def resolve_symlink(directory: Path) -> Path:
 def prepare_directory(directory: Path) -> None:
     """Create the directory if needed, check it, and restrict it to its owner. Raises `StoreRefused`."""
     with refused_on_error(directory):
-        missing = [path for path in directory.parents if not is_present(path)]
+        missing = [path for path in directory.parents if not file_exists(path)]
         if not os.path.lexists(directory):
             directory.parent.mkdir(parents=True, exist_ok=True)
             directory.mkdir(mode=0o700)
@@ -135,7 +135,7 @@ def begin_first_start(directory: Path) -> None:
         mark = directory / FIRST_START_FILE
         # A journal without databases may hold acknowledged writes. Keep it: opening it then fails.
         kept = (*_DATABASE_FILES, JOURNAL_FILE)
-        if not is_present(mark) and any(is_present(directory / name) for name in kept):
+        if not file_exists(mark) and any(file_exists(directory / name) for name in kept):
             return
         mark.touch(mode=0o600)
         sync_directory(directory)
@@ -147,7 +147,7 @@ def end_first_start(directory: Path) -> None:
     nothing on later starts."""
     with refused_on_error(directory):
         mark = directory / FIRST_START_FILE
-        if not is_present(mark):
+        if not file_exists(mark):
             return
         mark.unlink()
         sync_directory(directory)
@@ -296,7 +296,7 @@ class DirectoryLock:
                 raise StoreRefused(
                     f"data directory {directory} is in use by another raftd (process {holder or 'unknown'})"
                 ) from None
-            if not is_present(path) or path.stat().st_ino != os.fstat(self._descriptor).st_ino:
+            if not file_exists(path) or path.stat().st_ino != os.fstat(self._descriptor).st_ino:
                 os.close(self._descriptor)
                 raise StoreRefused(f"data directory {directory} was just emptied by another raftd: try again")
             with suppress(OSError):  # the next write reports a full or failing disk

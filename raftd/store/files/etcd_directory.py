@@ -11,7 +11,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 
 ETCD_DIRECTORY: Final = "member"
 IMPORTED_DIRECTORY: Final = "member.imported"
@@ -31,7 +31,7 @@ JSON."""
 def is_fresh_restore(member: Path) -> bool:
     """True if etcd's directory `member` is as a restore leaves it: its log has one hard state, which only the
     snapshot's record follows. Raises OSError."""
-    if not (is_present(member / "wal" / _FIRST_LOG) and is_present(member / ETCD_DATABASE)):
+    if not (file_exists(member / "wal" / _FIRST_LOG) and file_exists(member / ETCD_DATABASE)):
         return False
     if [log.name for log in (member / "wal").iterdir() if log.suffix == ".wal"] != [_FIRST_LOG]:
         return False

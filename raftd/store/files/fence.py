@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.store.errors import Fenced
 from raftd.store.files.directory import FENCE_FILE, LOG_FILE, sync_directory, sync_file
 
@@ -74,7 +74,7 @@ class FenceMark:
                 continue
             marked_boot, _, reason = mark.partition("\n")
             if marked_boot.strip() == boot_id():
-                if not is_present(self._directory / LOG_FILE):
+                if not file_exists(self._directory / LOG_FILE):
                     # There is no stale data to read back, but an empty directory may mean a missing disk.
                     raise Fenced(
                         f"data directory {self._directory} is empty after a storage error "

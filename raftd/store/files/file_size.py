@@ -15,7 +15,7 @@ from io import FileIO
 from pathlib import Path
 from typing import Final
 
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.store.errors import Damaged
 from raftd.store.files.directory import SIZE_SUFFIX, refused_on_error, sync_data
 from raftd.store.files.disk_usage import NO_SPACE
@@ -38,7 +38,7 @@ class FileSize:
             text = os.pread(self._descriptor, _WIDTH, 0)
             # Ignore a sidecar that is not a number; the database has its own checksums.
             self._known_bytes = int(text) if text.strip().isdigit() else 0
-            found_bytes = self._database.stat().st_size if is_present(self._database) else 0
+            found_bytes = self._database.stat().st_size if file_exists(self._database) else 0
         if found_bytes < self._known_bytes:
             os.close(self._descriptor)
             raise Damaged(

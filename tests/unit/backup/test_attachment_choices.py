@@ -20,7 +20,7 @@ from clientctl.tools.backup.uploader.attachment import (
 )
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.context import Context
-from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.mark_writer import MarkWriter
 from clientctl.tools.backup.uploader.source import Source
 from clientctl.tools.backup.uploader.status import Status
 from tests.unit.backup.model import ModelCluster
@@ -104,8 +104,8 @@ async def choice_after(model, event, uploader, has_lineage):
     cluster.put("first")
     await model.record(cluster, "a", "b")
     said = []
-    clock, presence = SteadyClock(model.clock, said.append), Presence(model.repository)
-    context = Context(model.repository, Policy(), Status(said.append), clock, presence)
+    clock, mark_writer = SteadyClock(model.clock, said.append), MarkWriter(model.repository)
+    context = Context(model.repository, Policy(), Status(said.append), clock, mark_writer)
     attachment = Attachment(context, "--new-timeline" in uploader)
     async with Source.open(cluster) as first:
         if not uploader.startswith("starts"):

@@ -15,7 +15,7 @@ from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import rows_of
 from clientctl.tools.backup.storage.directory import Directory
 from clientctl.tools.backup.uploader import clones
-from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.mark_writer import MarkWriter
 from clientctl.tools.backup.volume import Volume
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
@@ -36,7 +36,7 @@ async def test_only_a_foreign_mark_that_is_renewed_shows_a_clone(
 
     monkeypatch.setattr(clones, "in_thread", at_once)  # simulated time would pass during a thread's work
     context = SimpleNamespace(
-        presence=SimpleNamespace(others_on=others_on),
+        mark_writer=SimpleNamespace(others_on=others_on),
         status=SimpleNamespace(say=lambda text: None),
         policy=SimpleNamespace(interval_s=1),
     )
@@ -63,7 +63,7 @@ def test_a_killed_uploaders_mark_counts_only_where_locks_cannot_tell(tmp_path, m
     monkeypatch.setattr(os, "major", lambda device: int(is_local))
     storage = Directory(tmp_path / "backup")
     volumes = Volume(storage), Volume(storage)
-    first, second = (Presence(Repository(storage), volume) for volume in volumes)
+    first, second = (MarkWriter(Repository(storage), volume) for volume in volumes)
     first.confirm(TIMELINE, 1, 1)
     assert second.others_on(TIMELINE)
     volumes[0].leave()  # as the kernel does
@@ -74,7 +74,7 @@ def test_a_killed_uploaders_mark_counts_only_where_locks_cannot_tell(tmp_path, m
 def test_an_uploader_that_was_alone_notices_the_next_one(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "major", lambda device: 1)
     storage = Directory(tmp_path / "backup")
-    first, second = (Presence(Repository(storage), Volume(storage)) for _ in range(2))
+    first, second = (MarkWriter(Repository(storage), Volume(storage)) for _ in range(2))
     first.confirm(TIMELINE, 1, 1)
     assert not first.others_on(TIMELINE)
     second.confirm(TIMELINE, 1, 1)

@@ -15,7 +15,7 @@ from clientctl.tools.backup.objects import Mark, TimelineId
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.service_check import read_url
 from clientctl.tools.backup.storage import directory, open_storage
-from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.mark_writer import MarkWriter
 
 
 @pytest.fixture
@@ -53,9 +53,9 @@ def test_an_absent_volume_is_not_written_to(volume, below, known_from):
 
 def test_an_outage_of_the_storage_does_not_make_other_uploaders_look_dead(tmp_path):
     repository = Repository(open_storage(str(tmp_path / "backup")))
-    one, other = Presence(repository), Presence(repository)
-    for number, presence in enumerate((one, other), 1):
-        presence.confirm(TimelineId(number, number), number, 1)
+    one, other = MarkWriter(repository), MarkWriter(repository)
+    for number, mark_writer in enumerate((one, other), 1):
+        mark_writer.confirm(TimelineId(number, number), number, 1)
     one.renew(True, 0)
     with patch.object(repository, "put_mark", side_effect=StorageError), pytest.raises(StorageError):
         one.renew(True, LIVE_S)
@@ -66,11 +66,11 @@ def test_an_outage_of_the_storage_does_not_make_other_uploaders_look_dead(tmp_pa
 
 def test_an_uploader_that_has_stopped_does_not_look_alive_again(tmp_path):
     repository = Repository(open_storage(str(tmp_path / "backup")))
-    presence = Presence(repository)
-    presence.confirm(TimelineId(1, 1), 1, 1)
-    presence.leave()
-    presence.confirm(TimelineId(1, 1), 1, 2)
-    presence.renew(True, 0)
+    mark_writer = MarkWriter(repository)
+    mark_writer.confirm(TimelineId(1, 1), 1, 1)
+    mark_writer.leave()
+    mark_writer.confirm(TimelineId(1, 1), 1, 2)
+    mark_writer.renew(True, 0)
     assert [it.is_live for it in repository.marks()] == [False]
 
 
@@ -158,17 +158,17 @@ def test_an_uploader_replaces_only_the_marks_that_its_own_supersedes(tmp_path):
     kept = {beside, Mark(own, 1, 3, 9, "cc", is_live=False), Mark(other, 1, 4, 1, "dd")}
     for mark in (*kept, superseded):
         repository.put_mark(mark)
-    presence = Presence(repository)
-    assert [presence.confirm(own, 1, revision) for revision in (5, 6, 5)] == [5, 6, 6]
+    mark_writer = MarkWriter(repository)
+    assert [mark_writer.confirm(own, 1, revision) for revision in (5, 6, 5)] == [5, 6, 6]
     (mark,) = set(repository.marks()) ^ kept
-    assert (mark.turn, presence.others_on(own)) == (5, {beside})
+    assert (mark.turn, mark_writer.others_on(own)) == (5, {beside})
     repository.storage.delete(mark.name)
-    presence.confirm(own, 1, 6)
-    presence.confirm(other, 1, 7)
+    mark_writer.confirm(own, 1, 6)
+    mark_writer.confirm(other, 1, 7)
     assert {(it.timeline, it.is_live) for it in set(repository.marks()) ^ kept} == {
         (own, False),
         (other, True),
     }
     for now_s in (0, 2 * LIVE_S):
-        presence.renew(False, now_s)
+        mark_writer.renew(False, now_s)
     assert sorted(it.revision for it in repository.marks() if not it.is_live) == [1, 3, 6, 9]

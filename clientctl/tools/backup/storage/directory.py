@@ -12,7 +12,7 @@ from typing import IO, Final
 from clientctl.files.output_file import move_into_place, sync
 from clientctl.tools.backup.config import CHUNK_BYTES, FLOOR_BYTES_MAX, FLOOR_DIVISOR
 from clientctl.tools.backup.errors import Damaged, StorageError, VolumeFull, is_lack_of_space
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.shared.settings.units import format_size
 
 PARTIAL: Final = ".part"
@@ -36,13 +36,13 @@ class Directory:
         with self._translated_errors():
             self.check_mounted()
             for name in [folder] if folder else filter(lambda name: name[0].isdigit(), _names_in(self.path)):
-                if is_present(self.path / name) and (self.path / name).is_dir():
+                if file_exists(self.path / name) and (self.path / name).is_dir():
                     files = (f"{name}/{file}" for file in _names_in(self.path / name))
                     yield from ((file, _size_of(self.path / file)) for file in files if file >= start)
 
     def exists(self, name: str) -> bool:
         with self._translated_errors():
-            return is_present(self.path / name)
+            return file_exists(self.path / name)
 
     def read(self, name: str) -> Iterator[bytes]:
         with self._translated_errors():
@@ -57,7 +57,7 @@ class Directory:
         path = self.path / name
         partial = path.with_name(path.name + PARTIAL)
         with self._translated_errors():
-            if not is_present(path.parent):
+            if not file_exists(path.parent):
                 self._create(path.parent)
             self._check_space(content)
             try:
@@ -98,7 +98,7 @@ class Directory:
         self.check_mounted()
         if not self.path.parent.is_dir():
             raise StorageError(f"{self.path.parent} is not a directory: mount its volume, or create it")
-        if not is_present(self.path):
+        if not file_exists(self.path):
             self.path.mkdir(exist_ok=True)
             sync(self.path.parent)
         folder.mkdir(0o700, exist_ok=True)

@@ -27,7 +27,7 @@ from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
 from clientctl.tools.backup.uploader.limit_enforcement import SizeLimit
 from clientctl.tools.backup.uploader.maintenance import Maintenance
-from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.mark_writer import MarkWriter
 from clientctl.tools.backup.uploader.recorder import Recorder
 from clientctl.tools.backup.uploader.source import Source
 from clientctl.tools.backup.uploader.status import Status
@@ -53,8 +53,8 @@ class Uploader:
         self._client = client
         self._status = status
         volume = Volume(storage) if isinstance(storage, Directory) else None
-        steady, presence = SteadyClock(clock, status.say), Presence(repository, volume)
-        self._context = Context(repository, policy, status, steady, presence, volume=volume)
+        steady, mark_writer = SteadyClock(clock, status.say), MarkWriter(repository, volume)
+        self._context = Context(repository, policy, status, steady, mark_writer, volume=volume)
         self._attachment = Attachment(self._context, new_timeline)
         self._limit = SizeLimit(self._context, self._attachment)
 
@@ -70,7 +70,7 @@ class Uploader:
                 nursery.cancel_scope.cancel()
         finally:
             with trio.move_on_after(config.STOP_WAIT_S, shield=True), suppress(StorageError):
-                await in_thread(self._context.presence.leave)
+                await in_thread(self._context.mark_writer.leave)
         raise failure
 
     async def _back_up(self) -> Exception:
@@ -121,7 +121,7 @@ class Uploader:
             await trio.sleep(self._context.policy.audit_interval_s)
             has_written, complete_ms = status.complete_ms not in (0, complete_ms), status.complete_ms
             try:
-                await in_thread(self._context.presence.renew, has_written, trio.current_time())
+                await in_thread(self._context.mark_writer.renew, has_written, trio.current_time())
                 status.succeeded("renewing the uploader's mark")
             except StorageError as error:
                 status.failed("renewing the uploader's mark", error)

@@ -116,7 +116,7 @@ class Attachment:
         failure of the cluster or the storage."""
         context = self._context
         await read_auth(source.client)  # fails early without an administrator's rights
-        context.presence.members = await read_members(source.client)
+        context.mark_writer.members = await read_members(source.client)
         timelines = await in_thread(context.repository.timelines)
         context.status.listed(timelines, is_complete=True)
         choice = choose(
@@ -146,7 +146,7 @@ class Attachment:
                     "that uploader"
                 )
         self.timeline, self._source, self._accepts_stranger = own.id, source, False
-        await in_thread(context.presence.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
+        await in_thread(context.mark_writer.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
         twins = twins_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
         now_ms, checks = context.clock.now_ms(), own.of_kind(VERIFIED)
         verified_ms = max((check.end_ms for check in checks if check.end_ms <= now_ms), default=0)
@@ -183,7 +183,7 @@ class Attachment:
         """True if this may be the mark of another uploader of our cluster, which is at `revision`."""
         # The timeline of an idle clone is a prefix of ours, but it never catches up.
         is_current = self.timeline is None or mark.revision >= revision
-        return is_current and mark.members in ("", self._context.presence.members)
+        return is_current and mark.members in ("", self._context.mark_writer.members)
 
     async def _examine(self, source: Source, timeline: Timeline, is_certain: bool) -> Evidence:
         """With `is_certain`, the timeline is the cluster's unless it is proven not to be."""

@@ -19,7 +19,9 @@ async def is_of_clone(context: Context, timeline: TimelineId, is_ours: Callable[
     until that is clear, or they count as dead. Raises StorageError."""
     seen: set[Mark] = set()
     renewals, deadline = 0, trio.current_time() + config.LIVE_S
-    while (marks := await in_thread(context.presence.others_on, timeline)) and not any(map(is_ours, marks)):
+    while (marks := await in_thread(context.mark_writer.others_on, timeline)) and not any(
+        map(is_ours, marks)
+    ):
         if not seen:
             context.status.say(f"timeline {timeline.number} may belong to a clone: waiting for its uploader")
         elif marks - seen:

@@ -11,7 +11,7 @@ from clientctl.tools.backup.config import Policy
 from clientctl.tools.backup.errors import BackupError
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.uploader.clock import SteadyClock
-from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.mark_writer import MarkWriter
 from clientctl.tools.backup.uploader.status import Status
 from clientctl.tools.backup.volume import Volume
 from raftd.shared.bolt.reader import NotBolt
@@ -26,7 +26,7 @@ class Context:
     policy: Policy
     status: Status
     clock: SteadyClock
-    presence: Presence
+    mark_writer: MarkWriter
     stored_at: float = 0.0
     """When the uploader last stored a segment, or else began, on Trio's clock."""
     volume: Volume | None = None

@@ -136,7 +136,7 @@ class Recorder:
                 leases, auth = await read_leases(self._client, self._leases), await read_auth(self._client)
                 members = await read_members(self._client)
                 await self._source.revision()  # they must not be another cluster's
-                self._leases, self.auth, self._context.presence.members = leases, auth, members
+                self._leases, self.auth, self._context.mark_writer.members = leases, auth, members
                 self._status.succeeded("polling the cluster")
             except KeyValueError as error:
                 self._status.failed("polling the cluster", error)
@@ -262,7 +262,7 @@ class Recorder:
 
         def confirm() -> int:
             chain.check_ends(context.repository)
-            return context.presence.confirm(tip.timeline, origin_of(self._source.lineage), chain.revision)
+            return context.mark_writer.confirm(tip.timeline, origin_of(self._source.lineage), chain.revision)
 
         reached = max(self._start.reached, await in_thread(confirm))
         has_failed = self.chain.has_failed or isinstance(self._end, Lost)

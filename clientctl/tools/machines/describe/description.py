@@ -25,7 +25,7 @@ from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import read_text
 from clientctl.tools.users.changes import User, below
 from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
 
@@ -120,7 +120,7 @@ class DescriptionFile:
     def __init__(self, directory: Path, cluster: str = DEFAULT_CLUSTER) -> None:
         """Read the file. If there is none, begin one for `cluster`."""
         self.path = directory / DESCRIPTION_FILE
-        self.exists = is_present(self.path)
+        self.exists = file_exists(self.path)
         try:
             self._saved = decode_text(self.path.read_bytes()) if self.exists else ""
         except UnicodeError:

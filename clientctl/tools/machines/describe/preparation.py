@@ -69,7 +69,7 @@ from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import read_text
 from raftd.shared.encoding.text_files import NOT_UTF_8, decode_text
-from raftd.shared.presence import is_present
+from raftd.shared.existence import file_exists
 from raftd.shared.tls.identity import Role
 
 SSH_FILE: Final = "ssh-destination"
@@ -121,11 +121,11 @@ class MachineFolders:
     @property
     def is_bootstrapped(self) -> bool:
         """True once a delivery has seen the cluster run."""
-        return is_present(self._directory / FOUNDED_FILE)
+        return file_exists(self._directory / FOUNDED_FILE)
 
     def mark_bootstrapped(self) -> None:
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
-            if not is_present(path := self._directory / folder / FOUNDED_FILE):
+            if not file_exists(path := self._directory / folder / FOUNDED_FILE):
                 write_output(path, b"", 0o644)
 
     def last_seen(self, claims: Iterable[Claim]) -> LastSeen:
@@ -281,7 +281,7 @@ class MachineFolders:
                 wanted[folder / TARGETS_FILE] = scrape_targets(server, description, wanted[file] or "")
         people = [person.name for person in description.people]
         for path, content in wanted.items():
-            if content is None and is_present(path):
+            if content is None and file_exists(path):
                 yield Change(path.parent.name, f"removed {path.name}", path.unlink)
             elif content is not None and content != _read(path):
                 mode = 0o600 if path.name == BACKUP_FILE else 0o644
@@ -291,7 +291,7 @@ class MachineFolders:
                 yield Change(path.parent.name, f"wrote {path.name}", write, warning, is_incidental)
         names = [machine.name for machine in description.machines]
         for name in dict.fromkeys(filter(None, [*names, str(last.settings.get("backup-on", ""))])):
-            if (path := self._directory / name / BACKUP_FILE) not in wanted and is_present(path):
+            if (path := self._directory / name / BACKUP_FILE) not in wanted and file_exists(path):
                 removal = self._removal_of_backup(path, wanted, last)
                 if name in names or removal.warning:  # a revoked machine's folder otherwise stays as it is
                     yield removal
@@ -386,11 +386,11 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
     """Return a description of a directory that has certificates, but no description yet."""
     directory = certificates.directory
     file = DescriptionFile(directory, certificates.cluster)
-    is_of_setup = is_present(directory / OPERATOR / "clientctl.toml")
+    is_of_setup = file_exists(directory / OPERATOR / "clientctl.toml")
     for holder in certificates.holders():
         folder = directory / holder.name
         ssh = _read(folder / SSH_FILE)
-        if ssh is None and (not is_of_setup or is_present(folder / "clientctl.toml")):
+        if ssh is None and (not is_of_setup or file_exists(folder / "clientctl.toml")):
             ssh = ""  # not deployed over SSH
         if holder.role is Role.CLIENT and ssh and not holder.hosts:
             holder = replace(holder, hosts=(re.sub(r".*@", "", ssh.strip()),))
@@ -424,7 +424,7 @@ def _with_retiring(description: Description, retiring: Iterable[Machine]) -> Des
 
 
 def _has_keys(folder: Path, *kinds: str) -> bool:
-    return all(is_present(folder / f"{kind}.{ending}") for kind in kinds for ending in ("crt", "key"))
+    return all(file_exists(folder / f"{kind}.{ending}") for kind in kinds for ending in ("crt", "key"))
 
 
 def _with_settings(path: Path, settings: Mapping[str, str]) -> str:

@@ -54,7 +54,7 @@ def test_the_image_does_not_pass_over_what_it_cannot_read(unreadable, monkeypatc
 
 
 def test_no_code_of_the_node_relies_on_path_exists():
-    """It hides errors since Python 3.14; `raftd.shared.presence` does not."""
+    """It hides errors since Python 3.14; `raftd.shared.existence` does not."""
     sources = Path(raftd.__file__).parent.rglob("*.py")
     assert [source.name for source in sources if b".exists()" in source.read_bytes()] == []
 

@@ -3,7 +3,7 @@
 import os
 
 
-def is_present(path: str | os.PathLike[str]) -> bool:
+def file_exists(path: str | os.PathLike[str]) -> bool:
     """Return whether a file or directory exists, and raise OSError if that is unknown. `os.path.exists`
     returns False then, and so does `Path.exists`."""
     try:

@@ -12,7 +12,7 @@ from clientctl.tools.backup.volume import Volume
 _NONCE_BYTES = 4
 
 
-class Presence:
+class MarkWriter:
     """All methods block, may raise StorageError, and may be called from several threads."""
 
     def __init__(self, repository: Repository, volume: Volume | None = None) -> None:
@@ -93,7 +93,7 @@ class Presence:
                 self._repository.storage.delete(other.name)
 
     def _retire(self, mark: Mark, revision: int) -> None:
-        # If the mark is gone, so may be the objects that it tells of.
+        # If the mark is missing, the objects up to its revision may be missing too, so it is not rewritten.
         if self._repository.storage.exists(mark.name):
             self._repository.put_mark(replace(mark, is_live=False, revision=revision))
             self._repository.storage.delete(mark.name)
