@@ -22,7 +22,13 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView
-from proxyd.cluster.succession import ServedCluster, Sighting, Sightings, judge_foreign, sightings_after
+from proxyd.cluster.succession import (
+    ForeignMember,
+    SeenClusters,
+    ServedCluster,
+    judge_foreign,
+    seen_clusters_after,
+)
 from raftd.serving.backlog import Backlog
 from raftd.shared.limits import LEADERLESS_TIMEOUTS, TABLE_HEARTBEAT_S
 from raftd.shared.lineage import Lineage
@@ -92,7 +98,7 @@ class LeaderTable:
     endpoints: Sequence[str] = ()
     """The addresses in --endpoints."""
     _views: dict[str, NodeView] = field(default_factory=dict)
-    _sightings: Sightings = field(default_factory=Sightings)
+    _seen_clusters: SeenClusters = field(default_factory=SeenClusters)
     _places: set[tuple[int, str]] = field(default_factory=set)
     """Members, each with an address at which it has answered, or to which it has changed its URLs."""
     _first_heard_at: float = math.inf
@@ -109,11 +115,13 @@ class LeaderTable:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)
         self.on_lost(address)
-        for other, sighting in previous._sightings.foreign.items():
+        for other, foreign_member in previous._seen_clusters.foreign.items():
             # These may all be gone before they are dialled again, and another cluster may take their place.
-            if sighting.cluster_id == update.cluster_id and other in self.endpoints:
-                self._views.setdefault(other, NodeView(other, sighting.member_id))
-        self._sightings = sightings_after(previous._served_cluster(), address, self._sightings.led_at)
+            if foreign_member.cluster_id == update.cluster_id and other in self.endpoints:
+                self._views.setdefault(other, NodeView(other, foreign_member.member_id))
+        self._seen_clusters = seen_clusters_after(
+            previous._served_cluster(), address, self._seen_clusters.led_at
+        )
 
     def _served_cluster(self) -> ServedCluster:
         return ServedCluster(
@@ -125,17 +133,17 @@ class LeaderTable:
             has_leader=self.has_leader,
             has_users=self.has_users,
             election_timeout_s=self.election_timeout_s,
-            sightings=self._sightings,
+            seen_clusters=self._seen_clusters,
         )
 
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
         """Apply one update. Raises ForeignCluster if it comes from another cluster, or the subclass Replaced
         if that cluster has succeeded this one."""
-        foreign = self._sightings.foreign
+        foreign = self._seen_clusters.foreign
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
                 if address not in foreign or foreign[address].cluster_id != update.cluster_id:
-                    foreign[address] = Sighting(update.cluster_id, update.member_id, now)
+                    foreign[address] = ForeignMember(update.cluster_id, update.member_id, now)
                 raise judge_foreign(self._served_cluster(), address, update)
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
@@ -152,7 +160,7 @@ class LeaderTable:
         view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
         if update.leader == update.member_id:
-            view.led_term, self._sightings.led_at = update.term, now
+            view.led_term, self._seen_clusters.led_at = update.term, now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
         self._applied.reach(view.applied_index, now)
         is_ahead = view.applied_index >= self.applied_index  # those that have applied more may be gone
@@ -204,8 +212,8 @@ class LeaderTable:
 
     def on_lost(self, address: str) -> None:
         """Record that this address's stream has ended. Its member id is kept."""
-        if address == self._sightings.found_at:
-            self._sightings.found_at = ""
+        if address == self._seen_clusters.found_at:
+            self._seen_clusters.found_at = ""
             self._recompute(True)
         view = self._views.get(address)
         if view is not None and view.live:
@@ -216,7 +224,7 @@ class LeaderTable:
         """Forget an address that is no longer watched."""
         self.on_lost(address)
         self._views.pop(address, None)
-        self._sightings.foreign.pop(address, None)
+        self._seen_clusters.foreign.pop(address, None)
 
     # Queries.
 
@@ -352,7 +360,7 @@ class LeaderTable:
 
     def addresses_after_recovery(self) -> list[str]:
         """Return where else to look for the cluster: where the previous table found it."""
-        return [self._sightings.found_at] if self._sightings.found_at else []
+        return [self._seen_clusters.found_at] if self._seen_clusters.found_at else []
 
     def name_of(self, member_id: int) -> str:
         for member in self.members:

@@ -20,7 +20,7 @@ class Replaced(ForeignCluster):
     its place."""
 
 
-class Sighting(NamedTuple):
+class ForeignMember(NamedTuple):
     """A member of another cluster, and when that cluster first answered at its address."""
 
     cluster_id: int
@@ -29,14 +29,14 @@ class Sighting(NamedTuple):
 
 
 @dataclass(slots=True)
-class Sightings:
+class SeenClusters:
     """Which clusters a proxy has seen, where and when."""
 
     abandoned: tuple[int, ...] = ()
     """The clusters that it has served before, the most recent first."""
     found_at: str = ""
     """The address at which it found the current cluster as a successor, until a watch of it has ended."""
-    foreign: dict[str, Sighting] = field(default_factory=dict)
+    foreign: dict[str, ForeignMember] = field(default_factory=dict)
     """The other cluster that last answered at each address."""
     led_at: float = 0.0
     """When a leader of the current cluster last reported."""
@@ -53,7 +53,7 @@ class ServedCluster(NamedTuple):
     has_leader: bool
     has_users: bool
     election_timeout_s: float
-    sightings: Sightings
+    seen_clusters: SeenClusters
 
 
 def judge_foreign(served: ServedCluster, address: str, update: TableUpdate) -> ForeignCluster:
@@ -71,15 +71,15 @@ def judge_foreign(served: ServedCluster, address: str, update: TableUpdate) -> F
     return ForeignCluster(f"{text}; stop that node or, if its cluster is the right one, restart proxyd")
 
 
-def sightings_after(replaced: ServedCluster, found_at: str, led_at: float) -> Sightings:
+def seen_clusters_after(replaced: ServedCluster, found_at: str, led_at: float) -> SeenClusters:
     """Return what a proxy still remembers once it has switched to the successor at `found_at`."""
     strangers = {
-        address: sighting
-        for address, sighting in replaced.sightings.foreign.items()
+        address: foreign_member
+        for address, foreign_member in replaced.seen_clusters.foreign.items()
         if address in replaced.endpoints and _has_coexisted(replaced, address)
     }
-    abandoned = (replaced.id, *replaced.sightings.abandoned)[:ANCESTORS_MAX]
-    return Sightings(abandoned, found_at, strangers, led_at)
+    abandoned = (replaced.id, *replaced.seen_clusters.abandoned)[:ANCESTORS_MAX]
+    return SeenClusters(abandoned, found_at, strangers, led_at)
 
 
 def _may_show_successor(served: ServedCluster, address: str, update: TableUpdate) -> bool:
@@ -94,12 +94,12 @@ def _is_successor(served: ServedCluster, address: str, update: TableUpdate) -> b
     that runs alongside a working cluster, or for an unrelated cluster at a misconfigured endpoint."""
     lineage = Lineage.of_table(update)
     is_ancestor = served.lineage is not None and served.lineage.shared_with(lineage.id) > 0
-    is_abandoned = is_ancestor or lineage.id in served.sightings.abandoned
+    is_abandoned = is_ancestor or lineage.id in served.seen_clusters.abandoned
     if lineage.shared_with(served.id) > 0 and not is_abandoned:
         return not served.has_leader  # a lost minority may still be running
     if any(view.live and view.member_id for view in served.views.values()):
         return False
-    if served.sightings.found_at not in ("", address):
+    if served.seen_clusters.found_at not in ("", address):
         return False  # a stale node of the previous cluster may merely have answered first
     if _lacks_users(served, update):
         return False
@@ -119,7 +119,7 @@ def _lacks_users(served: ServedCluster, update: TableUpdate) -> bool:
 
 def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
     """True if the foreign cluster shares its past with the served one, or with one that was served before."""
-    own = {served.id, *served.sightings.abandoned}
+    own = {served.id, *served.seen_clusters.abandoned}
     if served.lineage:
         own.update(fork.parent for fork in served.lineage.ancestors)
     return not own.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
@@ -128,7 +128,9 @@ def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
 def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:
     """True if that cluster has answered in the place of so many members that the rest are no majority. The
     served cluster is then gone, and not merely away."""
-    taken = {address for address, seen in served.sightings.foreign.items() if seen.cluster_id == cluster_id}
+    taken = {
+        address for address, seen in served.seen_clusters.foreign.items() if seen.cluster_id == cluster_id
+    }
     members = [member for member in served.members if member.client_urls]
     displaced = [member for member in members if _places_of(served, member) & taken]
     return bool(displaced) and 2 * len(displaced) >= len(members)
@@ -155,5 +157,5 @@ def _last_views(served: ServedCluster) -> list[NodeView]:
 
 def _has_coexisted(served: ServedCluster, address: str) -> bool:
     """True if the served cluster still had a leader well after the foreign one first answered there."""
-    since = served.sightings.foreign[address].since
-    return served.sightings.led_at > since + served.election_timeout_s
+    since = served.seen_clusters.foreign[address].since
+    return served.seen_clusters.led_at > since + served.election_timeout_s

@@ -18,10 +18,10 @@ from raftd.shared import errors
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.harness.histories.facts import Facts
+from tests.harness.histories.first_seen import FirstSeen
 from tests.harness.histories.model import content
 from tests.harness.histories.records import Call, Credentials, History, Watch, one_line
 from tests.harness.histories.revisions import Revisions
-from tests.harness.histories.sightings import Sightings
 from tests.harness.histories.unanswered import values_written
 
 ENABLED = "enabled"
@@ -93,7 +93,7 @@ def permits(
 
 
 def access_problems(
-    history: History, revisions: Revisions, sightings: Sightings, lease_ends: dict[int, int]
+    history: History, revisions: Revisions, first_seen: FirstSeen, lease_ends: dict[int, int]
 ) -> Iterator[str]:
     """`lease_ends` has the revisions at which leases surely ended."""
     if not history.facts.changes:
@@ -102,7 +102,7 @@ def access_problems(
         if isinstance(call.request, auth_pb2.AuthenticateRequest):
             problem = _sign_in_problem(history, call)
         elif call.response is not None:
-            problem = _success_problem(history, call, _keys_of_lease(call, revisions, sightings, lease_ends))
+            problem = _success_problem(history, call, _keys_of_lease(call, revisions, first_seen, lease_ends))
         else:
             problem = _refusal_problem(history, call)
         if problem:
@@ -175,12 +175,12 @@ def _lease_of(call: Call) -> int:
 
 
 def _keys_of_lease(
-    call: Call, revisions: Revisions, sightings: Sightings, lease_ends: dict[int, int]
+    call: Call, revisions: Revisions, first_seen: FirstSeen, lease_ends: dict[int, int]
 ) -> set[bytes]:
     """Return the keys that surely were attached to the lease of a call when it was executed."""
     if not (lease := _lease_of(call)):
         return set()
-    first = max((it for it in revisions.keys if sightings.known_at(it) < call.begun), default=1)
+    first = max((it for it in revisions.keys if first_seen.known_at(it) < call.begun), default=1)
     attached = [
         {key for key, pair in revisions.keys[revision].items() if pair.lease == lease}
         for revision in range(first, lease_ends.get(lease, revisions.last + 1))

@@ -5,12 +5,12 @@ from dataclasses import dataclass, field
 
 from raftd.shared.pb.kv_pb2 import Event
 from tests.harness.histories.access import access_problems
+from tests.harness.histories.first_seen import FirstSeen
 from tests.harness.histories.leases import Leases
 from tests.harness.histories.locks import lock_problems
 from tests.harness.histories.model import KEY_REQUESTS, Execution, reports_change, without_headers
 from tests.harness.histories.records import Call, History, one_line
 from tests.harness.histories.revisions import EMPTY_REVISION, BrokenSequence, Revisions
-from tests.harness.histories.sightings import Sightings
 from tests.harness.histories.unanswered import DELETED, Unanswered, values_written
 from tests.harness.histories.watches import watch_problem
 
@@ -41,19 +41,19 @@ def check(history: History, events: Iterable[Event]) -> Verdict:
 
 def check_since(history: History, revisions: Revisions, inherited: int) -> Verdict:
     """Judge a history whose calls explain only the revisions after `inherited`."""
-    sightings = Sightings(history)
+    first_seen = FirstSeen(history)
     verdict = Verdict()
     writers: dict[int, Call] = {}
     for call in history.calls:
         if call.response is None or not isinstance(call.request, KEY_REQUESTS):
             continue
-        if problem := _answer_problem(call, revisions, sightings):
+        if problem := _answer_problem(call, revisions, first_seen):
             verdict.problems.append(f"{problem}: {call}")
         if reports_change(call.response):
             other = writers.setdefault(call.response.header.revision, call)
             if other is not call:
                 verdict.problems.append(f"two writes have one revision: {other}; {call}")
-    leases, unanswered = Leases(history, revisions, sightings), Unanswered(history, revisions, sightings)
+    leases, unanswered = Leases(history, revisions, first_seen), Unanswered(history, revisions, first_seen)
     lease_ends: dict[int, int] = {}
     for revision, changes in revisions.changes.items():
         if revision in writers:
@@ -71,12 +71,12 @@ def check_since(history: History, revisions: Revisions, inherited: int) -> Verdi
     verdict.executed = unanswered.sole_causes()
     verdict.problems += leases.problems()
     verdict.problems += lock_problems(history)
-    verdict.problems += access_problems(history, revisions, sightings, lease_ends)
+    verdict.problems += access_problems(history, revisions, first_seen, lease_ends)
     verdict.problems += filter(None, (watch_problem(watch, revisions) for watch in history.watches))
     return verdict
 
 
-def _answer_problem(call: Call, revisions: Revisions, sightings: Sightings) -> str | None:
+def _answer_problem(call: Call, revisions: Revisions, first_seen: FirstSeen) -> str | None:
     revision, wrote = call.response.header.revision, reports_change(call.response)
     found = revision - 1 if wrote else revision
     if found not in revisions.keys or revision > revisions.last:
@@ -86,7 +86,7 @@ def _answer_problem(call: Call, revisions: Revisions, sightings: Sightings) -> s
         return f"wrong answer, {one_line(execution.response)} is right"
     if wrote and execution.events != revisions.changes[revision]:
         return f"lost, its revision has {', '.join(map(one_line, revisions.changes[revision]))}"
-    known_at = sightings.known_at(found + 1)
+    known_at = first_seen.known_at(found + 1)
     if known_at < call.begun and not getattr(call.request, "serializable", False):
         return f"stale, revision {found + 1} was known at {known_at:.4f}"
     return None

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from raftd.shared.pb import rpc_pb2 as rpc
+from tests.harness.histories.first_seen import FirstSeen
 from tests.harness.histories.records import Call, History, Outcome
 from tests.harness.histories.revisions import Revisions, deletion
-from tests.harness.histories.sightings import Sightings
 
 
 @dataclass(slots=True)
@@ -24,8 +24,8 @@ class Life:
 
 
 class Leases:
-    def __init__(self, history: History, revisions: Revisions, sightings: Sightings) -> None:
-        self._revisions, self._sightings = revisions, sightings
+    def __init__(self, history: History, revisions: Revisions, first_seen: FirstSeen) -> None:
+        self._revisions, self._first_seen = revisions, first_seen
         self._history = history
         self._lives: defaultdict[int, Life] = defaultdict(Life)
         self._calls: defaultdict[int, list[Call]] = defaultdict(list)
@@ -44,7 +44,7 @@ class Leases:
         first = before.get(events[0].kv.key)
         if first is None or not first.lease:
             return False
-        life, known_at = self._lives[first.lease], self._sightings.known_at(revision)
+        life, known_at = self._lives[first.lease], self._first_seen.known_at(revision)
         return (
             events == [deletion(key, revision) for key in sorted(before) if before[key].lease == first.lease]
             and life.last_revision_with_keys < revision

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from google.protobuf.message import Message
 
 from raftd.shared.pb import rpc_pb2 as rpc
+from tests.harness.histories.first_seen import FirstSeen
 from tests.harness.histories.model import Execution, content
 from tests.harness.histories.records import Call, History, Outcome
 from tests.harness.histories.revisions import Revisions
-from tests.harness.histories.sightings import Sightings
 
 DELETED = b""
 """The value in the event of a deletion."""
@@ -18,8 +18,8 @@ DELETED = b""
 class Unanswered:
     """A maximum matching of revisions and calls. `made` has the one revision of each matched call."""
 
-    def __init__(self, history: History, revisions: Revisions, sightings: Sightings) -> None:
-        self._revisions, self._sightings = revisions, sightings
+    def __init__(self, history: History, revisions: Revisions, first_seen: FirstSeen) -> None:
+        self._revisions, self._first_seen = revisions, first_seen
         self.made: dict[Call, int] = {}
         self._candidates: dict[int, list[Call]] = {}
         self._by_value: defaultdict[bytes, list[Call]] = defaultdict(list)
@@ -39,7 +39,7 @@ class Unanswered:
         return [
             call
             for call in self._by_value[max(event.kv.value for event in events)]
-            if call.begun <= self._sightings.known_at(revision)
+            if call.begun <= self._first_seen.known_at(revision)
             and Execution(call.request, self._revisions, revision - 1).events == events
         ]
 

@@ -9,7 +9,7 @@ from tests.harness.histories.model import KEY_REQUESTS
 from tests.harness.histories.records import History
 
 
-class Sightings:
+class FirstSeen:
     """A revision is known once an answer or a watch has shown it, or a later one."""
 
     def __init__(self, history: History) -> None:
