@@ -11,7 +11,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
-from bench.clusters.patience import fail_after_idle
+from bench.clusters.idle_timeout import fail_after_idle
 from bench.clusters.readiness import until_healthy, until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord
 from bench.config import CLUSTER_START_S, CLUSTER_STOP_S

@@ -21,8 +21,8 @@ import trio
 from bench import config
 from bench.clusters import process, programs
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
+from bench.clusters.idle_timeout import fail_after_idle
 from bench.clusters.local import local_cluster
-from bench.clusters.patience import fail_after_idle
 from bench.flags import first_error
 from bench.generator.connections import open_connections
 from bench.generator.endpoint_check import NoServer
@@ -43,7 +43,7 @@ MEASURE_S = 2.0
 CLIENTS = (1, 64)
 INTERRUPTED = 130
 OPERATIONS: tuple[Operation, ...] = ("put", "get")
-_PATIENT = ("--timeout", f"{STEP_BOUND_S:g}s", "--dial-timeout", f"{STEP_BOUND_S:g}s")
+_LONG_TIMEOUTS = ("--timeout", f"{STEP_BOUND_S:g}s", "--dial-timeout", f"{STEP_BOUND_S:g}s")
 
 
 class DemonstrationFailed(Exception):
@@ -64,7 +64,7 @@ def say(line: str) -> None:
 async def clientctl(endpoint: str, *arguments: str) -> str:
     """Run clientctl as a user would, echo the command and its output, and return the output."""
     say(click.style("$ clientctl " + " ".join(arguments), fg="cyan"))
-    command = [*programs.command("clientctl", "--endpoints", endpoint, *_PATIENT, *arguments)]
+    command = [*programs.command("clientctl", "--endpoints", endpoint, *_LONG_TIMEOUTS, *arguments)]
     with fail_after_idle(STEP_BOUND_S):
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode != 0:

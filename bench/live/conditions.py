@@ -26,7 +26,7 @@ class Reading(NamedTuple):
 
 async def take_reading(workload: Workload) -> Reading:
     async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
-        found = await survey(client, is_patient=False)
+        found = await survey(client, waits_for_down_servers=False)
     own, times = await trio.to_thread.run_sync(own_resources), os.times()
     own.process_cpu_s += times.children_user + times.children_system
     return Reading(found, resources_in(found) | {GENERATOR: own})

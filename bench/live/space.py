@@ -32,7 +32,7 @@ def check_space(needed: int, allowed: int, remedy: str) -> None:
 
 async def _headroom_bytes(client: Client) -> int:
     """Return how much the data of the fullest member can grow."""
-    nodes = (await survey(client, is_patient=False)).nodes.values()
+    nodes = (await survey(client, waits_for_down_servers=False)).nodes.values()
     found = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
     if found:
         return min(found)

@@ -100,16 +100,16 @@ class EndpointRace:
         deadline = min(trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf)
         return max(0.0, min(self.head_start_s, HEAD_START_SHARE * min(self._timeout_s, deadline - now)))
 
-    async def _overtake(self, address: str, others: Sequence[str], patience_s: float) -> bool:
+    async def _overtake(self, address: str, others: Sequence[str], leader_timeout_s: float) -> bool:
         """Return True as soon as one of `others` has answered and has a leader; False if all fail. One
-        without a leader still serves serializable reads, so it counts after `patience_s`."""
+        without a leader still serves serializable reads, so it counts after `leader_timeout_s`."""
 
         async def dial(position: int) -> None:
             await trio.sleep(position * HEAD_START_MIN_S)
             with suppress(Status):
                 async with self._dial(others[position]) as link:
                     await _connect(link)
-                    with trio.move_on_after(patience_s):
+                    with trio.move_on_after(leader_timeout_s):
                         await _until_led(unwrapped(link))
                     self._remember(others[position], [address, *others[:position]])
                     dialling.cancel_scope.cancel()

@@ -46,7 +46,7 @@ async def catch_up(
 
 
 class _CatchUp:
-    patience_s = 0.0
+    move_delay_s = 0.0
 
     def __init__(self, shared_watches: SharedWatches, watch: ClientWatch, feed: Feed) -> None:
         self._shared = shared_watches

@@ -39,7 +39,7 @@ LOST_TEXT = (
     f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after accepting this watch, so it may be "
     "the cause"
 )
-PATIENCE_MAX_S: Final = 30.0
+MOVE_DELAY_MAX_S: Final = 30.0
 """The limit of the backoff for a node that serves no watch."""
 STAY_LAG_MAX_S: Final = 60.0
 """Watches leave a node that lags by more than this, even if that cancels some of them as compacted."""
@@ -48,7 +48,7 @@ STAY_LAG_MAX_S: Final = 60.0
 def should_leave(
     *,
     outranked_s: float,
-    patience_s: float,
+    move_delay_s: float,
     is_live: bool,
     is_merely_slow: bool,
     is_in_revision: bool,
@@ -58,13 +58,13 @@ def should_leave(
     start a revision over, and cannot serve compacted history. A revision that fills the link can make any
     node seem silent for a moment, so it is given up only with the node."""
     must_stay = (is_in_revision and is_live) or (needs_compacted and is_merely_slow)
-    return outranked_s >= patience_s and not must_stay
+    return outranked_s >= move_delay_s and not must_stay
 
 
 class Reader(Protocol):
     """Reads watches from a stream to a node."""
 
-    patience_s: float
+    move_delay_s: float
     """For how long another node must rank better before it leaves."""
 
     def is_in_revision(self) -> bool:
@@ -137,7 +137,7 @@ class Sources:
             outranked_at = min(outranked_at, now) if is_outranked else math.inf
             return is_outranked and should_leave(
                 outranked_s=now - outranked_at,
-                patience_s=reader.patience_s,
+                move_delay_s=reader.move_delay_s,
                 is_live=view.live,
                 is_merely_slow=self.is_merely_slow(view),
                 is_in_revision=reader.is_in_revision(),
@@ -206,7 +206,7 @@ class Upstream:
         self.resumptions = 0
         self._served = 0
         """The number of responses that have advanced a feed."""
-        self.patience_s = 0.0
+        self.move_delay_s = 0.0
         """It grows while no node advances the feeds: a node that is collecting very many events is slow to
         respond, and the next one would have to start over. It ends when a node has caught all feeds up."""
 
@@ -275,7 +275,9 @@ class Upstream:
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
-            self.patience_s = 0.0 if self._served > served else min(2 * self.patience_s + 1, PATIENCE_MAX_S)
+            self.move_delay_s = (
+                0.0 if self._served > served else min(2 * self.move_delay_s + 1, MOVE_DELAY_MAX_S)
+            )
             failed = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
             self._moved = set()
@@ -416,7 +418,7 @@ class Upstream:
                     feed.on_served()
                     feed.on_progress(response.header.revision)
             if all(feed.is_confirmed for feed in self._feeds):
-                self.patience_s = 0.0
+                self.move_delay_s = 0.0
             self._answered = self._sent
             if self._asked > self._sent:
                 self._work.set()

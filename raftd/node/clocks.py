@@ -132,7 +132,7 @@ class QuorumWatch:
     """Distinguishes a lost quorum from an election by how long the node has been without a leader."""
 
     def __init__(self, config: RaftConfig) -> None:
-        self._patience_s = LEADERLESS_TIMEOUTS * config.election_timeout_ticks * config.tick_ms / 1000
+        self._timeout_s = LEADERLESS_TIMEOUTS * config.election_timeout_ticks * config.tick_ms / 1000
         self._lost_at = math.inf
         self._scopes: set[trio.CancelScope] = set()
 
@@ -141,7 +141,7 @@ class QuorumWatch:
         return current_time() >= self._lost_at
 
     def note(self, *, has_leader: bool) -> None:
-        self._lost_at = math.inf if has_leader else min(self._lost_at, current_time() + self._patience_s)
+        self._lost_at = math.inf if has_leader else min(self._lost_at, current_time() + self._timeout_s)
         for scope in self._scopes:
             scope.deadline = self._lost_at
 

@@ -200,7 +200,7 @@ BUGS = {
         "proxyd", "return _is_displaced_by(served, lineage.id)", "return True"
     ),
     "watches-leave-in-a-revision": Bug(
-        "proxyd", "outranked_s >= patience_s and not must_stay", "outranked_s >= patience_s"
+        "proxyd", "outranked_s >= move_delay_s and not must_stay", "outranked_s >= move_delay_s"
     ),
     "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
     "watch-outlives-its-history": Bug(

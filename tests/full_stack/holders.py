@@ -148,11 +148,11 @@ class Library(_Holder):
     async def _lose_a_key(self):
         self._lost.add("deletion")
         await self.has_recovered.wait()
-        with suppress(KeyValueError), trio.CancelScope() as patience:
+        with suppress(KeyValueError), trio.CancelScope() as timeout_scope:
             try:
                 async with self._client.lock(f"{self._key}/deleted", ttl=TTL_S) as lock:
                     await self._witness.delete(lock.key)
-                    patience.relative_deadline = TTL_S / 3
+                    timeout_scope.relative_deadline = TTL_S / 3
                     await trio.sleep_forever()
             except LeaseLost:
                 self._lost.remove("deletion")

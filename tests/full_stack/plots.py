@@ -93,7 +93,7 @@ SLOW_REVISION = "\n".join(
         "51 worker-at-n1 reads b",
     ]
 )
-"""A deletion takes longer to reach a proxy than any patience lasts, while the leader changes. It
+"""A deletion takes longer to reach a proxy than any move delay lasts, while the leader changes. It
 comes before all faults, which could excuse a cancelled watch."""
 SLOW_REVISION_FRAGMENT_BYTES = 20_000
 

@@ -34,7 +34,7 @@ from tests.full_stack.uploader import BackupService
 from tests.full_stack.user_admin import UserAdmin
 from tests.full_stack.vocabulary import NODES, PROXIES, understand
 
-PATIENCE_S = 30.0
+WAIT_LIMIT_S = 30.0
 """Above the longest time for which a client takes a dead connection for a silent one."""
 LOOK_S = 0.02
 TIME = "time"
@@ -143,8 +143,8 @@ class Stage:
             raise Failed
 
     def wait_until(self, holds: Callable[[], object]) -> bool:
-        """False if it does not come true within `PATIENCE_S`."""
-        end = self.story.now + PATIENCE_S
+        """False if it does not come true within `WAIT_LIMIT_S`."""
+        end = self.story.now + WAIT_LIMIT_S
         while not holds():
             if self.story.now > end:
                 return False
@@ -154,7 +154,7 @@ class Stage:
     def expect(self, problem: str, holds: Callable[[], object]) -> None:
         """Wait until it holds. Raises Failed."""
         if not self.wait_until(holds):
-            self.story.fail(problem, f"after {PATIENCE_S:.0f} s; still waiting: {', '.join(self._busy())}")
+            self.story.fail(problem, f"after {WAIT_LIMIT_S:.0f} s; still waiting: {', '.join(self._busy())}")
             raise Failed
 
     def note(self, problems: Iterable[str]) -> None:

@@ -8,7 +8,7 @@ from random import SystemRandom
 
 import pytest
 
-from proxyd.watch.upstream import PATIENCE_MAX_S
+from proxyd.watch.upstream import MOVE_DELAY_MAX_S
 from tests.full_stack.bugs import BUGS
 from tests.full_stack.generation import script_of
 from tests.full_stack.plots import SLOW_REVISION, SLOW_REVISION_FRAGMENT_BYTES
@@ -113,13 +113,13 @@ def test_a_running_proxy_follows_nodes_that_move():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept", [0, 1, 30], ids=["compacted", "without previous values", "not compacted"])
-def test_a_revision_that_outlasts_any_patience_reaches_a_proxys_watch(tmp_path, kept):
+def test_a_revision_that_outlasts_any_move_delay_reaches_a_proxys_watch(tmp_path, kept):
     story = tmp_path / "story"
     # The plot's own limit leaves room for random settings, which may be enough to fetch the revision twice.
     plot = SLOW_REVISION.format(back=kept).replace("within 48 s", "within 42 s")
     story.write_text(f"set fragment_bytes {SLOW_REVISION_FRAGMENT_BYTES}\n{plot}")
     arrival = re.search(r"(\S+) root-at-p1 has 14 events", simulate("--replay", story))
-    assert float(arrival[1]) > 3.1 + PATIENCE_MAX_S
+    assert float(arrival[1]) > 3.1 + MOVE_DELAY_MAX_S
     failed = simulate("--replay", story, "--bug", "watches-leave-in-a-revision", status=1)
     assert "FAILED: a slow revision is not delivered" in failed
 

@@ -101,17 +101,19 @@ async def survey(
     revisions: Sequence[int] = (),
     *,
     probes_paths: bool = False,
-    is_patient: bool = True,
+    waits_for_down_servers: bool = True,
 ) -> Survey:
     """Ask the endpoints, and then the members on which none of them has reported. If that finds no leader,
-    ask at the `others` addresses too. The nodes report the times of `revisions`. Unless the survey
-    `is_patient`, it does not wait for a server that is down, and records no failure for it."""
+    ask at the `others` addresses too. The nodes report the times of `revisions`. Without
+    `waits_for_down_servers`, it does not wait for a server that is down, and records no failure for it."""
     found = Survey(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
-    await _ask_all(client, client.endpoints, found, is_patient)
+    await _ask_all(client, client.endpoints, found, waits_for_down_servers)
     unheard = found.unheard_urls()
-    await _ask_all(client, unheard, found, is_patient)
+    await _ask_all(client, unheard, found, waits_for_down_servers)
     if found.leader is None:
-        await _ask_all(client, [other for other in others if other not in unheard], found, is_patient)
+        await _ask_all(
+            client, [other for other in others if other not in unheard], found, waits_for_down_servers
+        )
     return found
 
 
@@ -136,17 +138,17 @@ async def ask_again(client: Administration, found: Survey) -> None:
 async def revision_times(client: Administration, revisions: Sequence[int]) -> dict[int, int]:
     """Return when a node first saw each revision, in seconds since 1970, as far as any remembers."""
     times_s: dict[int, int] = {}
-    for report in (await survey(client, revisions=revisions, is_patient=False)).nodes.values():
+    for report in (await survey(client, revisions=revisions, waits_for_down_servers=False)).nodes.values():
         for revision, time_s in report.node.revision_times_s.items():
             times_s[revision] = min(time_s, times_s.get(revision, time_s))
     return times_s
 
 
 async def _ask_all(
-    client: Administration, endpoints: Sequence[str], found: Survey, is_patient: bool = True
+    client: Administration, endpoints: Sequence[str], found: Survey, waits_for_down_servers: bool = True
 ) -> None:
     async def ask(endpoint: str) -> None:
-        if is_patient or not await client.race.is_down(endpoint):
+        if waits_for_down_servers or not await client.race.is_down(endpoint):
             await _ask(client, endpoint, found)
 
     async with trio.open_nursery() as nursery:

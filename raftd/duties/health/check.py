@@ -12,7 +12,7 @@ import trio
 from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.duties.health.reach import keep_probing
-from raftd.duties.health.rule import PATIENCE_S, HealthState, Observations, decide, judge
+from raftd.duties.health.rule import BASE_WAIT_LIMIT_S, HealthState, Observations, decide, judge
 from raftd.duties.health.waits import SAMPLE_S, Waits
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.node.health import HealthCondition
@@ -39,8 +39,8 @@ class HealthCheck:
         self._node = node
         self._links = links
         self._priority = priority
-        self._patience_s = round(PATIENCE_S + election_timeout_ms / 1000, 3)
-        self._waits = Waits(node, links, self._patience_s)
+        self._wait_limit_s = round(BASE_WAIT_LIMIT_S + election_timeout_ms / 1000, 3)
+        self._waits = Waits(node, links, self._wait_limit_s)
         self._term = self._arrivals = 0
         self._heard: dict[int, tuple[HealthReport, float]] = {}
         self._sent: dict[int, tuple[HealthReport, float]] = {}
@@ -78,7 +78,7 @@ class HealthCheck:
 
     def _gist(self, report: HealthReport) -> object:
         """Return the part that must not wait for the next sample."""
-        is_late = report.recent_wait_ms >= self._patience_s * 1000
+        is_late = report.recent_wait_ms >= self._wait_limit_s * 1000
         return is_late, report.ailment, report.reached, report.view.is_overdue, report.view.healthy
 
     def _sample(self, tasks: trio.Nursery) -> None:
@@ -118,7 +118,7 @@ class HealthCheck:
         node, health, waits = self._node, self._node.health, self._waits
         return Observations(
             view=view,
-            is_late=waits.recent_ms >= self._patience_s * 1000,
+            is_late=waits.recent_ms >= self._wait_limit_s * 1000,
             cause=waits.cause,
             stalled=waits.stalled,
             has_flag=health.has_flag,
@@ -154,7 +154,7 @@ class HealthCheck:
         for member, heard in reports.items():
             health.note_report(member, heard.ailment, heard.ailment_name)
         found = judge(
-            reports | {node.node_id: self._own_report()}, node.voters, node.node_id, self._patience_s
+            reports | {node.node_id: self._own_report()}, node.voters, node.node_id, self._wait_limit_s
         )
         self._views[node.node_id] = LeadersView(is_overdue=node.node_id in found.overdue)
         health.note_majority_slow(found.is_majority_slow)

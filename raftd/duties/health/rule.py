@@ -9,7 +9,7 @@ from raftd.core.quorum import majority
 from raftd.node.health import HealthCondition, Work
 from raftd.shared.pb.peer_pb2 import HealthReport, LeadersView
 
-PATIENCE_S: Final = 0.5
+BASE_WAIT_LIMIT_S: Final = 0.5
 """Any work may wait for this long, plus an election timeout."""
 MAJORITY_FACTOR: Final = 3
 """Beyond that, it may wait this many times as long as the majority's has lately."""
@@ -33,14 +33,14 @@ class Judgement(NamedTuple):
 
 
 def judge(
-    reports: Mapping[int, HealthReport], voters: Collection[int], leader: int, patience_s: float
+    reports: Mapping[int, HealthReport], voters: Collection[int], leader: int, wait_limit_s: float
 ) -> Judgement:
     """Compare the members that are in contact with the leader, itself included. A voter without a report
     counts as waiting forever, so that no member that the cluster needs is judged sick."""
     needed = majority(len(voters))
     longest_ms = sorted(reports[voter].longest_wait_ms if voter in reports else math.inf for voter in voters)
     majority_ms = longest_ms[needed - 1]
-    limit_ms = patience_s * 1000 + MAJORITY_FACTOR * majority_ms
+    limit_ms = wait_limit_s * 1000 + MAJORITY_FACTOR * majority_ms
     overdue = frozenset(member for member in reports if reports[member].recent_wait_ms >= limit_ms)
 
     followers = reports.keys() & set(voters) - {leader}
@@ -60,7 +60,7 @@ class Observations(NamedTuple):
     view: LeadersView | None = None
     """The current leader's judgement, even if that is this member."""
     is_late: bool = False
-    """True if some work has recently outlasted the patience."""
+    """True if some work has recently waited for longer than the limit."""
     cause: HealthCondition = HealthCondition.LAGGING
     stalled: Collection[Work] = ()
     """The work of which nothing crosses the path to the leader."""

@@ -37,7 +37,7 @@ _DISK_CONDITIONS: Final = {Work.SYNC: HealthCondition.SLOW_DISK, Work.FLUSH: Hea
 class Waits:
     """Call `sample` every `SAMPLE_S`."""
 
-    def __init__(self, node: Node, links: PeerLinks, patience_s: float) -> None:
+    def __init__(self, node: Node, links: PeerLinks, wait_limit_s: float) -> None:
         self.now = 0.0
         self.cause = HealthCondition.LAGGING
         """What the last long wait was for."""
@@ -45,7 +45,7 @@ class Waits:
         """The work that waits for the path to the leader, and of which nothing arrives."""
         self._node = node
         self._links = links
-        self._patience_s = patience_s
+        self._wait_limit_s = wait_limit_s
         self._history: deque[dict[Work, float]] = deque([{}], round(MEMORY_S / SAMPLE_S))
         """The ages at each sample, newest first."""
         self._recent: deque[dict[Work, float]] = deque([{}], round(RECENT_S / SAMPLE_S))
@@ -161,12 +161,12 @@ class Waits:
             has_moved = total >= first + PROGRESS_BYTES
             # A new connection counts from 0.
             self._moved[work] = (total, self.now) if has_moved else (min(first, total), since)
-        stalled_before = self.now - self._patience_s + SAMPLE_S / 2
+        stalled_before = self.now - self._wait_limit_s + SAMPLE_S / 2
         self.stalled = [work for work, (_, moved_at) in self._moved.items() if moved_at < stalled_before]
 
     def _name_cause(self, ages: dict[Work, float]) -> None:
         """Update `cause`. A slow disk holds up the other work too, so it comes first."""
-        if (oldest_s := max(ages.values(), default=0.0)) >= self._patience_s:
+        if (oldest_s := max(ages.values(), default=0.0)) >= self._wait_limit_s:
             of_disk = (
                 condition
                 for work, condition in _DISK_CONDITIONS.items()

@@ -192,8 +192,8 @@ async def outcome(
                 else:
                     first = None if method.client_streaming else request
                     async with channel.stream(method, first, metadata=caller.metadata) as stream:
-                        patience_s = OPEN_S if expected[path_of(method)] == SERVED else BOUND_S
-                        with trio.move_on_after(patience_s):
+                        wait_s = OPEN_S if expected[path_of(method)] == SERVED else BOUND_S
+                        with trio.move_on_after(wait_s):
                             await stream.receive_all()
             except StreamEnded:
                 found[path_of(method)] = SERVED

@@ -32,7 +32,7 @@ PROXIES = 2
 DOMAIN = "torture.test"
 """hardware.c resolves these names."""
 NODE_FLAGS = ("--snapshot-count", "20", "--watch-progress-notify-interval", "2s")
-PATIENCE_S = 120.0
+WAIT_LIMIT_S = 120.0
 """What has not happened after so long counts as never happening, however busy this machine is."""
 POLL_S = 0.4
 HEARTBEATS_PER_TIMEOUT = 6
@@ -198,19 +198,19 @@ def _with_host_names(node: NodeRecord) -> NodeRecord:
 
 
 @contextmanager
-def patience(what: str) -> Iterator[None]:
+def waiting_for(what: str) -> Iterator[None]:
     """Raise ClusterFailed if the block takes too long."""
-    with trio.move_on_after(PATIENCE_S) as scope:
+    with trio.move_on_after(WAIT_LIMIT_S) as scope:
         yield
     if scope.cancelled_caught:
-        raise ClusterFailed(f"waited {PATIENCE_S:g} s for {what}")
+        raise ClusterFailed(f"waited {WAIT_LIMIT_S:g} s for {what}")
 
 
 async def eventually[T](what: str, attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeat an attempt until it returns a reply, or something true. Raises ClusterFailed."""
     last_error = None
     try:
-        with patience(what):
+        with waiting_for(what):
             while True:
                 try:
                     if (result := await attempt()) or isinstance(result, Message):

@@ -12,7 +12,7 @@ import trio
 
 from clientctl.connection.link import dialling
 from raftd.duties.lease_countdown import RENEWAL_WINDOW_MS
-from tests.e2e.torture.cluster import Cluster, patience
+from tests.e2e.torture.cluster import Cluster, waiting_for
 from tests.e2e.torture.faults.fault import Fault, Scene, Target
 from tests.e2e.torture.machine import stop
 from tests.e2e.torture.nemesis import named
@@ -116,7 +116,7 @@ async def _check_row(
     waits = judge(row, during, start, healed_at, clients.attempts)
     try:
         await trio.sleep(CATCH_UP_S)
-        with patience("all steady clients to be served"):
+        with waiting_for("all steady clients to be served"):
             while not clients.are_all_served_since(healed_at):
                 await trio.sleep(PAUSE_S)
         await cluster.until_whole()

@@ -27,7 +27,7 @@ LEDGER_EVERY = 50
 """Every nth write also creates a permanent key."""
 BULK_KEYS = 250
 CALM_S = 2 * CERTIFICATE_S
-PATIENCE_S = 60
+WAIT_LIMIT_S = 60
 MEMORY_SLACK_MIB = {**dict.fromkeys(NODES, 32), **dict.fromkeys(PROXIES, 12), "backup": 64}
 """The heap keeps the size of its largest backlog, which may first occur late. For the uploader that is a few
 copies of a 16 MiB segment. Each half of the calm writes about 400 MiB."""
@@ -217,7 +217,7 @@ class Year:
         await self._until("a whole cluster", is_whole)
 
     async def _until(self, what: str, attempt: Callable[[], Awaitable[object]]) -> object:
-        with trio.move_on_after(PATIENCE_S):
+        with trio.move_on_after(WAIT_LIMIT_S):
             while True:
                 with suppress(KeyValueError):
                     if result := await attempt():

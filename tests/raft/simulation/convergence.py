@@ -26,9 +26,9 @@ EVENTS_BETWEEN_LOOKS = 10
 def converge(simulation: Simulation) -> None:
     """Runs `simulation` until it is live; raises Violation when it does not get there."""
     simulation.calm_down()
-    patience = LIVENESS_TIMEOUTS * simulation.mix.election_timeout_ticks * TICK
+    timeout = LIVENESS_TIMEOUTS * simulation.mix.election_timeout_ticks * TICK
     elections_max = simulation.marks["elections"] + ELECTIONS
-    progress, deadline = 0, simulation.now + patience
+    progress, deadline = 0, simulation.now + timeout
     proposed: tuple[int, int] | None = None
     served: dict[int, int] | None = None
     while True:
@@ -45,7 +45,7 @@ def converge(simulation: Simulation) -> None:
             simulation.next()
         require(simulation.marks["elections"] <= elections_max, "Liveness", "one leader follows another")
         if _progress(simulation) > progress:
-            progress, deadline = _progress(simulation), simulation.now + patience
+            progress, deadline = _progress(simulation), simulation.now + timeout
         elif simulation.now > deadline:
             raise Violation(f"Liveness: no progress for {LIVENESS_TIMEOUTS} election timeouts")
     if simulation.changes.removed_running():

@@ -41,7 +41,7 @@ async def hold_back(member, leader, patch):
     rotation."""
     patch.setattr(member.node.applier, "step", lambda **_: None)
     for judged in (member, leader):
-        patch.setattr(judged.server.duties.health_check, "_patience_s", SAMPLE_S)
+        patch.setattr(judged.server.duties.health_check, "_wait_limit_s", SAMPLE_S)
     await execute(leader.node, single(Kind.REGISTER, b""), "", math.inf)
     await until(
         lambda: member.node.is_out_of_rotation and member.node.node_id in leader.node.health.conditions()

@@ -153,7 +153,7 @@ def test_a_waiter_whose_lease_ends_joins_again(name):
 
 @pytest.mark.slow
 def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
-    """The TTL is beyond the test's patience."""
+    """The TTL is beyond the test's timeout."""
     monkeypatch.setattr("clientctl.client.LeaseLimits", partial(LeaseLimits, release_timeout_s=0))
     with Cluster(3) as cluster:
         client, ttl = cluster.client(timeout=BOUND_S), 10 * BOUND_S

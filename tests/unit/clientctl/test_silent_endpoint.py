@@ -163,7 +163,7 @@ async def test_a_handshake_that_makes_progress_is_not_given_up_for_an_endpoint_w
 
 @pytest.mark.parametrize("call", [("put", "k", "v"), ("get", "k")], ids=["write", "read"])
 async def test_only_the_race_gives_up_a_sessions_handshake(autojump_clock, network, monkeypatch, call):
-    """Its patience grows with each round, so a distant server is reached if the near ones cannot serve."""
+    """Its timeout grows with each round, so a distant server is reached if the near ones cannot serve."""
     network.round_trips_s = (0.8, 0.001, 0.001)
     serve_tables(monkeypatch, without_leader=())
     async with Client(ENDPOINTS, timeout=BOUND_S) as client:

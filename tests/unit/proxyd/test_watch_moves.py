@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from proxyd import config
-from proxyd.watch.upstream import PATIENCE_MAX_S, should_leave
+from proxyd.watch.upstream import MOVE_DELAY_MAX_S, should_leave
 from tests.support.waiting import until
 from tests.unit.proxyd.fake_watching import EVENTS_PER_FRAGMENT
 from tests.unit.proxyd.watching import WatchClient
@@ -12,11 +12,11 @@ from tests.unit.proxyd.watching import WatchClient
 pytestmark = pytest.mark.interpreted
 
 KEYS = [b"k%03d" % number for number in range(10 * EVENTS_PER_FRAGMENT)]
-FRAGMENT_S = PATIENCE_MAX_S / 5
+FRAGMENT_S = MOVE_DELAY_MAX_S / 5
 
 
 @pytest.mark.parametrize(
-    ("node", "watches", "outranked_s", "patience_s", "leaves"),
+    ("node", "watches", "outranked_s", "move_delay_s", "leaves"),
     [
         ("slow", "", 0, 0, True),
         ("slow", "", 2, 3, False),
@@ -32,10 +32,10 @@ FRAGMENT_S = PATIENCE_MAX_S / 5
         ("lost", "in a revision, compacted", 0, 0, True),
     ],
 )
-def test_the_decision(node, watches, outranked_s, patience_s, leaves):
+def test_the_decision(node, watches, outranked_s, move_delay_s, leaves):
     assert leaves == should_leave(
         outranked_s=outranked_s,
-        patience_s=patience_s,
+        move_delay_s=move_delay_s,
         is_live=node != "lost",
         is_merely_slow=node == "slow",
         is_in_revision="in a revision" in watches,

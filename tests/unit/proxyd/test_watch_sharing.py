@@ -10,7 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from proxyd import config
 from proxyd.watch.events import EventBatch, Part
 from proxyd.watch.feed import ClientWatch, Feed, Kept
-from proxyd.watch.upstream import LOST_TEXT, PATIENCE_MAX_S
+from proxyd.watch.upstream import LOST_TEXT, MOVE_DELAY_MAX_S
 from raftd.shared.errors import NO_ANSWER
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
@@ -24,8 +24,8 @@ pytestmark = pytest.mark.interpreted
 
 
 class Reader:
-    def __init__(self, drive, patience_s=0.0):
-        self.drive, self.patience_s = drive, patience_s
+    def __init__(self, drive, move_delay_s=0.0):
+        self.drive, self.move_delay_s = drive, move_delay_s
 
     def is_in_revision(self):
         return False
@@ -238,10 +238,10 @@ async def test_a_follower_that_hears_no_leader_serves_no_watches(
 
 
 async def patient_client(setting, *, is_caught_up):
-    """Return a client whose proxy has the most patience with its node, and that node."""
+    """Return a client whose proxy has the longest delay for leaving its node, and that node."""
     for node in setting.cluster.nodes.values():
         node.watching.holds_progress = not is_caught_up
-    setting.proxy.anonymous.shared_watches.upstream.patience_s = PATIENCE_MAX_S
+    setting.proxy.anonymous.shared_watches.upstream.move_delay_s = MOVE_DELAY_MAX_S
     client = WatchClient(setting)
     await client.create(b"a")
     await client.until_revision(setting.cluster.write(b"a"))
@@ -258,7 +258,7 @@ async def seconds_until_an_event(setting, client):
 
 @pytest.mark.parametrize("has_new_watch", [False, True])
 @pytest.mark.parametrize("is_caught_up", [True, False])
-async def test_patience_lasts_until_a_node_has_caught_the_watches_up(
+async def test_the_move_delay_lasts_until_a_node_has_caught_the_watches_up(
     autojump_clock, setting, is_caught_up, has_new_watch
 ):
     client, stalled = await patient_client(setting, is_caught_up=is_caught_up)
@@ -268,11 +268,11 @@ async def test_patience_lasts_until_a_node_has_caught_the_watches_up(
         await wait_all_tasks_blocked()
     stalled.leader = 0
     stalled.tell()
-    expected_s = 0 if is_caught_up else PATIENCE_MAX_S
+    expected_s = 0 if is_caught_up else MOVE_DELAY_MAX_S
     assert await seconds_until_an_event(setting, client) == pytest.approx(expected_s, abs=1)
 
 
-async def test_catching_up_ends_a_patience_that_is_already_running(autojump_clock, setting):
+async def test_catching_up_ends_a_move_delay_that_is_already_running(autojump_clock, setting):
     client, stalled = await patient_client(setting, is_caught_up=False)
     stalled.leader = 0
     stalled.tell()
@@ -450,9 +450,9 @@ async def test_a_node_that_is_lost_after_it_was_chosen(autojump_clock: MockClock
     assert not await sources.use(chosen, Reader(drive=None))
 
 
-@pytest.mark.parametrize("patience_s", [0, 5])
+@pytest.mark.parametrize("move_delay_s", [0, 5])
 async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
-    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, patience_s: int
+    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, move_delay_s: int
 ) -> None:
     """A node that is collecting a million events looks unhealthy for some seconds, and the next one would
     start over."""
@@ -465,8 +465,8 @@ async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
     async def drive(*_):
         await trio.sleep_forever()
 
-    await sources.use(chosen, Reader(drive, patience_s))
-    assert trio.current_time() - began_at == pytest.approx(patience_s, abs=0.11)
+    await sources.use(chosen, Reader(drive, move_delay_s))
+    assert trio.current_time() - began_at == pytest.approx(move_delay_s, abs=0.11)
 
 
 @pytest.mark.sample(first=1)

@@ -5,7 +5,7 @@ import signal
 import trio
 
 from bench.clusters import process
-from tests.e2e.torture.cluster import patience
+from tests.e2e.torture.cluster import waiting_for
 from tests.e2e.torture.faults.fault import ANY_MACHINES, ANY_NODES, ONE_NODE, Fault, Scene
 from tests.e2e.torture.machine import stop
 from tests.harness.service.table import Effect
@@ -23,7 +23,7 @@ async def kill(scene: Scene):
 
 
 async def terminate(scene: Scene):
-    with patience("the end after SIGTERM"):
+    with waiting_for("the end after SIGTERM"):
         await stop(scene.victims, signal.SIGTERM)
     yield
     scene.restart()

@@ -92,7 +92,7 @@ async def test_whatever_servers_do_the_events_equal_the_history(autojump_clock: 
     history = History()
     servers = [
         WatchServer(
-            history, random.Random(chance.random()), patience=chance.choice((3, 10, 30)), repeats=True
+            history, random.Random(chance.random()), responses_max=chance.choice((3, 10, 30)), repeats=True
         )
         for _ in range(3)
     ]
@@ -113,7 +113,7 @@ async def test_whatever_servers_do_the_events_equal_the_history(autojump_clock: 
                 victim.up = True
         history.add("end", "bend")
         for one in servers:
-            one.lag, one.up, one.patience = 0, True, 0
+            one.lag, one.up, one.responses_max = 0, True, 0
             one.break_streams()
 
     async def follow(client: Client, key: str, prefix: bool, fragment: bool) -> None:

@@ -64,7 +64,7 @@ class WatchServer:
     lag: int = 0
     up: bool = True
     # Ends each stream after so many messages, at random up to this; 0: never.
-    patience: int = 0
+    responses_max: int = 0
     # Sends an old answer again now and then, as no server should.
     repeats: bool = False
     # Ends every call with this.
@@ -116,7 +116,7 @@ class WatchServer:
                     await stream.send(LeaseKeepAliveResponse(header=self.header(), ID=request.ID, TTL=ttl))
 
     async def _watch(self, stream: InMemoryStream) -> None:
-        left = self.chance.randint(1, self.patience) if self.patience else 1 << 60
+        left = self.chance.randint(1, self.responses_max) if self.responses_max else 1 << 60
         scopes: dict[int, trio.CancelScope] = {}
 
         async def say(response: WatchResponse) -> None:

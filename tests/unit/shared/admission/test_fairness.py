@@ -43,9 +43,9 @@ class Put(Ticket):
 
     refusal = None
 
-    def __init__(self, lanes, client, size_bytes, started, patience_s=0.0):
+    def __init__(self, lanes, client, size_bytes, started, timeout_s=0.0):
         super().__init__(client, lanes.of_method["Put"], 1, size_bytes)
-        self.lanes, self.started, self.patience_s = lanes, started, patience_s
+        self.lanes, self.started, self.timeout_s = lanes, started, timeout_s
         lanes.admit(self)
 
     def start(self):
@@ -59,7 +59,7 @@ class Put(Ticket):
         self.lanes.release(self, time.monotonic())
 
     def remaining_s(self):
-        return self.patience_s
+        return self.timeout_s
 
 
 async def test_large_requests_take_turns_by_bytes(clock):

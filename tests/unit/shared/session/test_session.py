@@ -149,17 +149,17 @@ async def test_a_registration_waits_as_long_as_its_caller(
     """So the server says that it has no leader before the caller's deadline. Callers with short timeouts
     still share one registration.
     """
-    patience: list[int] = []
+    timeouts_ms: list[int] = []
 
     def answer(request: Request) -> Reply:
-        patience.extend(
+        timeouts_ms.extend(
             command.remaining_ms for batch in asked(request).batches for command in batch.commands
         )
         return Reply()
 
     async with running(answer) as (session, _):
         await session.execute(Kind.PUT, b"a", deadline)
-    assert patience[0] == remaining_ms
+    assert timeouts_ms[0] == remaining_ms
 
 
 async def test_a_patient_caller_outlasts_a_registration(autojump_clock: MockClock) -> None:

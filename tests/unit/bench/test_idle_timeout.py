@@ -7,14 +7,16 @@ import sys
 import pytest
 import trio
 
-from bench.clusters import patience
+from bench.clusters import idle_timeout
 from tests.support.waiting import block_until
 
 
-@pytest.mark.parametrize(("busy_s", "gives_up_s"), [(0, 60), (500, 560), (10_000, patience.PATIENCE_MAX_S)])
+@pytest.mark.parametrize(
+    ("busy_s", "gives_up_s"), [(0, 60), (500, 560), (10_000, idle_timeout.TIMEOUT_MAX_S)]
+)
 async def test_only_idle_time_counts(monkeypatch, autojump_clock, busy_s, gives_up_s):
-    monkeypatch.setattr(patience, "_is_any_busy", lambda _: trio.current_time() <= busy_s)
-    with pytest.raises(trio.TooSlowError), patience.fail_after_idle(60):
+    monkeypatch.setattr(idle_timeout, "_is_any_busy", lambda _: trio.current_time() <= busy_s)
+    with pytest.raises(trio.TooSlowError), idle_timeout.fail_after_idle(60):
         await trio.sleep_forever()
     assert trio.current_time() == gives_up_s
 
@@ -25,8 +27,8 @@ def test_a_busy_grandchild_is_noticed():
         ["sh", "-c", '"$@"; :', "sh", sys.executable, "-c", program], stdin=subprocess.PIPE
     ) as shell:
         block_until(
-            lambda: patience._read_all(shell.pid, "children") and not patience._is_any_busy(shell.pid)
+            lambda: idle_timeout._read_all(shell.pid, "children") and not idle_timeout._is_any_busy(shell.pid)
         )
         shell.stdin.write(b"\n")
         shell.stdin.flush()
-        block_until(lambda: patience._is_any_busy(os.getpid()))
+        block_until(lambda: idle_timeout._is_any_busy(os.getpid()))

@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 SAMPLE_S: Final = 0.25
-PATIENCE_MAX_S: Final = 3600.0
+TIMEOUT_MAX_S: Final = 3600.0
 """A server that spins is busy forever."""
 
 
@@ -27,7 +27,7 @@ def fail_after_idle(seconds: float) -> Iterator[None]:
                 idle_s += 0 if _is_any_busy(os.getpid()) else SAMPLE_S
             scope.deadline = trio.current_time()
 
-    with trio.fail_after(PATIENCE_MAX_S) as scope:
+    with trio.fail_after(TIMEOUT_MAX_S) as scope:
         # Not in a nursery, which would wrap the block's exceptions in a group.
         trio.lowlevel.spawn_system_task(extend, scope)
         try:
