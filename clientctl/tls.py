@@ -16,7 +16,7 @@ from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, may_dial, par
 lazy from raftd.shared.settings.loopback import is_loopback
 lazy from raftd.shared.tls.credentials import TlsCredentials
 lazy from raftd.shared.tls.files import CertificateRefused, stamps_of
-lazy from raftd.shared.tls.loader import flaws_of_caller, load_caller
+lazy from raftd.shared.tls.loader import incompatibilities_of_caller, load_caller
 
 __all__ = ["Tls"]
 
@@ -63,13 +63,13 @@ def networks_of(value: Sequence[str]) -> Networks:
         raise ValueError(f"plaintext networks {value!r}: give {expected}") from None
 
 
-def certificate_flaws(tls: Tls) -> list[str]:
+def certificate_incompatibilities(tls: Tls) -> list[str]:
     """Return why raftd refuses the client's certificate although etcd accepts it."""
     if not tls.cert:
         return []
 
     try:
-        return flaws_of_caller(Path(tls.cacert) if tls.cacert else None, Path(tls.cert))
+        return incompatibilities_of_caller(Path(tls.cacert) if tls.cacert else None, Path(tls.cert))
     except CertificateRefused:
         return []  # loading the credentials reports it
 

@@ -25,9 +25,11 @@ class Security(DaemonCertificates):
 
     def __init__(self, configuration: ProxyConfiguration) -> None:
         self.serving = Certificates.given(
-            configuration.server_certificates, [Usage.SERVING], _objection, needs_identity=False
+            configuration.server_certificates, [Usage.SERVING], _rejection_reason, needs_identity=False
         )
-        self._calling = Certificates.given(configuration.client_certificates, [Usage.CALLING], _objection)
+        self._calling = Certificates.given(
+            configuration.client_certificates, [Usage.CALLING], _rejection_reason
+        )
         served = None if self.serving is None else self.serving.material.identity
         called = None if self._calling is None else self._calling.material.identity
         if served is not None and called is not None and served != called:
@@ -69,5 +71,5 @@ class Security(DaemonCertificates):
         )
 
 
-def _objection(identity: Identity) -> str:
+def _rejection_reason(identity: Identity) -> str:
     return "" if identity.role is Role.PROXY else "but this is a proxy; use a proxy certificate"

@@ -85,14 +85,14 @@ def certificate_problems(configuration: NodeConfiguration) -> Iterator[str]:
 def _loaders(node: NodeConfiguration) -> tuple[Callable[[], Certificates | None], ...]:
     """Return the functions that load the certificates for clients, for calling peers and for serving them."""
 
-    def objection(identity: Identity) -> str:
+    def rejection_reason(identity: Identity) -> str:
         if identity.role is not Role.NODE or identity.name != node.name:
             return f"but this is node {node.name}; use its own certificate"
         if identity.cluster != node.initial_cluster_token:
             return f"but --initial-cluster-token is {node.initial_cluster_token}; correct one of them"
         return ""
 
-    load = partial(Certificates.given, objection=objection, needs_identity=False)
+    load = partial(Certificates.given, rejection_reason=rejection_reason, needs_identity=False)
     peer_usages = [Usage.SERVING] if node.peer_client_cert_file else [Usage.SERVING, Usage.CALLING]
     return (
         lambda: load(node.client_certificates, [Usage.SERVING]),

@@ -79,8 +79,8 @@ def report(first: Path, second: Path, tolerance: float | None) -> None:
 
 def _judge(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str], tolerance: float) -> None:
     """Raise ClickException unless the second run is about as good as the first."""
-    if obstacles := regressions.obstacles(before, after, names):
-        raise _CannotJudge(f"the runs are not comparable: {'; '.join(obstacles)}")
+    if reasons := regressions.reasons_not_to_compare(before, after, names):
+        raise _CannotJudge(f"the runs are not comparable: {'; '.join(reasons)}")
     changes, allowed = (
         regressions.changes(before, after),
         f"{100 * tolerance:g}%, a factor of {1 + tolerance:g}",
@@ -105,7 +105,7 @@ def _read(path: Path) -> _AnyDocument:
                 "with the release that wrote it"
             )
         list(_comparison(document, document, ("", "")))
-        regressions.obstacles(document, document, ("", ""))
+        regressions.reasons_not_to_compare(document, document, ("", ""))
         list(regressions.failures(document))
     return document
 

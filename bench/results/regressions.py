@@ -53,7 +53,7 @@ class Change(NamedTuple):
         return f"{self.name} went from {number(self.before)} to {number(self.after)} {unit}{factor}"
 
 
-def obstacles(before: _Document, after: _Document, names: tuple[str, str]) -> list[str]:
+def reasons_not_to_compare(before: _Document, after: _Document, names: tuple[str, str]) -> list[str]:
     """Return the reasons why two runs of the same kind cannot show a regression."""
     runs = zip(names, (before, after), strict=True)
     found = [f"{name} ended early" for name, document in runs if document.get("interrupted")]

@@ -4,10 +4,10 @@ migration."""
 from functools import cache
 
 from clientctl.cli.output.streams import say
-from clientctl.tls import Tls, certificate_flaws
+from clientctl.tls import Tls, certificate_incompatibilities
 
 
 @cache  # some commands make several connections
 def warn_of_certificate(tls: Tls) -> None:
-    for flaw in certificate_flaws(tls):
-        say(f"Warning: {flaw}")
+    for incompatibility in certificate_incompatibilities(tls):
+        say(f"Warning: {incompatibility}")

@@ -26,7 +26,7 @@ function leaseClock() {  // counts down between two looks at the lease, which ma
 // that loses the focus, and a click that is in progress.
 function actionsIn(view, key, revision) {
   let [pair, shownKind] = [null, null];
-  function actions(obstacle) {
+  function actions(readOnlyReason) {
     if (revision) {
       const now = make("a", { href: linkTo("key", key), textContent: "Show the current state" });
       return mayChange ? [now, button("Restore this", () => restore(key, "", revision))] : [now];
@@ -34,13 +34,13 @@ function actionsIn(view, key, revision) {
     if (!mayChange) return [];
     if (!pair) return [button("Create", () => edit(key, null))];
     const deletion = button("Delete", () => remove(pair));
-    if (obstacle) return [deletion, make("span", { className: "muted" }, `${obstacle}, so it cannot be edited here. Use clientctl put.`)];
+    if (readOnlyReason) return [deletion, make("span", { className: "muted" }, `${readOnlyReason}, so it cannot be edited here. Use clientctl put.`)];
     return [button("Edit", () => edit(key, pair)), deletion];
   }
   return (latest) => {
     pair = latest;
-    const obstacle = pair ? whyNotEditable(pair.value) : "", kind = pair ? obstacle : "absent";
-    if (kind !== shownKind) view.replaceChildren(...actions(obstacle));
+    const readOnlyReason = pair ? whyNotEditable(pair.value) : "", kind = pair ? readOnlyReason : "absent";
+    if (kind !== shownKind) view.replaceChildren(...actions(readOnlyReason));
     shownKind = kind;
   };
 }

@@ -177,7 +177,7 @@ class BootstrapHandshake:
         if request.is_enquiry:
             cluster_id = self._cluster.cluster_id if self._cluster else self._cluster_id() or 0
             return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id, recovery=self.recovery)
-        if refusal := self._objection(request):
+        if refusal := self._refusal_of(request):
             event = (
                 "the request came from a node without data"
                 if refusal.reason in _EXISTS
@@ -205,7 +205,7 @@ class BootstrapHandshake:
     def _knows_cluster(self) -> bool:
         return self._cluster is not None or self.has_seen_cluster or self._cluster_id() is not None
 
-    def _objection(self, request: peer_pb2.IdentifyRequest) -> Status | None:
+    def _refusal_of(self, request: peer_pb2.IdentifyRequest) -> Status | None:
         me = self._me.name
         if request.format != config.PEER_FORMAT:
             return _refusal(f"node {me} speaks peer format {config.PEER_FORMAT}, not {request.format}")

@@ -73,21 +73,21 @@ def _faults(wanted: str, flags: Options) -> list[FaultName]:
     cluster_directory, round_trip_ms = flags["cluster_directory"], flags["round_trip_ms"]
     if cluster_directory is not None and round_trip_ms:
         raise click.UsageError("with --cluster, pass --round-trip to raftd-bench cluster instead")
-    obstacle = ""
+    blocker = ""
     if cluster_directory is not None:
-        obstacle = "only works on a cluster that this command starts, without --cluster"
+        blocker = "only works on a cluster that this command starts, without --cluster"
     elif round_trip_ms:
-        obstacle = "does not work with --round-trip"
+        blocker = "does not work with --round-trip"
     elif flags["peer"]:
-        obstacle = "does not work with --peer"
-    if wanted == "partition" and obstacle:
-        raise click.UsageError(f"--fault partition {obstacle}")
+        blocker = "does not work with --peer"
+    if wanted == "partition" and blocker:
+        raise click.UsageError(f"--fault partition {blocker}")
     if wanted != ALL:
         return [cast(FaultName, wanted)]
     simple: list[FaultName] = ["kill", "term", "pause"]
     try:
-        if obstacle:
-            raise ClusterFailed(f"it {obstacle}")
+        if blocker:
+            raise ClusterFailed(f"it {blocker}")
         check_possible()
     except ClusterFailed as error:
         click.echo(f"skipping partition: {error}", err=True)

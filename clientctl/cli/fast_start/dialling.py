@@ -50,7 +50,8 @@ def dial(
                     with suppress(OSError):  # the full client explains it, if no other endpoint answers
                         waiting.register(*next(attempt), (address, attempt))
                 except StopIteration as connected:
-                    # raftd refuses a flawed certificate itself, so only other servers are worth the parsing.
+                    # raftd refuses an incompatible certificate itself, so only other servers are worth the
+                    # parsing.
                     if settings.cert and not tls.is_of_raftd(connected.value):
                         warn_of_certificate(settings.tls)
                     return address, connected.value

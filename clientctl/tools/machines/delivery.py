@@ -323,8 +323,8 @@ class Delivery:
 
     def _bootstrap(self, nodes: Sequence[Machine]) -> None:
         """Leave all nodes with the same list of founders, and let each found the cluster once."""
-        if obstacle := missing_initial_nodes(self._seen, self.outcomes.dropped):
-            raise Blocked(obstacle)
+        if blocker := missing_initial_nodes(self._seen, self.outcomes.dropped):
+            raise Blocked(blocker)
         # A node without SSH may have the data of a cluster, and cannot be asked, so then no node is retired.
         if all(machine.ssh for machine in self._folders.in_service().of(Role.NODE)):
             self._retire_nodes(members=())

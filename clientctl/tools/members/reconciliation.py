@@ -151,13 +151,13 @@ async def reconcile(
     if only_remove and await _has_only(client, declared):
         return
     applier = _Applier(client, dict(declared), retired, only_remove, before, after, began_at)
-    obstacle = await applier.advance()
+    blocker = await applier.advance()
     with trio.move_on_at(began_at + timeout_s):
-        while obstacle:
+        while blocker:
             await trio.sleep(POLL_S)
-            obstacle = await applier.advance()
-    if obstacle:
-        raise Blocked(f"after {timeout_s:g} s, {obstacle}")
+            blocker = await applier.advance()
+    if blocker:
+        raise Blocked(f"after {timeout_s:g} s, {blocker}")
 
 
 @dataclass

@@ -172,17 +172,17 @@ class Guard:
         # The common name of an ordinary peer certificate need not be its member's name.
         return None if subject.role is Role.NODE and not subject.cluster else subject
 
-    async def peer_objection(self, certificate: bytes, host: str) -> str:
+    async def peer_rejection_reason(self, certificate: bytes, host: str) -> str:
         """Return why a new connection from `host` breaks the `peer_rules`; empty if it does not."""
         if self._peer_rules is None:
             return ""
-        return self._read(certificate).problem or await self._peer_rules.objection(certificate, host)
+        return self._read(certificate).problem or await self._peer_rules.rejection_reason(certificate, host)
 
     def why_not(self, certificate: bytes) -> str:
         """Return why a certificate that was admitted is no longer valid; empty if it still is."""
         if self.certificates is None or not self._needs_certificates:
             return ""
-        return self._objection(certificate, self._read(certificate), self.certificates)
+        return self._rejection_reason(certificate, self._read(certificate), self.certificates)
 
     def verified(self, certificate: bytes, credentials: TlsCredentials) -> bytes:
         """Return what stands for a connection's certificate in the other methods, after a handshake with
@@ -207,7 +207,7 @@ class Guard:
         now = min(datetime.now(UTC), self.certificates.steady_time.now())
         return 0 <= (self._read(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
 
-    def _objection(self, certificate: bytes, held: _Certificate, own: Certificates) -> str:
+    def _rejection_reason(self, certificate: bytes, held: _Certificate, own: Certificates) -> str:
         reason = held.problem or validity_error(held.not_before, held.not_after, datetime.now(UTC))
         if reason and not held.problem:
             reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
@@ -233,7 +233,7 @@ class Guard:
     def _verified_identity(self, path: str, certificate: bytes, own: Certificates) -> Identity:
         held = self._read(certificate)
         identity = held.identity
-        if reason := self._objection(certificate, held, own):
+        if reason := self._rejection_reason(certificate, held, own):
             raise self._refuse_certificate(path, reason, certificate)
         assert identity is not None, "or it has a problem"
         me = own.material.identity
@@ -263,16 +263,14 @@ class Guard:
         self._report(path, reason, identity, **more)
         return errors.PERMISSION_DENIED_ERROR.not_done()
 
-    def _refuse_certificate(self, path: str, objection: str, certificate: bytes) -> Status:
+    def _refuse_certificate(self, path: str, problem: str, certificate: bytes) -> Status:
         held = self._read(certificate)
-        self._report(path, f"certificate: {objection}", held.identity)
+        self._report(path, f"certificate: {problem}", held.identity)
         if self.has_lost_trust(certificate):  # a new handshake decides, so clients should retry
-            return Status(errors.UNAVAILABLE, f"the certificate: {objection}", Outcome.NOT_DONE)
+            return Status(errors.UNAVAILABLE, f"the certificate: {problem}", Outcome.NOT_DONE)
         is_revoked = self.certificates is not None and _is_revoked(held, self.certificates)
         reason = Reason.CERTIFICATE_REVOKED if is_revoked else Reason.CERTIFICATE_REFUSED
-        return Status(
-            errors.UNAUTHENTICATED, f"the certificate: {objection}", Outcome.NOT_DONE, reason=reason
-        )
+        return Status(errors.UNAUTHENTICATED, f"the certificate: {problem}", Outcome.NOT_DONE, reason=reason)
 
     def _report(self, path: str, reason: str, identity: Identity | None, **more: object) -> None:
         fields = {**more, "listener": self._listener, "method": path, "reason": reason}

@@ -26,7 +26,7 @@ class PeerRules:
     hostnames: tuple[str, ...] = ()
     checks_address: bool = True
 
-    async def objection(self, pem: bytes, host: str) -> str:
+    async def rejection_reason(self, pem: bytes, host: str) -> str:
         """Return why a connection from the IP address `host` is refused; empty if it is accepted."""
         certificate = parse_certificate(pem)
         addresses, names = _alternative_names(certificate)

@@ -190,7 +190,7 @@ class GrpcServer:
                     tls = TlsSession(server_context(credentials, self._serves_http2))
                     await self._accept_tls(connected, tls, peer)
                     certificate = self._port.guard.verified(tls.peer_certificate(), credentials)
-                    if reason := await self._port.guard.peer_objection(certificate, host):
+                    if reason := await self._port.guard.peer_rejection_reason(certificate, host):
                         self._port.on_handshake_failed(f"certificate: {reason}", peer)
                         return
                 await self._serve_protocol(connected, tls, peer, certificate, opening, is_balanced)

@@ -15,7 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 _WITH_KEY_ID: Final = "reissue it with authorityKeyIdentifier=keyid"
 
 
-def flaws_of(
+def incompatibilities_of(
     certificate: x509.Certificate, authorities: Sequence[x509.Certificate], *, is_client: bool
 ) -> Iterator[str]:
     """Yield each reason why OpenSSL refuses a certificate that etcd accepts, with its remedy."""

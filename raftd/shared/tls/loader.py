@@ -27,7 +27,7 @@ from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.files import CertificateRefused, blocks_of, read_file, read_key, read_pem
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import SCHEME, Identity, NoIdentity
-from raftd.shared.tls.incompatibilities import ambiguity_in, flaws_of
+from raftd.shared.tls.incompatibilities import ambiguity_in, incompatibilities_of
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.pem import CERTIFICATE, REVOCATION_LIST, pem_blocks, plain_pem
 from raftd.shared.tls.self_test import try_credentials
@@ -125,7 +125,7 @@ class Material:
     """True if `identity` comes from a URI, not from the common name."""
     distrust: str = ""
     """Why the program's own CAs do not accept its certificate; empty if they do."""
-    flaws: tuple[str, ...] = ()
+    incompatibilities: tuple[str, ...] = ()
     """Why other programs may refuse the certificate, or this one theirs. Each names its file."""
 
 
@@ -150,13 +150,13 @@ def load(
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
             raise CertificateRefused(text) from None
     authorities, trusted = _read_authorities(files.authorities)
-    flaws = _flaws(files.certificate, certificate, trusted, usages)
+    incompatibilities = _incompatibilities(files.certificate, certificate, trusted, usages)
     # The certificates of `clientctl certs` all have key ids.
     if identity is None and (ambiguity := ambiguity_in(trusted)):
-        flaws.append(f"{files.authorities}: {ambiguity}")
+        incompatibilities.append(f"{files.authorities}: {ambiguity}")
     protocols = files.protocols.usable_with(is_rsa_key=isinstance(certificate.public_key(), RSAPublicKey))
     if protocols.oldest != files.protocols.oldest:
-        flaws.append(
+        incompatibilities.append(
             f"{files.certificate}: none of --cipher-suites is compatible with its key, so only TLS 1.3 is "
             "allowed"
         )
@@ -169,7 +169,7 @@ def load(
         credentials=credentials,
         distrust=(distrust.as_server if Usage.SERVING in usages else "")
         or (distrust.as_client if Usage.CALLING in usages else ""),
-        flaws=tuple(flaws),
+        incompatibilities=tuple(incompatibilities),
         identity=identity,
         has_identity_uri=has_identity_uri,
         serial=serial_of(certificate),
@@ -204,10 +204,10 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
     return credentials
 
 
-def flaws_of_caller(authorities: Path | None, certificate: Path) -> list[str]:
+def incompatibilities_of_caller(authorities: Path | None, certificate: Path) -> list[str]:
     """Return why raftd refuses a client's certificate that etcd accepts. Raises CertificateRefused."""
     own = _own_certificate(certificate, read_pem(certificate, CERTIFICATE))
-    return _flaws(certificate, own, _read_authorities(authorities)[1], [Usage.CALLING])
+    return _incompatibilities(certificate, own, _read_authorities(authorities)[1], [Usage.CALLING])
 
 
 def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
@@ -363,13 +363,15 @@ def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> Non
         )
 
 
-def _flaws(
+def _incompatibilities(
     path: Path, certificate: x509.Certificate, authorities: list[x509.Certificate], usages: Collection[Usage]
 ) -> list[str]:
-    found = [flaws_of(certificate, authorities, is_client=usage is Usage.CALLING) for usage in usages]
+    found = [
+        incompatibilities_of(certificate, authorities, is_client=usage is Usage.CALLING) for usage in usages
+    ]
     return [
-        f"{path} may be rejected by OpenSSL, and therefore by raftd: {flaw}"
-        for flaw in dict.fromkeys(itertools.chain(*found))
+        f"{path} may be rejected by OpenSSL, and therefore by raftd: {incompatibility}"
+        for incompatibility in dict.fromkeys(itertools.chain(*found))
     ]
 
 

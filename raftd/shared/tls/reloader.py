@@ -33,9 +33,9 @@ AUTHORITY_WARNING = timedelta(days=180)
 
 
 class Certificates:
-    """`material` is the certificate in use; `changed` is set, and replaced, after a reload. `objection`
-    returns why an identity is wrong for this program, or an empty string. Without `needs_identity`, the
-    certificate need not have one.
+    """`material` is the certificate in use; `changed` is set, and replaced, after a reload.
+    `rejection_reason` returns why an identity is wrong for this program, or an empty string. Without
+    `needs_identity`, the certificate need not have one.
 
     The constructor raises CertificateRefused. It reads files, so do not call it on the Trio thread of a
     program that is already serving.
@@ -45,13 +45,13 @@ class Certificates:
         self,
         files: CertificateFiles,
         usages: Iterable[Usage],
-        objection: Callable[[Identity], str],
+        rejection_reason: Callable[[Identity], str],
         *,
         needs_identity: bool = True,
     ) -> None:
         self._files = files
         self._usages = tuple(usages)
-        self._objection = objection
+        self._rejection_reason = rejection_reason
         self._needs_identity = needs_identity
         self._stamps = stamps_of(files.all)
         self._warned_at_s = float("-inf")
@@ -60,7 +60,7 @@ class Certificates:
         self.steady_time = SteadyWallClock()
         self.material = self._load()
         self.changed = trio.Event()
-        self._log_flaws()
+        self._log_incompatibilities()
         # Members trust one another's certificates, so they usually trust their own.
         if self.material.distrust and set(self._usages) == set(Usage):
             log.warning(
@@ -74,12 +74,12 @@ class Certificates:
         cls,
         files: CertificateFiles | None,
         usages: Iterable[Usage],
-        objection: Callable[[Identity], str],
+        rejection_reason: Callable[[Identity], str],
         *,
         needs_identity: bool = True,
     ) -> Certificates | None:
         """Load the certificates, or return None for plaintext if no files are given."""
-        return None if files is None else cls(files, usages, objection, needs_identity=needs_identity)
+        return None if files is None else cls(files, usages, rejection_reason, needs_identity=needs_identity)
 
     async def credentials(self) -> TlsCredentials:
         """Return the current credentials, for a new connection."""
@@ -139,7 +139,7 @@ class Certificates:
             log.error("revocation list is out of date", reason=self._outdated_list)
         elif dropped := len(former.serials - revocations.serials):
             log.warning("revocation list has shrunk", file=str(self._files.revoked), dropped=dropped)
-        self._log_flaws()
+        self._log_incompatibilities()
         self._warned_at_s = float("-inf")
         self._warn()
         changed, self.changed = self.changed, trio.Event()
@@ -199,9 +199,9 @@ class Certificates:
             return f"the list {self._files.revoked} should have been renewed at {as_text(update)}"
         return ""
 
-    def _log_flaws(self) -> None:
-        for flaw in self.material.flaws:
-            log.warning("TLS handshakes may fail", reason=flaw)
+    def _log_incompatibilities(self) -> None:
+        for incompatibility in self.material.incompatibilities:
+            log.warning("TLS handshakes may fail", reason=incompatibility)
 
     def _warn(self) -> None:
         if (warning := self.warning) and current_time() - self._warned_at_s >= REMINDER_S:
@@ -213,8 +213,8 @@ class Certificates:
         material = load(files, self._usages, datetime.now(UTC), needs_identity=self._needs_identity)
         if material.identity is None:
             return material
-        if objection := self._objection(material.identity):
-            raise CertificateRefused(f"{files.certificate} is for {material.identity}, {objection}")
+        if reason := self._rejection_reason(material.identity):
+            raise CertificateRefused(f"{files.certificate} is for {material.identity}, {reason}")
         if files.authorities is None:
             given, _, missing = files.flags
             raise CertificateRefused(

@@ -93,7 +93,7 @@ async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("rules", "hosts", "address", "objection"),
+    ("rules", "hosts", "address", "rejection_reason"),
     [
         (PeerRules(), [], "10.0.0.1", ""),
         (PeerRules(), ["10.0.0.1"], "::ffff:10.0.0.1", ""),
@@ -112,11 +112,11 @@ async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_pa
         (PeerRules(hostnames=("10.0.0.1",)), ["10.0.0.1"], "10.0.0.1", ""),
     ],
 )
-async def test_the_rules(authority, rules, hosts, address, objection):
+async def test_the_rules(authority, rules, hosts, address, rejection_reason):
     authority.issue("peer", {"CN": "m1"}, hosts=hosts)
-    found = await rules.objection((authority.directory / "peer.crt").read_bytes(), address)
-    assert objection in found
-    assert bool(objection) == bool(found)
+    found = await rules.rejection_reason((authority.directory / "peer.crt").read_bytes(), address)
+    assert rejection_reason in found
+    assert bool(rejection_reason) == bool(found)
 
 
 @pytest.mark.parametrize(
@@ -133,8 +133,10 @@ async def test_the_rules(authority, rules, hosts, address, objection):
 async def test_any_reverse_name_of_the_address_may_match(authority, reverse_names, names, is_accepted):
     reverse_names += names
     authority.issue("peer", {"CN": "m1"}, hosts=["*.members.test", "localhost"])
-    objection = await PeerRules().objection((authority.directory / "peer.crt").read_bytes(), "10.0.0.1")
-    assert bool(objection) != is_accepted
+    rejection_reason = await PeerRules().rejection_reason(
+        (authority.directory / "peer.crt").read_bytes(), "10.0.0.1"
+    )
+    assert bool(rejection_reason) != is_accepted
 
 
 async def test_a_named_member_stays_strict(tmp_path, authority):

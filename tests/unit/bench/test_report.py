@@ -19,7 +19,7 @@ from bench.results.document import heading, in_current_form, shown_afterwards
 from bench.results.measure_page import page
 from bench.results.measure_runs import unexpected_errors
 from bench.results.measure_summary import caveats, key_figures, summary
-from bench.results.regressions import _FIGURES, failures, obstacles
+from bench.results.regressions import _FIGURES, failures, reasons_not_to_compare
 from bench.statistics import summarize_ns
 from bench.trials.outages import failover_figures
 from bench.trials.trial import Trial
@@ -418,7 +418,7 @@ def test_a_damaged_old_result_gets_one_line(tmp_path, field):
 def test_an_old_comparison_with_delayed_syncs_is_not_comparable(delay_ms, is_refused):
     new = heading("compare", {"sync_delay_ms": delay_ms}, None) | {"ways": {}}
     old = in_current_form(new | {"schema_version": 2}, "old")
-    assert ("LMDB's second sync differs" in obstacles(old, new, ("", ""))[0]) == is_refused
+    assert ("LMDB's second sync differs" in reasons_not_to_compare(old, new, ("", ""))[0]) == is_refused
 
 
 def test_what_a_run_chooses_at_random_is_no_difference(tmp_path):

@@ -47,6 +47,6 @@ def test_ordinary_writes_are_not_delayed(tmp_path):
     subprocess.run(argv, check=True, capture_output=True, timeout=BOUND_S)
 
 
-def test_another_seccomp_listener_is_named_as_the_obstacle():
+def test_another_seccomp_listener_is_named_as_the_cause():
     ended = subprocess.run([*prefix(1), *prefix(1), "true"], capture_output=True, text=True, timeout=BOUND_S)
     assert (ended.returncode, "another seccomp listener" in ended.stderr) == (1, True)

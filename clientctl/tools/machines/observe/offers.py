@@ -47,7 +47,7 @@ class Offer(NamedTuple):
     """None if the release comes from the servers."""
     upgrade: Upgrade | None = None
     """The record that a machine gets with the release."""
-    obstacle: str = ""
+    blocker: str = ""
     """Why there is no release, although one is needed."""
 
 
@@ -168,7 +168,7 @@ def offer_for(choice: Choice, servers: Servers, directory: Path, *, has_new_mach
     except CertificatesRefused as refused:
         if is_chosen:
             raise
-        return Offer(obstacle=str(refused))
+        return Offer(blocker=str(refused))
     name = software.release["name"]
     changes_servers = choice.upgrades and servers.in_use() != {name}
     upgrade = servers.upgrade_to(name) if changes_servers else servers.last_upgrade
@@ -179,14 +179,14 @@ def _previous_release(servers: Servers, directory: Path) -> Offer:
     last = servers.last_upgrade
     if not (last and last["before"]):
         reason = "the servers did not get their release from `clientctl deliver --upgrade`"
-        return Offer(obstacle=f"there is nothing to roll back to: {reason}; {_NAME_IT}")
+        return Offer(blocker=f"there is nothing to roll back to: {reason}; {_NAME_IT}")
     if attempts.changed_no_server(directory, servers.number):
         return Offer(
-            obstacle="there is nothing to roll back: the last attempt to upgrade changed no server; to undo "
+            blocker="there is nothing to roll back: the last attempt to upgrade changed no server; to undo "
             f"the upgrade before it, delete {directory / attempts.FILE}, and run this again"
         )
     if not (release := servers.find(last["before"])):
-        return Offer(obstacle=f"no server has the previous release, {last['before']}; {_NAME_IT}")
+        return Offer(blocker=f"no server has the previous release, {last['before']}; {_NAME_IT}")
     return Offer(release, upgrade={**last, "number": servers.number + 1})
 
 

@@ -86,7 +86,7 @@ class Rollout:
         """Say why the release must not be installed anywhere."""
         release, level = self._offer.release, self._seen.format_level
         if release is None:
-            return self._offer.obstacle if self._choice.rolls_back else ""
+            return self._offer.blocker if self._choice.rolls_back else ""
         if self.targets and is_unsupported(version_of(release)):
             return (
                 f"this `deliver` cannot install {self.name}; use the `deliver` of {OLDEST_VERSION} for that"
@@ -110,11 +110,11 @@ class Rollout:
             "install it there, or leave --software out"
         )
 
-    def obstacles(self, machine: Machine) -> Iterator[Problem]:
+    def blocking_problems(self, machine: Machine) -> Iterator[Problem]:
         """Yield why one of the `targets` cannot get the release."""
         name, facts, software = machine.name, self._facts[machine.name], self._offer.software
         if self._offer.release is None:
-            yield Problem(name, "raftd is not installed there", self._offer.obstacle)
+            yield Problem(name, "raftd is not installed there", self._offer.blocker)
             return
         if self.has_release(name):
             return

@@ -163,9 +163,9 @@ class _Planner:
             command = seen.mention("restore", *shlex.split(unfinished["command"]))
             self._exclude(CLUSTER, f"left alone, because a restore is unfinished; run {command} again")
         elif not restores and (
-            obstacle := self._obstacle_to_bootstrap() if is_new else self._foreign_nodes()
+            blocker := self._reason_not_to_bootstrap() if is_new else self._foreign_nodes()
         ):
-            self._exclude(CLUSTER, obstacle)
+            self._exclude(CLUSTER, blocker)
         steps = [*self._of_cluster(conflict, is_new=is_new), *self._retirements()]
         for machine in (
             machine for machine in seen.in_service if machine.ssh and machine.name not in self._excluded
@@ -214,7 +214,7 @@ class _Planner:
         for name, reason in self._rollout.unsupported.items():
             self._exclude(name, reason)
         for machine in self._gets_software:
-            for problem in self._rollout.obstacles(machine):
+            for problem in self._rollout.blocking_problems(machine):
                 self._exclude(machine.name, str(problem))
         for name, facts in self._with_nginx().items():
             # A machine that has raftd says so itself, and still takes its certificates.
@@ -265,7 +265,7 @@ class _Planner:
         nodes = [machine for machine in self._seen.in_service if machine.role is Role.NODE]
         return any(self._state(node) == MEMBER or peer_url(node) in self._running_at() for node in nodes)
 
-    def _obstacle_to_bootstrap(self) -> str:
+    def _reason_not_to_bootstrap(self) -> str:
         """Empty nodes must not found a second cluster when they start."""
         seen = self._seen
         if running := self._running_at():

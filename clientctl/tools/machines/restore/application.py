@@ -121,8 +121,8 @@ class Restore(Delivery):
                 reader.name in bare for reader in observation.readers_of_backup(seen)
             ):
                 self._checked_snapshot()
-        except InvalidSetup as obstacle:
-            return Plan(problems=delivery.problems, refusal=f"nothing was changed: {obstacle}")
+        except InvalidSetup as error:
+            return Plan(problems=delivery.problems, refusal=f"nothing was changed: {error}")
         delivery = replace(delivery, notes=self._adoption.notes if self._adoption else ())
         return planning.plan_restore(seen, delivery, self._record, self._snapshot)
 

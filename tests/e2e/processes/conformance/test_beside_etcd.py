@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from clientctl.tls import Credentials, Tls, certificate_flaws
+from clientctl.tls import Credentials, Tls, certificate_incompatibilities
 from raftd.shared.errors import Status
 from raftd.shared.transport.client.channel import connect as dial
 from tests.e2e.processes.conformance.certificates import (
@@ -118,7 +118,7 @@ def test_certificates_of_clients(servers, case, tmp_path):
     if verdict is not False:
         try:
             Credentials(tls)
-            complaints = certificate_flaws(tls)
+            complaints = certificate_incompatibilities(tls)
         except ValueError as refusal:
             complaints = [str(refusal)]
         assert [tls.cert in said and "reissue it" in said for said in complaints] == [True] * (not verdict)

@@ -310,14 +310,14 @@ def test_a_person_is_exported_for_a_browser(made, tmp_path, capsys):
 
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("command", ["setup --remove app", "certs revoke app"])
-@pytest.mark.parametrize("obstacle", ["authorities/client-ca.key", "n1/client-ca.crt"])
-def test_an_interrupted_revocation_is_completed(made, tmp_path, command, obstacle):
+@pytest.mark.parametrize("unwritable", ["authorities/client-ca.key", "n1/client-ca.crt"])
+def test_an_interrupted_revocation_is_completed(made, tmp_path, command, unwritable):
     issued = certificate(made / "app/client.crt")
-    (made / obstacle).rename(tmp_path / "aside")
-    (made / obstacle).mkdir()
+    (made / unwritable).rename(tmp_path / "aside")
+    (made / unwritable).mkdir()
     assert run([*command.split(), f"--dir={made}"]) == 3
-    (made / obstacle).rmdir()
-    (tmp_path / "aside").rename(made / obstacle)
+    (made / unwritable).rmdir()
+    (tmp_path / "aside").rename(made / unwritable)
     assert setup(made, "--remove=app") == 0
     assert is_revoked(made, issued)
     assert len({it.read_bytes() for it in made.glob("*/client.crl")}) == 1
