@@ -32,7 +32,8 @@ def proposed_revision(store: Store) -> int:
 
 
 def adopt_revision(store: Store, revision: int) -> None:
-    """Replace this member's proposal by the founders' highest. Call this before the cluster is stored."""
+    """Replace this member's proposal by the highest of the initial members'. Call this before the cluster is
+    stored."""
     if revision != proposed_revision(store):
         update(store, lambda transaction: transaction.put(STATE, PROPOSAL_KEY, revision))
 

@@ -145,18 +145,18 @@ class BootstrapHandshake:
         self._me = me
         self._initial_cluster = initial_cluster
         self._cluster: Cluster | None = None
-        self._founded_as = b""
+        self._initial_membership = b""
         self._reasons: dict[str, str] = {}
         """The last reason for which each peer could not be asked."""
 
-    def joined(self, cluster: Cluster, founded_as: ClusterIdentity | None = None) -> None:
-        """From now on, answer peers as a member of `cluster`. `founded_as` is its first membership, if this
-        node knows that."""
+    def joined(self, cluster: Cluster, initial_membership: ClusterIdentity | None = None) -> None:
+        """From now on, answer peers as a member of `cluster`. `initial_membership` is its first membership,
+        if this node knows that."""
         self._cluster = cluster
         # The initial members of a restored cluster need each other's proposals, so none can simply adopt the
         # result.
-        if founded_as is not None and self._token == self.token:
-            self._founded_as = encode_membership(founded_as)
+        if initial_membership is not None and self._token == self.token:
+            self._initial_membership = encode_membership(initial_membership)
 
     def dialled_as(self, member_id: str) -> None:
         """Note that a member has opened a stream to this address. If it expects another id here, a cluster
@@ -197,7 +197,7 @@ class BootstrapHandshake:
             cluster_id=self._cluster.cluster_id if self._cluster else 0,
             first_revision=self.first_revision,
             payload_format=PAYLOAD_FORMAT,
-            founded_as=self._founded_as,
+            founded_as=self._initial_membership,
             only_joins=not (self.may_bootstrap or self._knows_cluster),
         )
 
@@ -257,10 +257,10 @@ class BootstrapHandshake:
         warn_at = current_time() + SLOW_INTERVAL_S
         while True:
             replies = await self._ask_all(others)
-            if founded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
+            if encoded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
                 # The responder has checked that this directory is a member. Another initial member may be
                 # gone.
-                return decode_membership(founded, META, "")
+                return decode_membership(encoded, META, "")
             ids = {name: reply.member_id for name, reply in replies.items()}
             missing = [name for name in others if name not in replies] or self._awaited_members(replies)
             if not missing and ids == previous:

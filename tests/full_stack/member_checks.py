@@ -1,5 +1,5 @@
-"""Watches that no voter is removed onto a hung disk, that a cluster is founded only once, and which one each
-proxy serves."""
+"""Watches that no voter is removed onto a hung disk, that a cluster is bootstrapped only once, and which one
+each proxy serves."""
 
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.core.proposal import Proposed
@@ -38,7 +38,7 @@ class MemberChecks:
         views = filter(None, (cluster.servers[name].membership for name in cluster.nodes))
         self._cluster_ids.update(it.cluster_id for it in views)
         if len(self._cluster_ids) > 1 and not cluster.is_recovering:
-            cluster.story.fail("a second cluster was founded", f"{self._cluster_ids}")
+            cluster.story.fail("a second cluster was bootstrapped", f"{self._cluster_ids}")
 
     def _check_remaining(self, voters: tuple[int, ...]) -> None:
         cluster = self._cluster

@@ -256,10 +256,10 @@ class Recoveries:
         return {it: saved[it] for it in members}
 
     def _found(self, **options: object) -> None:
-        founders = [self._cluster.servers[name] for name in self._cluster.first_nodes]
-        for server in founders:
+        initial_members = [self._cluster.servers[name] for name in self._cluster.first_nodes]
+        for server in initial_members:
             server.options = options
-        self._start(founders)
+        self._start(initial_members)
 
     def _start(self, members: list[Server], started: list[Server] | None = None) -> None:
         """Start the members of the next cluster, or these nodes, with faults meanwhile."""

@@ -92,7 +92,7 @@ def test_the_members_follow_their_declaration() -> None:
             "each-apply-believes-its-own-list",
             "(a declaration is not reached|the members are not)",
         ),
-        ("former_members", "former-members-found-a-cluster", "a second cluster was founded"),
+        ("former_members", "former-members-found-a-cluster", "a second cluster was bootstrapped"),
         ("grown", "older-image-leads-a-cluster-of-its-own", "a member that was rolled back"),
         ("grown", "proxy-returns-to-an-abandoned-cluster", "a proxy returns to an abandoned cluster"),
         ("hung_disk", "voter-is-removed-onto-a-hung-disk", "the quorum depends on a hung disk"),
@@ -364,7 +364,7 @@ def test_random_histories_catch_seeded_bugs(bug: str) -> None:
 
 @pytest.mark.slow
 def test_a_restarted_proxy_serves_a_new_cluster_at_the_address_of_a_former_member():
-    story = simulate("--replay", STORIES / "refounded_at_former_members.txt")
+    story = simulate("--replay", STORIES / "rebootstrapped_at_former_members.txt")
     assert re.search(r"n1 has ended.*they found a new cluster.*the proxies are restarted", story, re.DOTALL)
 
 
@@ -384,7 +384,7 @@ def test_another_cluster_at_the_advertised_addresses_gets_no_call():
 
 @pytest.mark.slow
 def test_a_restarted_proxy_serves_a_new_cluster_without_users():
-    story = simulate("--replay", STORIES / "refounded_without_users.txt")
+    story = simulate("--replay", STORIES / "rebootstrapped_without_users.txt")
     assert re.search(r"they found a new cluster.*the proxies are restarted", story, re.DOTALL)
 
 

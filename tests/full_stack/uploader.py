@@ -55,7 +55,7 @@ class BackupService(Actor):
         )
         vars(config).update(BOUNDS)
         self.may_meet_stranger = False
-        """To be set once the cluster is re-founded. The operator then answers with --new-timeline."""
+        """To be set once the cluster is bootstrapped again. The operator then answers with --new-timeline."""
         self._volume = Volume(cluster.folder / "continuous-backup", self.story)
         self._repository = Repository(Mount(self._volume))
         self._running = []

@@ -322,7 +322,7 @@ class Delivery:
     # The cluster. These methods may raise Blocked.
 
     def _bootstrap(self, nodes: Sequence[Machine]) -> None:
-        """Leave all nodes with the same list of founders, and let each found the cluster once."""
+        """Leave all nodes with the same list of initial members, and let each bootstrap the cluster once."""
         if blocker := missing_initial_nodes(self._seen, self.outcomes.dropped):
             raise Blocked(blocker)
         # A node without SSH may have the data of a cluster, and cannot be asked, so then no node is retired.

@@ -16,7 +16,7 @@ from clientctl.tools.machines.describe.renewal_files import OTHER_HOLDERS
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.software import PURE_FILE
-from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
+from clientctl.tools.machines.raftd_python.receiver import BOOTSTRAPPED_FILE
 from clientctl.tools.machines.ssh.logins import Logins, logins
 from clientctl.tools.machines.system_python import claim, releases, renewer
 from clientctl.tools.machines.system_python.host import Refused, entries_of
@@ -88,7 +88,7 @@ def _fetch_authorities(
     except ValueError:
         raise InvalidSetup(f"{renewer.DIRECTORY / REGISTER_FILE} on {source.name} is damaged") from None
     register["holders"] |= register.pop(OTHER_HOLDERS, {})
-    files |= {REGISTER_FILE: json.dumps(register), EDITION_FILE: edition.as_json(), FOUNDED_FILE: ""}
+    files |= {REGISTER_FILE: json.dumps(register), EDITION_FILE: edition.as_json(), BOOTSTRAPPED_FILE: ""}
     for name, text in files.items():
         if Path(name).name == renewer.HOST_KEYS:
             _write(draft, str(Path(name).with_name(HOST_KEYS_FILE)), re.sub(r"(?m)^\S+ ", "", text))

@@ -779,7 +779,7 @@ class IdentifyReply(_message.Message):
     payload_format: _builtins.int
     """The newest format of log entries that the responder reads. 0 from checkouts before 0.1.0."""
     founded_as: _builtins.bytes
-    """The membership with which the responder's cluster was founded, if a late founder may adopt it."""
+    """The membership with which the responder's cluster was bootstrapped, if an initial member that is late may adopt it."""
     only_joins: _builtins.bool
     """The responder has no cluster and may found none, so it joins only once the others have a leader."""
     @_builtins.property

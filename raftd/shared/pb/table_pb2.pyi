@@ -206,7 +206,7 @@ class TableUpdate(_message.Message):
     ALARMS_FIELD_NUMBER: _builtins.int
     PAUSE_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
-    """The id of the cluster's history: founding, restoring and forcing each draw a new one."""
+    """The id of the cluster's history: bootstrapping, restoring and forcing each draw a new one."""
     member_id: _builtins.int
     """The node that sent this update; 0 from a proxy."""
     term: _builtins.int

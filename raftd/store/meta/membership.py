@@ -1,9 +1,9 @@
 """Cluster membership, and its encoding in log entries: one at index 1 of every log, and one for each change.
 
-A founding member's id is the random id of its data directory. A member added later gets a random id, which
+An initial member's id is the random id of its data directory. A member added later gets a random id, which
 the first directory to join adopts. A wiped directory therefore cannot return under its old identity. The
-cluster id is a hash of the token and the founding ids, so two clusters started from the same command line
-still differ. --force-new-cluster draws a new one.
+cluster id is a hash of the token and the initial members' ids, so two clusters started from the same command
+line still differ. --force-new-cluster draws a new one.
 """
 
 import hashlib

@@ -46,7 +46,7 @@ def members(admin):
     return {it["name"]: it for it in json.loads(admin.shell(line))["members"]}
 
 
-def test_no_cluster_is_founded_with_a_wrong_address(admin, fleet):
+def test_no_cluster_is_bootstrapped_with_a_wrong_address(admin, fleet):
     status, said = deliver(admin, "--node n1=10.0.1.11 --node n2=10.0.1.12 --node n3=10.0.1.99")
     assert status == 3
     assert said["n3"].startswith("FAILED: ssh: connect to host 10.0.1.99")
@@ -63,7 +63,7 @@ def test_a_node_that_does_not_start_ends_the_delivery_with_its_last_words(admin,
     assert fleet.machines["n3"].shown("raftd@n3", "UnitFileState") == "enabled"
 
 
-def test_founders_that_wait_get_the_corrected_node(admin, fleet):
+def test_initial_members_that_wait_get_the_corrected_node(admin, fleet):
     admin.shell("sed -i /colour/d /root/certs/n3/n3.toml")
     status, said = deliver(admin, "--backup /srv/backup --lifetime 365d")
     assert status == 0, said

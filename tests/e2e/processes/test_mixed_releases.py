@@ -212,7 +212,7 @@ def test_a_member_of_the_other_release_founds_leaves_and_joins(mixture, tmp_path
 
         remove_while_stopped()
         shutil.rmtree(tmp_path / "n3")
-        mixture.start(other, "n3")  # as a founder, until the others say that the cluster exists
+        mixture.start(other, "n3")  # as an initial member, until the others say that the cluster exists
         add_again()
 
 

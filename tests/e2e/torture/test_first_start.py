@@ -58,7 +58,7 @@ def power_losses(hardware: Hardware, before: Image) -> Iterator[tuple[str, Image
 
 @pytest.mark.needs("gcc")
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("role", ["new member", "lone node", "founder"])
+@pytest.mark.parametrize("role", ["new member", "lone node", "initial member"])
 @pytest.mark.parametrize("before", ["cut off before", "empty"])
 def test_a_first_start_survives_a_power_loss_at_each_call(tmp_path: Path, before: str, role: str) -> None:
     hardware = Hardware(build_library(tmp_path), tmp_path / "node")

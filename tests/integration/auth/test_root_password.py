@@ -23,7 +23,7 @@ async def assert_protected(member, password):
         await client.put("key", "value")
 
 
-async def test_the_first_call_to_each_founder_needs_the_password(tmp_path):
+async def test_the_first_call_to_each_initial_member_needs_the_password(tmp_path):
     async with serving(tmp_path, 3, started=3, root_password="secret") as members:
         await until(lambda: all(hasattr(member, "channel") for member in members.all))
         async with trio.open_nursery() as callers:

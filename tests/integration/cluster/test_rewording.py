@@ -66,13 +66,13 @@ def reword(monkeypatch):
         ("has another token", OtherOrigin, False),
     ],
 )
-async def test_a_founder_learns_whether_a_cluster_exists_and_who_is_empty(state, refusal, is_empty):
-    founder, peer = (
+async def test_an_initial_member_learns_whether_a_cluster_exists_and_who_is_empty(state, refusal, is_empty):
+    initial_member, peer = (
         Newcomer("n1", 11),
         Newcomer("n2", 22, "other" if state == "has another token" else "token"),
     )
     if state == "knows another directory":
-        peer.handshake.joined(form_cluster("token", [replace(founder.me, id=10), peer.me]))
+        peer.handshake.joined(form_cluster("token", [replace(initial_member.me, id=10), peer.me]))
     if state == "has other members":
         peer.handshake.joined(form_cluster("token", [peer.me]))
     peer.handshake.has_seen_cluster = state == "waits to rejoin"
@@ -81,17 +81,17 @@ async def test_a_founder_learns_whether_a_cluster_exists_and_who_is_empty(state,
         if state == "lists other members":
             del peer.members["n1"]
         with pytest.raises(FormationRefused) as refused:
-            await founder.handshake.form()
+            await initial_member.handshake.form()
         assert refused.type is refusal
-        member = replace(peer.me, peer_urls=(founder.members["n2"],))
-        assert bool(await founder.handshake.empty_members([member])) is is_empty
+        member = replace(peer.me, peer_urls=(initial_member.members["n2"],))
+        assert bool(await initial_member.handshake.empty_members([member])) is is_empty
 
-    await among([founder, peer], ask)
+    await among([initial_member, peer], ask)
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_a_removed_node_starts_over(tmp_path, is_damaged):
-    # Not a founder, whose tables would not name its cluster.
+    # Not an initial member, whose tables would not name its cluster.
     async with growing(tmp_path, 3) as members:
         remaining, other, removed = members.all
         removed.configuration = replace(removed.configuration, rejoin_if_removed=True)

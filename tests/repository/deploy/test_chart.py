@@ -226,7 +226,7 @@ def test_an_empty_node_founds_a_cluster_only_while_the_job_answers(tmp_path, fil
     assert ("waits" if done.returncode else started) == outcome
 
 
-def test_an_upgrade_has_no_job_that_allows_founding():
+def test_an_upgrade_has_no_job_that_allows_bootstrapping():
     assert "name: db-raftd-founding-" in helm("template", "db").stdout
     assert "name: db-raftd-founding-" not in helm("template", "db", "--is-upgrade").stdout
 

@@ -57,7 +57,7 @@ from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine, canonical
 from clientctl.tools.machines.raftd_python.folder import PROXY_FILE, TARGETS_FILE
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
-from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
+from clientctl.tools.machines.raftd_python.receiver import BOOTSTRAPPED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
     backup_url,
@@ -121,11 +121,11 @@ class MachineFolders:
     @property
     def is_bootstrapped(self) -> bool:
         """True once a delivery has seen the cluster run."""
-        return file_exists(self._directory / FOUNDED_FILE)
+        return file_exists(self._directory / BOOTSTRAPPED_FILE)
 
     def mark_bootstrapped(self) -> None:
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
-            if not file_exists(path := self._directory / folder / FOUNDED_FILE):
+            if not file_exists(path := self._directory / folder / BOOTSTRAPPED_FILE):
                 write_output(path, b"", 0o644)
 
     def last_seen(self, claims: Iterable[Claim]) -> LastSeen:
@@ -141,7 +141,7 @@ class MachineFolders:
         """Let the next delivery found a cluster."""
         (self._directory / LAST_SEEN_FILE).unlink(missing_ok=True)
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
-            (self._directory / folder / FOUNDED_FILE).unlink(missing_ok=True)
+            (self._directory / folder / BOOTSTRAPPED_FILE).unlink(missing_ok=True)
 
     def changes(self) -> list[Change]:
         """Return what `update` would do in a directory that has authorities."""

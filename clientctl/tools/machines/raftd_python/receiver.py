@@ -65,7 +65,7 @@ from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UN
 
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
-FOUNDED_FILE: Final = "founded"
+BOOTSTRAPPED_FILE: Final = "founded"
 """This file exists in the authorities' directory, and in each node's folder, once a delivery has seen the
 cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
@@ -578,7 +578,7 @@ def main(root: str, folder: str = "") -> int:
     try:
         receiver = Receiver(read_folder(Path(folder)) if folder else {}, root)
         if folder:
-            may_bootstrap = receiver.is_new_node() and not Path(folder, FOUNDED_FILE).exists()
+            may_bootstrap = receiver.is_new_node() and not Path(folder, BOOTSTRAPPED_FILE).exists()
             receiver.install(updates=False)
             if may_bootstrap:
                 receiver.found()

@@ -13,7 +13,7 @@ from tests.support.nodes.serving import Member, Members
 from tests.support.waiting import BOUND_S
 
 
-def found_at_level(monkeypatch, level):
+def bootstrap_at_level(monkeypatch, level):
     """Make new clusters store this format level, as an earlier release did, even one that is now refused."""
     monkeypatch.setattr(bootstrap, "PAYLOAD_FORMAT", level)
     monkeypatch.setattr(bootstrap, "OLDEST_LEVEL", level)

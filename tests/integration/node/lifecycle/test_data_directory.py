@@ -65,7 +65,7 @@ async def test_a_snapshot_that_was_staged_for_another_member_is_not_installed(tm
 
 
 @pytest.mark.slow
-async def test_a_damaged_founder_is_told_of_the_members_that_have_joined_since(tmp_path):
+async def test_a_damaged_initial_member_is_told_of_the_members_that_have_joined_since(tmp_path):
     async with growing(tmp_path, 3) as members:
         first, second, third = members.all
         await join(members, second)

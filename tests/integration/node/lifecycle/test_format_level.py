@@ -4,7 +4,7 @@ import pytest
 
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.peers import links
-from tests.integration.node.lifecycle.recoveries import add_root, crash, found_at_level, start
+from tests.integration.node.lifecycle.recoveries import add_root, bootstrap_at_level, crash, start
 from tests.support.nodes.serving import serving
 from tests.support.waiting import until
 
@@ -14,9 +14,9 @@ def levels(members):
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("founded_with", [PAYLOAD_FORMAT, 0], ids=["this release", "an earlier release"])
-async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, founded_with):
-    found_at_level(monkeypatch, founded_with)
+@pytest.mark.parametrize("bootstrapped_with", [PAYLOAD_FORMAT, 0], ids=["this release", "an earlier release"])
+async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, bootstrapped_with):
+    bootstrap_at_level(monkeypatch, bootstrapped_with)
     monkeypatch.setattr("raftd.duties.member_changes.INTERVAL_S", 0.01)
     async with serving(tmp_path, 3) as members:
         await until(lambda: levels(members) == {PAYLOAD_FORMAT})

@@ -1,4 +1,4 @@
-"""Clients and proxies that keep running while the cluster is restored, forced or founded again."""
+"""Clients and proxies that keep running while the cluster is restored, forced or bootstrapped again."""
 
 import itertools
 import shutil
@@ -52,7 +52,7 @@ async def forced(members, snapshot):
     await start(members, only, force_new_cluster=True, bump_revision=0)
 
 
-async def refounded(members, snapshot):
+async def rebootstrapped(members, snapshot):
     await refound(members)
 
 
@@ -71,7 +71,7 @@ async def saved_cluster(directory, way="node"):
             yield members, address, snapshot
 
 
-recoveries = pytest.mark.parametrize("recover", [restored, forced, refounded])
+recoveries = pytest.mark.parametrize("recover", [restored, forced, rebootstrapped])
 ways = pytest.mark.parametrize("way", ["node", "proxy"])
 
 
@@ -199,7 +199,7 @@ async def test_a_node_refuses_the_streams_of_another_history(tmp_path, method):
 async def test_a_history_knows_its_ancestors_on_every_member_and_proxy(tmp_path):
     async with serving(tmp_path, 2, **FAST) as members, proxy_of(members) as proxy, Client([proxy]) as client:
         first, second = members.all
-        founded = await client.history()
+        bootstrapped = await client.history()
         saved_at = (await first.put(b"key", b"1")).header.revision
         snapshot = await save(members)
         await restore(members, snapshot)
@@ -214,7 +214,7 @@ async def test_a_history_knows_its_ancestors_on_every_member_and_proxy(tmp_path)
         for address in (first.address, second.address, proxy):
             history = await client.history(address)
             assert history.id == header.cluster_id
-            assert history.ancestors == ((parent.id, forced_at), (founded.id, saved_at))
+            assert history.ancestors == ((parent.id, forced_at), (bootstrapped.id, saved_at))
 
 
 @pytest.mark.slow

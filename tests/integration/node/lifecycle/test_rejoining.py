@@ -15,7 +15,7 @@ from raftd.peers import links
 from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
 from tests.integration.node.lifecycle.former_members import JOINING, is_refused_with_its_data, lose_log
-from tests.integration.node.lifecycle.recoveries import crash, force, found_at_level, start
+from tests.integration.node.lifecycle.recoveries import bootstrap_at_level, crash, force, start
 from tests.support.nodes.growing import add, growing, join
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S, until
@@ -137,7 +137,7 @@ async def test_a_damaged_member_that_was_left_out_keeps_what_it_has(tmp_path, ha
 
 @pytest.mark.parametrize("harm", [bool, lose_log, damage_tables])
 @pytest.mark.sample(first=2)
-async def test_a_founder_that_was_left_out_keeps_what_it_has(tmp_path, harm):
+async def test_an_initial_member_that_was_left_out_keeps_what_it_has(tmp_path, harm):
     """Until the members change, only its log names the cluster."""
     async with serving(tmp_path, 2, rejoin_if_removed=True) as members:
         survivor, other = members.all
@@ -170,7 +170,7 @@ async def test_a_removed_member_that_cannot_read_its_id_is_refused_by_name(tmp_p
 async def test_a_removal_proves_nothing_to_the_data_of_a_release_that_forced_under_the_same_id(
     tmp_path, monkeypatch, harm
 ):
-    found_at_level(monkeypatch, links.FORKS_LEVEL - 1)
+    bootstrap_at_level(monkeypatch, links.FORKS_LEVEL - 1)
     monkeypatch.setattr(links.PeerLinks, "format_level", links.FORKS_LEVEL - 1)
     async with serving(tmp_path, 3, rejoin_if_removed=True) as members:
         leader, (removed, _) = await members.leader(), await members.followers()

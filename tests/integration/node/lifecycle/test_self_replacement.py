@@ -85,10 +85,10 @@ async def test_a_node_that_knows_of_a_cluster_helps_to_form_no_other(knows: str)
 
 
 async def test_a_node_that_a_later_member_dials_forms_no_cluster() -> None:
-    """All founders have lost their data, and members that they do not list still have it."""
+    """All initial members have lost their data, and members that they do not list still have it."""
     asked = BootstrapHandshake("t", member(3), {"n1": "http://a:1", "n3": "http://b:1"})
     asked.dialled_as("3")
-    assert not asked.has_seen_cluster, "a fellow founder may have formed the cluster a moment earlier"
+    assert not asked.has_seen_cluster, "another initial member may have formed the cluster a moment earlier"
     asked.dialled_as("33")
     assert asked.has_seen_cluster
 

@@ -73,17 +73,17 @@ def test_a_directory_founds_a_second_cluster_only_on_request():
     assert bootstraps(observed(EMPTY), bootstraps_again=True)
 
 
-def test_a_cluster_that_only_a_proxy_remembers_is_not_founded_again():
+def test_a_cluster_that_only_a_proxy_remembers_is_not_bootstrapped_again():
     seen = observed(EMPTY, is_bootstrapped=False, cluster=survey(NODES, by_node=False))
     assert not bootstraps(seen)
     assert bootstraps(seen, bootstraps_again=True)
 
 
-def test_no_cluster_is_founded_beside_one_that_runs_elsewhere():
+def test_no_cluster_is_bootstrapped_beside_one_that_runs_elsewhere():
     assert not bootstraps(observed(EMPTY, cluster=survey(["elsewhere"])), bootstraps_again=True)
 
 
-def test_no_cluster_is_founded_while_a_node_waits_to_join_or_cannot_be_asked():
+def test_no_cluster_is_bootstrapped_while_a_node_waits_to_join_or_cannot_be_asked():
     waiting, silent = observed(EMPTY), observed(EMPTY)
     waiting.previews["n2"] = Reply(node=JOINING)
     silent.inspection.unreachable["n2"] = "timed out"

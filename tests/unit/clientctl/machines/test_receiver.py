@@ -189,7 +189,7 @@ def test_a_folder_that_is_installed_by_hand_founds_no_second_cluster(made, tmp_p
     assert may_found("first")
     shutil.rmtree(tmp_path / "first/var/lib/raftd")
     assert not may_found("first")
-    (made / receiver.FOUNDED_FILE).touch()
+    (made / receiver.BOOTSTRAPPED_FILE).touch()
     assert run(["setup", f"--dir={made}"]) == 0
     assert not may_found("second")
 

@@ -342,7 +342,7 @@ def test_a_node_that_cannot_take_part_is_named_before_anything_stops(nodes):
 
 
 def test_an_undo_warns_if_only_a_minority_has_its_earlier_data(nodes):
-    nodes.restore("", "never founded", finishes=False)
+    nodes.restore("", "never bootstrapped", finishes=False)
     for name, warns in (("n1", False), ("n2", True)):
         shutil.rmtree(nodes.root / f"var/lib/raftd/{name}.before-1")
         _, made = nodes.plan(nodes.seen(), "--undo")
@@ -396,7 +396,7 @@ def test_data_that_is_half_set_aside_still_shows_that_it_has_not_served(nodes):
 def test_without_cluster_ids_the_members_tell_whether_a_node_has_stayed_out(nodes, unknown, members):
     nodes.restore("", "written", dead=["n3"])
     if unknown == "its own":
-        nodes.fill("/var/lib/raftd/n3", "never founded")
+        nodes.fill("/var/lib/raftd/n3", "never bootstrapped")
     else:
         for log in nodes.root.glob("var/lib/raftd/n[12]*/log.mdb"):
             log.unlink()

@@ -1,7 +1,8 @@
 """Random sequences of writes, restores, undos, deliveries, dead nodes, lost disks and interruptions.
 
 The planner and the steps on the nodes are real. The cluster is a model: a node's files name a lineage, which
-is founded once all its nodes run, and serves while a majority does. The checks read only the plan's words.
+is bootstrapped once all its nodes run, and serves while a majority does. The checks read only the plan's
+words.
 """
 
 import re

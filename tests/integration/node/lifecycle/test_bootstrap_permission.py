@@ -1,4 +1,4 @@
-"""A cluster is founded once and on purpose, and forced by a request that is used up."""
+"""A cluster is bootstrapped once and on purpose, and forced by a request that is used up."""
 
 import os
 import shutil
@@ -76,15 +76,15 @@ async def test_the_file_lets_nodes_found_one_cluster(tmp_path, size):
             assert all(path.with_name("NO-DATA").exists() for path in permits)
 
 
-@pytest.mark.parametrize(("size", "founders"), [(3, 1), (2, 1), (5, 2)])
-async def test_a_minority_with_the_file_waits_for_one_more(tmp_path, size, founders):
+@pytest.mark.parametrize(("size", "initial_members"), [(3, 1), (2, 1), (5, 2)])
+async def test_a_minority_with_the_file_waits_for_one_more(tmp_path, size, initial_members):
     async with serving(tmp_path, size, started=0, **EXISTING) as members:
-        permits = [create(member, "NEW-CLUSTER") for member in members.all[:founders]]
-        joiners = members.all[founders:]
+        permits = [create(member, "NEW-CLUSTER") for member in members.all[:initial_members]]
+        joiners = members.all[initial_members:]
         for member in joiners:
             members.start(member)
         await until(lambda: all(JOINING in member.process.told for member in joiners))
-        for member in members.all[:founders]:
+        for member in members.all[:initial_members]:
             members.start(member)
         waiting = f"forming the cluster: waiting for {', '.join(it.configuration.name for it in joiners)}"
         await until(lambda: waiting in members.all[0].process.told)
@@ -119,7 +119,7 @@ async def test_a_snapshot_in_the_configuration_founds_no_cluster(tmp_path):
         assert "does not belong to a cluster" in await refusal_of(members, member)
 
 
-async def test_a_founder_that_is_rebuilt_while_the_others_wait_is_asked_again(tmp_path):
+async def test_an_initial_member_that_is_rebuilt_while_the_others_wait_is_asked_again(tmp_path):
     async with serving(tmp_path, 3, started=0) as members:
         first, late, rebuilt = members.all
         members.start(first)
@@ -134,7 +134,7 @@ async def test_a_founder_that_is_rebuilt_while_the_others_wait_is_asked_again(tm
         await crash(*members.all)
 
 
-async def test_a_late_founder_adopts_the_cluster_although_another_is_gone(tmp_path, monkeypatch):
+async def test_a_late_initial_member_adopts_the_cluster_although_another_is_gone(tmp_path, monkeypatch):
     form, may_form = BootstrapHandshake.form, trio.Event()
 
     async def delayed(self, on_waiting):
