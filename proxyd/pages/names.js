@@ -35,9 +35,9 @@ function escaped(character) {
 function escapedText(text) {
   let name = "";
   for (const { segment } of graphemes.segment(text)) {
-    const hasTwin = segment !== segment.normalize();  // "e" with an accent looks like "é"
+    const hasLookalike = segment !== segment.normalize();  // "e" with an accent looks like "é"
     for (const [at, it] of [...segment].entries()) {
-      const isHidden = (it !== " " && UNSEEN.test(it)) || (hasTwin && (at > 0 || it !== it.normalize()));
+      const isHidden = (it !== " " && UNSEEN.test(it)) || (hasLookalike && (at > 0 || it !== it.normalize()));
       name += isHidden || it === "\\" ? escaped(it) : it;
     }
   }

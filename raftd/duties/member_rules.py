@@ -134,8 +134,8 @@ def _joined(cluster: ClusterIdentity, change: MemberChange, view: ClusterView) -
     for member in cluster.members:
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
-    if namesake := next((member for member in cluster.members if member.name == change.name), None):
-        _check_auto_replacement(cluster, namesake, change, view)
+    if same_name := next((member for member in cluster.members if member.name == change.name), None):
+        _check_auto_replacement(cluster, same_name, change, view)
         cluster, _ = _replaced(cluster, change, view)
     urls = set(change.peer_urls)
     awaited = [member for member in cluster.members if not member.has_joined and urls & set(member.peer_urls)]

@@ -116,7 +116,7 @@ class PeerService:
                 text = f"the certificate belongs to {call.identity.name}, not to {request.name}"
                 raise Status(errors.PERMISSION_DENIED, text)
             if request.cluster_token != self._handshake.token:
-                request.replace_after_ms = 0  # a namesake from another cluster
+                request.replace_after_ms = 0  # a node of the same name from another cluster
             request.cluster_token = ""  # forward it as a member's request
             return await parts.cluster.admit(request, deadline)
         parts.links.check_member(call)

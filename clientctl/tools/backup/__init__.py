@@ -29,11 +29,11 @@ THE UPLOADER'S TASKS
     renew         `MarkWriter` renews the mark, and retires those of dead uploaders
     report        tells the servers what `Status` has collected, for `doctor`
 
-A cluster id does not identify a history. A timeline with the cluster's id is only its *namesake*: it may
-belong to a *clone*, which runs from a copy of the data directories, or to an etcd cluster before it was
-restored. So the attachment compares a replay with the cluster's HashKV. If compaction or damage prevents
-that, the lineage or an earlier attachment decides; without these, the timeline is *in doubt*. `choose` then
-applies the first row that matches:
+A cluster id does not identify a history. A timeline with the cluster's id may also belong to a *clone*, which
+runs from a copy of the data directories, or to an etcd cluster before it was restored. So the attachment
+compares a replay with the cluster's HashKV. If compaction or damage prevents that, the lineage or an earlier
+attachment decides; without these, the timeline is *in doubt*. `choose` then applies the first row that
+matches:
 
     evidence                                               choice
     own timeline, proven up to its tip                     Continue, unless changes were missed or foreign
@@ -41,9 +41,10 @@ applies the first row that matches:
     a clone's timeline, at a start without --new-timeline  Refuse
     otherwise                                              Begin a new timeline
 
-To start a timeline alongside existing ones, the cluster must be *kin* to one of them, that is, have an
+To start a timeline alongside existing ones, the cluster must be *related* to one of them, that is, have an
 ancestor in common with it. This is not required if a timeline is in doubt, or with --new-timeline. If two
-uploaders of one cluster each begin a timeline, these are *twins*, and both uploaders move to the later one.
+uploaders of one cluster each begin a timeline, these are *duplicates*, and both uploaders move to the later
+one.
 
 WHO MAY DELETE WHAT
 

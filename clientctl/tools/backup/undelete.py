@@ -31,8 +31,8 @@ async def history_of(
     header, lineage = await read_cluster(client)
     if len(timelines) == 1 and not (lineage and timelines[0].origin):
         return [(timelines[0], math.inf)]  # nothing tells whose it is, and there is no other
-    namesakes = (timeline for timeline in timelines if timeline.id.cluster_id == header.cluster_id)
-    own = [timeline for timeline in namesakes if timeline.snapshots]
+    with_same_id = (timeline for timeline in timelines if timeline.id.cluster_id == header.cluster_id)
+    own = [timeline for timeline in with_same_id if timeline.snapshots]
     if len(own) > 1 or not (lineage and all(timeline.origin for timeline in own)):
         own = await _sift(client, repository, own, header.revision)
     found = [(timeline, math.inf) for timeline in own]

@@ -70,7 +70,7 @@ class Accounts(NamedTuple):
         return not self.is_enabled and (ROOT not in self.users or ROOT in self.pending)
 
     @property
-    def has_namesake_of_root(self) -> bool:
+    def has_other_user_named_root(self) -> bool:
         """True if somebody has added a user root, which enabling authentication would give the role root."""
         return (
             ROOT in self.users and ROOT not in self.pending and ROOT not in self.roles_of.get(ROOT, (ROOT,))

@@ -357,7 +357,7 @@ def _flat(
     keys: Mapping[str, Any], sections: Mapping[str, str], *, ignores_case: bool
 ) -> Iterator[tuple[str, str, Any]]:
     """Yield each setting's path in the file, its name as a flag, and its value. Those in sections come last,
-    so that they prevail over a namesake at the top level, which etcd ignores."""
+    so that they prevail over a key of the same name at the top level, which etcd ignores."""
     folded = str.lower if ignores_case else str
     for key, value in sorted(keys.items(), key=lambda item: folded(item[0]) in sections):
         prefix = sections.get(folded(key))

@@ -59,7 +59,7 @@ def stranger(model, cluster):
     cluster.put("x")
 
 
-def namesake(model, cluster):
+def same_id(model, cluster):
     cluster.become(ModelCluster(1, has_lineage=bool(cluster.lineage)))
     cluster.put("x")
 
@@ -77,7 +77,7 @@ EVENTS = {
     "another history, compacted": other_history_compacted,
     "a restore": lambda _, cluster: cluster.become(cluster.restored(2, 3)),
     "a stranger": stranger,
-    "a stranger with the same id": namesake,
+    "a stranger with the same id": same_id,
 }
 UPLOADERS = ("starts", "starts with --new-timeline", "has reconnected", "is connected", "needs a snapshot")
 C, S, B, R = "continue", "resnapshot", "begin", "refuse"
@@ -149,10 +149,10 @@ TIP = Tip(None, None, {})
         (Evidence(OWN), "is_starting", Resnapshot(OWN)),
         (Evidence(clone=CLONE), "is_starting", Refuse(CLONE)),
         (Evidence(clone=CLONE, is_in_doubt=True), "is_starting", Refuse(CLONE)),
-        (Evidence(clone=CLONE), "is_starting accepts_stranger", Begin(needs_kin=False)),
-        (Evidence(clone=CLONE), "", Begin(needs_kin=True)),
-        (Evidence(is_in_doubt=True), "is_starting", Begin(needs_kin=False)),
-        (Evidence(), "is_starting", Begin(needs_kin=True)),
+        (Evidence(clone=CLONE), "is_starting accepts_stranger", Begin(must_be_related=False)),
+        (Evidence(clone=CLONE), "", Begin(must_be_related=True)),
+        (Evidence(is_in_doubt=True), "is_starting", Begin(must_be_related=False)),
+        (Evidence(), "is_starting", Begin(must_be_related=True)),
     ],
 )
 def test_the_rule(evidence, situation, choice):

@@ -188,12 +188,12 @@ def test_a_deletion_in_a_short_gap_is_undone_and_a_time_in_it_is_warned_of(clien
         assert "the backup has no record between" in clientctl(f"{undelete} {to}")[1]
 
 
-def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_twin(clientctl):
+def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_duplicate(clientctl):
     repository, entry = Repository(Directory(Path("b"))), segment_of(5)
-    twin = repository.put_record(
+    duplicate = repository.put_record(
         replace(entry, end_ms=entry.end_ms + 1), repository.get_record(entry, Segment)
     )
-    Path("b", twin.name).write_bytes(b"damaged")
+    Path("b", duplicate.name).write_bytes(b"damaged")
     history = [(repository.timelines()[0], math.inf)]
     assert recorded_deletions(repository, history, (b"app/a", b""), with_leased=False).log.newest == 5
 

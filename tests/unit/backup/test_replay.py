@@ -100,16 +100,16 @@ HARMS = {
 }
 
 
-@pytest.mark.parametrize("has_twin", [False, True])
+@pytest.mark.parametrize("has_duplicate", [False, True])
 @pytest.mark.parametrize("harm", HARMS)
 async def test_a_bad_segment_is_named_unless_another_stands_in(
-    autojump_clock, model, cluster, harm, has_twin
+    autojump_clock, model, cluster, harm, has_duplicate
 ):
     await model.record(cluster, "a", "b", "c")
     entry = model.segment_of(4)
     segment = model.repository.get_record(entry, Segment)
     HARMS[harm](model, entry)
-    if has_twin:
+    if has_duplicate:
         model.repository.put_record(replace(entry, end_ms=entry.end_ms + 1), segment)
         assert model.pairs() == cluster.pairs()
         return

@@ -163,7 +163,7 @@ async def test_a_deleted_user_returns_only_by_the_advice(root):
     assert await access(root) == {"app": {"readwrite app/"}}
 
 
-async def test_a_namesake_is_named_and_gains_nothing(root):
+async def test_a_user_of_the_same_name_is_reported_and_gains_nothing(root):
     await by_hand(root, "alice", "payroll", "payroll/")
     assert (
         "adopted the user alice, which already exists, leaving it unchanged (roles: payroll)"

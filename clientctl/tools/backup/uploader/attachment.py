@@ -51,8 +51,8 @@ class Start:
     chain: Chain
     reached: int
     """As in `Timeline`."""
-    twins: set[TimelineId]
-    """The result of `twins_of`. The cluster does not continue these."""
+    duplicates: set[TimelineId]
+    """The result of `duplicates_of`. The cluster does not continue these."""
     verified_ms: int
     """When a replay last had the cluster's HashKV."""
 
@@ -79,7 +79,7 @@ class Resnapshot(NamedTuple):
 
 
 class Begin(NamedTuple):
-    needs_kin: bool
+    must_be_related: bool
     """If so, and the backup has snapshots, the cluster must be related to one of its timelines."""
 
 
@@ -97,7 +97,7 @@ def choose(
         return Resnapshot(evidence.own)
     if evidence.clone and is_starting and not accepts_stranger:
         return Refuse(evidence.clone)
-    return Begin(needs_kin=not (accepts_stranger or evidence.is_in_doubt))
+    return Begin(must_be_related=not (accepts_stranger or evidence.is_in_doubt))
 
 
 class Attachment:
@@ -134,9 +134,9 @@ class Attachment:
                 async with fetch_snapshot(context, source) as snapshot:
                     chain = Chain(await store_snapshot(context, own.id, snapshot, own.snapshots))
                 tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
-            case Begin(needs_kin):
+            case Begin(must_be_related):
                 async with fetch_snapshot(context, source) as snapshot:
-                    own = await self._begin(source, timelines, snapshot, needs_kin)
+                    own = await self._begin(source, timelines, snapshot, must_be_related)
                     chain = Chain(await store_snapshot(context, own.id, snapshot, ()))
                 tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
             case Refuse(clone):
@@ -147,20 +147,20 @@ class Attachment:
                 )
         self.timeline, self._source, self._accepts_stranger = own.id, source, False
         await in_thread(context.mark_writer.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
-        twins = twins_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
+        duplicates = duplicates_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
         now_ms, checks = context.clock.now_ms(), own.of_kind(VERIFIED)
         verified_ms = max((check.end_ms for check in checks if check.end_ms <= now_ms), default=0)
-        return Start(tip, chain, own.reached, twins, verified_ms)
+        return Start(tip, chain, own.reached, duplicates, verified_ms)
 
     async def _gather(self, source: Source, timelines: list[Timeline]) -> Evidence:
         """Examine the timelines that have the cluster's id, until one is the cluster's."""
         context, revision = self._context, await source.revision()
-        namesakes = [timeline for timeline in timelines if timeline.id.cluster_id == source.cluster_id]
+        with_same_id = [timeline for timeline in timelines if timeline.id.cluster_id == source.cluster_id]
         known = self.timeline if source is self._source else None
         is_starting = self.timeline is None
         is_ours = partial(self._may_be_own, revision)
         is_in_doubt, clone = False, None
-        for timeline in sorted(namesakes, key=partial(_preference, known), reverse=True):
+        for timeline in sorted(with_same_id, key=partial(_preference, known), reverse=True):
             if timeline.reached <= revision:
                 is_certain = timeline.id == known or bool(source.lineage and timeline.origin)
                 found = await self._examine(source, timeline, is_certain)
@@ -170,11 +170,12 @@ class Attachment:
                     return found
                 else:
                     clone = clone or timeline
-        if known and all(timeline.id != known for timeline in namesakes):  # its folder has vanished
+        if known and all(timeline.id != known for timeline in with_same_id):  # its folder has vanished
             return Evidence(Timeline(known, ()))
-        # A live namesake with another history is a clone's. Only a restored etcd keeps its id too.
+        # A live timeline with the same id but another history is a clone's. Only a restored etcd keeps its id
+        # too.
         if source.lineage and is_starting and not (self._accepts_stranger or is_in_doubt or clone):
-            for timeline in namesakes:
+            for timeline in with_same_id:
                 if await is_of_clone(context, timeline.id, lambda mark: False):
                     return Evidence(clone=timeline)
         return Evidence(is_in_doubt=is_in_doubt, clone=clone)
@@ -220,17 +221,17 @@ class Attachment:
         return tip
 
     async def _begin(
-        self, source: Source, timelines: list[Timeline], snapshot: Snapshot, needs_kin: bool
+        self, source: Source, timelines: list[Timeline], snapshot: Snapshot, must_be_related: bool
     ) -> Timeline:
         """Return a new timeline. Raises OtherCluster."""
 
-        def is_kin(timeline: Timeline) -> bool:
+        def shares_ancestor(timeline: Timeline) -> bool:
             if source.lineage and (is_related(source.lineage, timeline) or timeline.origin):
                 return is_related(source.lineage, timeline)
             return descends_from(self._context.repository, timeline, snapshot.path, snapshot.revision)
 
         restorable = [timeline for timeline in reversed(timelines) if timeline.snapshots]
-        if needs_kin and restorable and not await run_sync(any, map(is_kin, restorable)):
+        if must_be_related and restorable and not await run_sync(any, map(shares_ancestor, restorable)):
             raise OtherCluster(
                 f"this URL contains the backup of another cluster ({restorable[0].id.cluster_id:x}): give "
                 f"another URL, or --new-timeline if cluster {source.cluster_id:x} is its successor"
@@ -243,7 +244,7 @@ class Attachment:
         return Timeline(TimelineId(number, source.cluster_id), ())
 
 
-def twins_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
+def duplicates_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
     """Return the later live timelines with the same cluster id. Two uploaders may each have begun one."""
     live = {mark.timeline for mark in marks if mark.is_live}
     return {other for other in live if other.cluster_id == timeline.cluster_id and other > timeline}

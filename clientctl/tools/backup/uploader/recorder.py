@@ -13,7 +13,7 @@ from clientctl.tools.backup.errors import Damaged, Diverged, Lost, Overtaken, Re
 from clientctl.tools.backup.lineage import check_last_change, origin_of, read_hash
 from clientctl.tools.backup.objects import SEGMENT, Check, Entry, RecordedEvents, Segment
 from clientctl.tools.backup.snapshot_file import rows_of
-from clientctl.tools.backup.uploader.attachment import Start, twins_of
+from clientctl.tools.backup.uploader.attachment import Start, duplicates_of
 from clientctl.tools.backup.uploader.chain import Chain
 from clientctl.tools.backup.uploader.clock import has_passed
 from clientctl.tools.backup.uploader.context import Context, in_thread
@@ -157,9 +157,9 @@ class Recorder:
                 theirs = await self._audit_chain()
                 marks = await in_thread(self._context.repository.marks)
                 self._status.succeeded(activity)
-                if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
+                if duplicates := duplicates_of(self.tip.timeline, marks) - self._start.duplicates:
                     return self._stop(
-                        Diverged(f"timeline {max(twins).number} may also belong to this cluster")
+                        Diverged(f"timeline {max(duplicates).number} may also belong to this cluster")
                     )
                 compared = [entry for entry in compared if entry in theirs]
                 for entry in theirs:

@@ -413,9 +413,11 @@ class _Planner:
                 is_final = change.withdraws or (change.widens and is_in_use)
                 yield Step(Phase.CHANGE_USERS, CLUSTER, change.text, is_final=is_final)
             if not found.is_enabled:
-                is_final = found.has_namesake_of_root
-                namesake = f", and give the existing user {ROOT} the role {ROOT}" if is_final else ""
-                yield Step(Phase.CHANGE_USERS, CLUSTER, f"enable authentication{namesake}", is_final=is_final)
+                is_final = found.has_other_user_named_root
+                promotion = f", and give the existing user {ROOT} the role {ROOT}" if is_final else ""
+                yield Step(
+                    Phase.CHANGE_USERS, CLUSTER, f"enable authentication{promotion}", is_final=is_final
+                )
 
     def _retirements(self) -> Iterator[Step]:
         in_use, members = {machine.hosts[0] for machine in self._description.machines}, self._members()

@@ -145,7 +145,8 @@ def _add_users(
     declared: Sequence[User], users: dict[bytes, bytes], roles: dict[bytes, bytes], *, is_foreign: bool
 ) -> list[str]:
     """Give a snapshot's rows the declared users that they lack, and return the names that this concerns. A
-    user or a record in the snapshot stays as it is, unless it was meant for a namesake in another cluster."""
+    user or a record in the snapshot stays as it is, unless it was meant for a holder of the same name in
+    another cluster."""
     granted = []
     for it in declared:
         name, record = it.name.encode(), (RECORD + it.name).encode()

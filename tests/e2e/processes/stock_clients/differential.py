@@ -83,7 +83,7 @@ class Watched:
 
 
 class Pair:
-    """A watch stream to a server of ours, and its twin to etcd; all that is said goes to both."""
+    """A watch stream to a server of ours, and its counterpart to etcd; all that is said goes to both."""
 
     def __init__(self, server: str, ours: Channel, etcd: Channel) -> None:
         self.server = server

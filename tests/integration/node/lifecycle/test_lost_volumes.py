@@ -76,7 +76,7 @@ async def test_a_new_lone_node_serves_nobody_while_its_cluster_is_running(
         assert first.node.refuses_clients
 
 
-@pytest.mark.parametrize("mistake", ["add", "update", "update of a namesake"])
+@pytest.mark.parametrize("mistake", ["add", "update", "update of the same name"])
 @pytest.mark.parametrize("data", ["none", "written", "restored"])
 async def test_another_clusters_mistaken_member_change_stops_no_node(tmp_path, mistake, data):
     async with serving(tmp_path, 4, started=0) as members:
@@ -88,7 +88,7 @@ async def test_another_clusters_mistaken_member_change_stops_no_node(tmp_path, m
             )
             moved_id = others[2].node.node_id
             await crash(others[2])
-        if "namesake" in mistake:
+        if "same name" in mistake:
             name, (url,) = others[2].configuration.name, lone.configuration.peer_urls
             lone.configuration = replace(lone.configuration, name=name, initial_cluster=((name, url),))
             _Watched.members[name] = lone

@@ -150,7 +150,7 @@ async def test_an_empty_majority_forms_no_cluster_with_a_member_that_is_starting
         await until(lambda: all("joining the cluster" in it.process.told for it in wiped))
 
 
-async def test_a_namesake_from_another_cluster_replaces_nobody(tmp_path: Path) -> None:
+async def test_a_node_of_the_same_name_from_another_cluster_replaces_nobody(tmp_path: Path) -> None:
     async with serving(tmp_path, 3, auto_replace_after_s=0.1) as members:
         lost = (await members.followers())[0]
         await lost.stop()

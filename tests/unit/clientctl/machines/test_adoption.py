@@ -201,7 +201,7 @@ def test_the_records_of_earlier_releases_are_read():
     assert LastSeen.of_texts([text]) == LastSeen(True, [0xE440EC6CE74B062E] * 2, backup)
 
 
-def test_an_admins_namesake_in_foreign_data_gains_nothing(file):
+def test_a_user_named_like_an_admin_in_foreign_data_gains_nothing(file):
     seen = protected()
     seen = replace(seen, description=replace(seen.description, people=[Holder("ann", Role.ADMIN)]))
     ann = User(b"hash", ("app",))

@@ -256,5 +256,5 @@ def test_only_an_existing_cluster_is_asked_before_it_gets_wide_access():
     assert unseen == "! enable authentication, with users for root, app, alice (as root)"
     (shared,) = of_users(observed(accounts=Accounts(True, {"root"}, {"app"})))
     assert shared.startswith("! create the user app")
-    namesake = Accounts(users={"root"}, roles_of={"root": []})
-    assert of_users(observed(accounts=namesake), enables_auth=True)[-1].startswith("! enable authentication")
+    same_name = Accounts(users={"root"}, roles_of={"root": []})
+    assert of_users(observed(accounts=same_name), enables_auth=True)[-1].startswith("! enable authentication")

@@ -244,8 +244,8 @@ def test_only_a_downgrade_is_marked(deliver, changes, downgrade):
 
 
 def test_of_two_builds_with_equal_versions_the_previous_one_is_marked(deliver):
-    twin = OLD | {"name": "1.1.0-twin"}
-    seen = switch(observed(), twin, record=RECORD | {"after": twin["name"]})
+    rebuilt = OLD | {"name": "1.1.0-rebuilt"}
+    seen = switch(observed(), rebuilt, record=RECORD | {"after": rebuilt["name"]})
     for made in (deliver(seen, ROLLBACK), deliver(seen, UPGRADE, OLD)):
         assert lines(made)["n1"].startswith("! switch")
 
