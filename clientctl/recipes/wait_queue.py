@@ -318,8 +318,8 @@ class KeyQueue:
                 return None
             if len(ahead := reply.kvs[1:]) < self._holders:
                 return reply.header
-            if strangers := [found.key for found in ahead if not found.lease]:
-                raise lock_recipe.Obstructed(self._name, strangers[0])
+            if foreign_keys := [found.key for found in ahead if not found.lease]:
+                raise lock_recipe.Obstructed(self._name, foreign_keys[0])
             await wait([found.key for found in ahead], reply.header.revision + 1)
 
     def _warn(self, key: bytes) -> None:

@@ -73,13 +73,13 @@ def judge_foreign(served: ServedCluster, address: str, update: TableUpdate) -> F
 
 def seen_clusters_after(replaced: ServedCluster, found_at: str, led_at: float) -> SeenClusters:
     """Return what a proxy still remembers once it has switched to the successor at `found_at`."""
-    strangers = {
+    still_foreign = {
         address: foreign_member
         for address, foreign_member in replaced.seen_clusters.foreign.items()
         if address in replaced.endpoints and _has_coexisted(replaced, address)
     }
     abandoned = (replaced.id, *replaced.seen_clusters.abandoned)[:ANCESTORS_MAX]
-    return SeenClusters(abandoned, found_at, strangers, led_at)
+    return SeenClusters(abandoned, found_at, still_foreign, led_at)
 
 
 def _may_show_successor(served: ServedCluster, address: str, update: TableUpdate) -> bool:

@@ -103,9 +103,9 @@ def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
 def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
     """Refuse a damaged node whose data belongs to another lineage, because after any other answer it may
     delete that data."""
-    is_stranger = change.id != 0 and change.id not in cluster.removed
+    is_unknown_member = change.id != 0 and change.id not in cluster.removed
     if cluster.member(change.id or change.directory_id) is None and (
-        is_stranger or differ(change.cluster_id, cluster.cluster_id)
+        is_unknown_member or differ(change.cluster_id, cluster.cluster_id)
     ):
         text = (
             "the cluster was forced, restored or bootstrapped again without this member. This member may "

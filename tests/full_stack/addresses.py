@@ -12,7 +12,7 @@ ROOT_WORKER = "worker-at-n1"
 CLIENTS = (*GRPC_CLIENTS, *JSON_CLIENTS, ROOT_CLIENT, ROOT_WORKER)
 """A client begins at the server in its name, and moves on to the others of that kind."""
 ADMINISTRATOR, USER_ADMIN, OPERATOR = "administrator", "user-admin", "operator"
-UPLOADER, STAGING, STRANGER = "uploader", "staging", "stranger"
+UPLOADER, STAGING, UNRELATED = "uploader", "staging", "unrelated"
 MACHINES = (
     *NODE_NAMES,
     *PROXIES,
@@ -25,7 +25,7 @@ MACHINES = (
     UPLOADER,
     STAGING,
     ROOT_WORKER,
-    STRANGER,
+    UNRELATED,
 )
 """Append new ones: a machine's random numbers depend on its address, and saved stories depend on those."""
 _NETWORK = "127.0.1."

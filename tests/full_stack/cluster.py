@@ -16,7 +16,7 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.serving.process.daemon import SHUTDOWN_S, Daemon
 from raftd.store import ClusterIdentity, DiskFull, StoreRefused
-from tests.full_stack.addresses import NODE_NAMES, STRANGER, endpoint_of, host_of, peer_url_of
+from tests.full_stack.addresses import NODE_NAMES, UNRELATED, endpoint_of, host_of, peer_url_of
 from tests.full_stack.story import Story
 from tests.full_stack.system.disks import Disks, hand_on
 from tests.full_stack.system.network import Network
@@ -36,12 +36,12 @@ REPLACE_AFTER_S = 0.4
 """Shorter than many faults, so that nodes that are only slow or cut off are silent for that long."""
 FIRST_MOVABLE_PORT = 3000
 SHAPE = {"nodes": 3, "proxies": 2} | dict.fromkeys(
-    ("users", "busy_ms", "priorities", "recoveries", "stranger", "moves"), 0
+    ("users", "busy_ms", "priorities", "recoveries", "unrelated", "moves"), 0
 )
 """The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
 `busy_ms` is `Process.round_s` of the nodes. With `priorities 1` the nodes have different leader priorities,
 and the proxies read from the nearest node. `recoveries` counts the disasters of the epilogue. With
-`stranger 1` the first nodes advertise the client address of an unrelated cluster. With `moves 1` each
+`unrelated 1` the first nodes advertise the client address of an unrelated cluster. With `moves 1` each
 node advertises a second client address, which can change, and the proxies know only that one."""
 
 
@@ -57,12 +57,12 @@ class Cluster:
         busy_ms: int,
         priorities: int,
         recoveries: int,
-        stranger: int,
+        unrelated: int,
         moves: int,
     ) -> None:
         self.has_moves = bool(moves)
         self.free_ports = count(FIRST_MOVABLE_PORT)
-        self.has_stranger = bool(stranger)
+        self.has_unrelated_cluster = bool(unrelated)
         self.recoveries = recoveries
         self.priorities = priorities
         self.busy_ms = busy_ms
@@ -245,7 +245,9 @@ class Server:
     def _node_options(self) -> NodeConfiguration:
         is_first = self.name in self._cluster.first_nodes
         members = self._cluster.first_nodes if is_first else self._cluster.nodes
-        advertised = endpoint_of(STRANGER) if is_first and self._cluster.has_stranger else self.address
+        advertised = (
+            endpoint_of(UNRELATED) if is_first and self._cluster.has_unrelated_cluster else self.address
+        )
         usual = NodeConfiguration(
             name=self.name,
             data_dir=self._directory,

@@ -47,12 +47,12 @@ FEATURES = {
     "declared members": 0.15,
     "coordination": 0.25,
     "long leases": 0.05,
-    "stranger": 0.2,
+    "unrelated": 0.2,
     "moves": 0.4,
     "slow revision": 0.05,
 }
 """The share of the seeds that draws each, independently of the others."""
-WITHOUT_MOVES = {"recoveries", "backups", "stranger"}
+WITHOUT_MOVES = {"recoveries", "backups", "unrelated"}
 """After a recovery, a proxy need not find its cluster beyond its endpoints."""
 EVENTS = {
     ADMINISTRATOR: ({"members", "declared members"}, (1, 4)),
@@ -117,8 +117,8 @@ def script_of(seed: int) -> Script:
         steps = prologue + _later(steps, prologue[-1].at)
         switches += (Setting("fragment_bytes", SLOW_REVISION_FRAGMENT_BYTES),)
     # A declaration is not applied while another cluster answers in the place of a member.
-    if "stranger" in features and "declared members" not in features:
-        switches += (Setting("stranger", 1),)
+    if "unrelated" in features and "declared members" not in features:
+        switches += (Setting("unrelated", 1),)
     if "recoveries" in features:
         switches += (Setting("recoveries", random.choice(RECOVERIES)),)
     return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))

@@ -190,7 +190,7 @@ class Recoveries:
         self._strike("they found a new cluster")
         self._cluster.history.facts.changes[ENABLED].append(Change(False, self._story.now, self._story.now))
         if self._stage.uploader:
-            self._stage.uploader.may_meet_stranger = True
+            self._stage.uploader.may_meet_unrelated = True
         self._found()
 
     def _force(self) -> None:

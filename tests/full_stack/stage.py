@@ -28,7 +28,7 @@ from tests.full_stack.maintenance import Operator
 from tests.full_stack.member_checks import MemberChecks
 from tests.full_stack.replicas import Replicas
 from tests.full_stack.script import Script, Step
-from tests.full_stack.staging import start_stranger
+from tests.full_stack.staging import start_unrelated_cluster
 from tests.full_stack.timelines import check_timelines
 from tests.full_stack.uploader import BackupService
 from tests.full_stack.user_admin import UserAdmin
@@ -95,8 +95,8 @@ class Stage:
         for server in cluster.servers.values():
             server.start()
         ports = len(cluster.servers) + len(cluster.nodes) * (1 + cluster.has_moves)
-        if cluster.has_stranger:
-            start_stranger(cluster)
+        if cluster.has_unrelated_cluster:
+            start_unrelated_cluster(cluster)
             ports += 2
         self.expect("no cluster forms", lambda: cluster.leader and len(cluster.network.listeners) == ports)
         if cluster.has_users:

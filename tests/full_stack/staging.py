@@ -1,4 +1,5 @@
-"""Further clusters, of one node each: a copy that is restored from the continuous backup, and a stranger."""
+"""Further clusters, of one node each: a copy that is restored from the continuous backup, and an unrelated
+one."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +11,7 @@ from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.serving.process.daemon import Daemon
 from raftd.shared.transport.call import Call
-from tests.full_stack.addresses import STAGING, STRANGER, endpoint_of, host_of, name_of, peer_url_of
+from tests.full_stack.addresses import STAGING, UNRELATED, endpoint_of, host_of, name_of, peer_url_of
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.system.process import Process
 
@@ -31,21 +32,21 @@ def staging_node(cluster: Cluster, snapshot: Path, life: int) -> Iterator[str]:
         cluster.network.close_all(process.host, silently=False)
 
 
-def start_stranger(cluster: Cluster) -> None:
+def start_unrelated_cluster(cluster: Cluster) -> None:
     """Start the cluster at the address that the nodes advertise. Callers may ask it who it is, without
     credentials. Any other call fails the story."""
     execute, story = Call.execute, cluster.story
 
     def observe(call: Call) -> None:
-        if name_of(cluster.world.running.host) == STRANGER:
-            story.count("questions to the stranger")
+        if name_of(cluster.world.running.host) == UNRELATED:
+            story.count("questions to the unrelated cluster")
             if call.method.path != "/raftd.table.LeaderTable/Watch" or "token" in call.metadata:
                 story.fail("a call reaches another cluster", f"{call.method.path} from {call.peer}")
         execute(call)
 
     Call.execute = observe
     story.expected_errors += ("endpoint refused",)
-    _start_alone(cluster, STRANGER, 1)
+    _start_alone(cluster, UNRELATED, 1)
 
 
 def _start_alone(cluster: Cluster, name: str, life: int, **more: object) -> Process:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, NoReturn
 
 import structlog
 
-from tests.full_stack.addresses import STAGING, STRANGER, name_of
+from tests.full_stack.addresses import STAGING, UNRELATED, name_of
 from tests.full_stack.system.world import World
 
 PADDING = "%"
@@ -76,7 +76,7 @@ class Story:
         name, event = name_of(self._world.running.host), fields.pop("event")
         if level in ("error", "critical") and not event.startswith(self.expected_errors):
             self.fail(event, fields.get("exc_info") or fields.get("exception") or f"{name}: {fields}")
-        elif event == "role changed" and fields["role"] == "leader" and name not in (STAGING, STRANGER):
+        elif event == "role changed" and fields["role"] == "leader" and name not in (STAGING, UNRELATED):
             self.count("elections")
             self.leaders.append(name)
             self.tell(f"{name} leads in term {fields['term']}")

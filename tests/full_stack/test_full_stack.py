@@ -376,7 +376,7 @@ def test_a_restarted_proxy_serves_an_undone_restore_at_another_node():
 
 @pytest.mark.slow
 def test_another_cluster_at_the_advertised_addresses_gets_no_call():
-    replay = ("--replay", STORIES / "stranger.txt")
+    replay = ("--replay", STORIES / "unrelated.txt")
     simulate(*replay)
     story = simulate(*replay, "--bug", "advertised-address-is-trusted", status=1)
     assert "FAILED: a call reaches another cluster" in story

@@ -54,7 +54,7 @@ class BackupService(Actor):
             UPLOADER, cluster, partial(Library, list(map(endpoint_of, servers)), Account(cluster, ROOT))
         )
         vars(config).update(BOUNDS)
-        self.may_meet_stranger = False
+        self.may_meet_unrelated = False
         """To be set once the cluster is bootstrapped again. The operator then answers with --new-timeline."""
         self._volume = Volume(cluster.folder / "continuous-backup", self.story)
         self._repository = Repository(Mount(self._volume))
@@ -160,7 +160,7 @@ class BackupService(Actor):
                 except OtherCluster as error:
                     # Without its marks, a timeline may not show how it is related.
                     is_marked = all(it.marks for it in self._repository.timelines())
-                    if is_marked and not self.may_meet_stranger and self._volume.harmed_at == -math.inf:
+                    if is_marked and not self.may_meet_unrelated and self._volume.harmed_at == -math.inf:
                         self.story.fail("a backup refuses its own cluster", str(error))
                     new_timeline = True
                 except (KeyValueError, BackupError) as error:

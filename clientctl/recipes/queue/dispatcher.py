@@ -324,8 +324,8 @@ class JobDispatcher:
         if index.free_count and not self._is_holding_back:
             return True
         for waiter in list(self._waiters)[self._claims_in_flight :]:
-            if index.strangers and not index.free_count:
-                self._answer(waiter, self._keys.refusal_of(min(index.strangers)))
+            if index.foreign_keys and not index.free_count:
+                self._answer(waiter, self._keys.refusal_of(min(index.foreign_keys)))
             elif now >= waiter.arrived_at + waiter.timeout_s:
                 if waiter.loads == self._loads and waiter.timeout_s < JOBS_WATCH_LAG_S:
                     return False

@@ -49,8 +49,8 @@ class JobIndex:
         self.revision = 0
         """Everything here is as it was at this revision."""
         self.ready, self.delayed = Lane(b"", DELAYED_START), Lane(DELAYED_START, DELAYED_END)
-        self.strangers: set[bytes] = set()
-        """The keys among the jobs that are none."""
+        self.foreign_keys: set[bytes] = set()
+        """The keys under the jobs' prefix that are not jobs."""
         self._keys = keys
         self._in_hand = in_hand
         self._now_ms = 0
@@ -210,7 +210,7 @@ class JobIndex:
         key = pair.key
         if (parts := self._keys.pattern.fullmatch(key)) is None:
             if key.startswith(self._keys.jobs):
-                (self.strangers.add if pair.version else self.strangers.discard)(key)
+                (self.foreign_keys.add if pair.version else self.foreign_keys.discard)(key)
             return
         kind, position = parts.groups()
         if pair.version and kind != b"claims" and not self._is_known(position):

@@ -37,7 +37,7 @@ class Diagnosis(NamedTuple):
     problems: list[Problem]
 
 
-_STOP_STRANGER: Final = (
+_STOP_FOREIGN_SERVER: Final = (
     'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
 )
 _CURE: Final = 'check its log, and see the guide "Slow and failing members"'
@@ -208,7 +208,7 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
                 )
     elif len(names) > 1:
         groups = "; ".join(f"{', '.join(servers)} to {cluster_id:x}" for cluster_id, servers in names.items())
-        yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_STRANGER)
+        yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_FOREIGN_SERVER)
 
 
 def _quorum(survey: Survey, quorum: Quorum) -> Iterator[Problem]:
@@ -344,7 +344,7 @@ def _outsiders(survey: Survey) -> Iterator[Problem]:
     members = {survey.name_of(member.id) for member in survey.members}
     for name, cluster_id in sorted(survey.absent().items()):
         if survey.is_foreign(name):
-            yield Problem(name, f"belongs to another cluster, {cluster_id:x}", _STOP_STRANGER)
+            yield Problem(name, f"belongs to another cluster, {cluster_id:x}", _STOP_FOREIGN_SERVER)
         elif name not in members and not cluster_id:
             remedy = ("run ", DELIVER, ", or ", Command("member add", name, "--peer-urls", "URL"))
             yield Problem(name, "has no data and is waiting to join, but is not a member", remedy)

@@ -134,7 +134,7 @@ async def wait_for_turn(
     oldest, older = first(name), first(name)
     oldest.max_create_revision = older.max_create_revision = revision - 1
     older.sort_order = RangeRequest.DESCEND
-    strangers: set[bytes] = set()
+    foreign_keys: set[bytes] = set()
     while True:
         before = await read(older)
         own = await read(RangeRequest(key=key))
@@ -151,7 +151,7 @@ async def wait_for_turn(
         # without a lease may be the holder's own data, which obstructs only if the holder leaves it behind.
         awaited = predecessor if predecessor.lease else head
         for found in (head, awaited):
-            if not is_claim(name, found) and found.key not in strangers:
-                strangers.add(found.key)
+            if not is_claim(name, found) and found.key not in foreign_keys:
+                foreign_keys.add(found.key)
                 warn(found.key)
         await until_deleted(awaited.key, before.header.revision + 1)

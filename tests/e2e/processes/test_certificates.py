@@ -63,8 +63,8 @@ async def test_etcdctl_by_its_own_flags(cluster: LocalCluster, target: str) -> N
     assert (await run(*etcdctl, "get", target)).stdout == f"{target}\nhello\n"
     health = await run(*etcdctl, "endpoint", "health")
     assert "is healthy" in health.stdout + health.stderr  # which one depends on etcdctl's version
-    stranger = await run("etcdctl", *endpoint, *flags(cluster)[:2], "--command-timeout=1s", "get", target)
-    assert stranger.status != 0
+    unknown = await run("etcdctl", *endpoint, *flags(cluster)[:2], "--command-timeout=1s", "get", target)
+    assert unknown.status != 0
 
 
 async def test_clientctl_by_the_same_flags(cluster: LocalCluster) -> None:

@@ -117,7 +117,7 @@ def clients(cluster: LocalCluster) -> list[Caller]:
     authority = kept.authority("client")
     of = partial(issue, authority, cluster=token, purposes=(CALLING,))
     alice, root = Identity(token, Role.CLIENT, "alice"), Identity(token, Role.ADMIN, "root")
-    stranger, node = Identity("another", Role.ADMIN, "root"), Identity(token, Role.NODE, "n1")
+    unknown, node = Identity("another", Role.ADMIN, "root"), Identity(token, Role.NODE, "n1")
     claim = {IDENTITY_METADATA: str(root)}
     proxy = of(Role.PROXY, "p7")
     return [
@@ -127,7 +127,7 @@ def clients(cluster: LocalCluster) -> list[Caller]:
         Caller("proxy for a client", proxy, forwarding(alice), role=Role.PROXY, effective_role=Role.CLIENT),
         Caller("proxy for an admin", proxy, forwarding(root), role=Role.PROXY, effective_role=Role.ADMIN),
         Caller("proxy for a node", proxy, forwarding(node), role=Role.PROXY),
-        Caller("proxy for another cluster", proxy, forwarding(stranger), role=Role.PROXY),
+        Caller("proxy for another cluster", proxy, forwarding(unknown), role=Role.PROXY),
         Caller("client that claims to be an admin", of(), claim, role=Role.CLIENT),
         Caller("admin that claims to be itself", of(Role.ADMIN, "root"), claim, role=Role.ADMIN),
         Caller("node at a client port", of(Role.NODE, "n1"), role=Role.NODE),

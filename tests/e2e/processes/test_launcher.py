@@ -102,10 +102,10 @@ async def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
 async def test_a_port_that_became_busy_is_named(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, nodes=1, proxies=0) as cluster:
         port = int(cluster.address("n1").rpartition(":")[2])
-    with socket.socket() as stranger:
-        stranger.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        stranger.bind(("127.0.0.1", port))
-        stranger.listen()
+    with socket.socket() as other_socket:
+        other_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        other_socket.bind(("127.0.0.1", port))
+        other_socket.listen()
         ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path))
         assert ended.status == 1
         assert ended.stderr == f"raftd-bench cluster: port {port} of 127.0.0.1 is in use by another program\n"

@@ -159,8 +159,8 @@ async def test_refusals_are_in_words_of_grpc(grpc_front: Front, cluster: LocalCl
         async with grpc_front.dial(nginx.address) as link:
             await refused(link, put, errors.RESOURCE_EXHAUSTED, "nginx: request is too large")
         authority = (grpc_front.certificates / "server-ca.crt").read_bytes()
-        stranger = TlsCredentials(authorities=authority)
-        async with connect(nginx.address, credentials=stranger, isolated=True) as link:
+        unknown = TlsCredentials(authorities=authority)
+        async with connect(nginx.address, credentials=unknown, isolated=True) as link:
             await refused(link, put, errors.UNAUTHENTICATED, "nginx: a client certificate is needed")
     with closing(PortGuard()) as ports:
         down = [f"127.0.0.1:{ports.take_free()}" for _ in range(2)]

@@ -174,7 +174,7 @@ async def answers(address):
         root, user = await token_of("root", "pw"), await token_of("user", "p2")
         for request in BY_ROOT:
             yield await call("root", request, root)
-        for caller, token in (("nobody", ""), ("stranger", "x.1"), ("user", user), ("root", root)):
+        for caller, token in (("nobody", ""), ("unknown", "x.1"), ("user", user), ("root", root)):
             for request in OF_EACH_CALLER:
                 if (caller, type(request)) != ("root", auth.AuthDisableRequest):
                     yield await call(caller, request, token)
@@ -185,7 +185,7 @@ async def answers(address):
             yield await call("root", request, root)
         yield await call("root", auth.AuthDisableRequest(), root)
         yield await call("nobody", rpc.RangeRequest(key=b"0"))
-        yield await call("stranger", rpc.RangeRequest(key=b"0"), "x.1")
+        yield await call("unknown", rpc.RangeRequest(key=b"0"), "x.1")
 
 
 async def main():

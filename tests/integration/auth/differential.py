@@ -29,7 +29,7 @@ from tests.unit.kv.replies import comparable
 
 USERS = ("root", "ann", "bob", "joe")
 ROLES = ("root", "r", "s", "t")
-NOBODY, STRANGER = "", "a stranger"
+NOBODY, UNKNOWN = "", "an unknown client"
 """Callers without a token, and with one that nobody has given out."""
 PERMISSION_TYPES = auth.Permission.Type.values()
 
@@ -61,7 +61,7 @@ class Differential:
             elif self._random.random() < 0.1:
                 await self._compare("root", self._permission_change())
             else:
-                caller = self._random.choice((*USERS[1:], *USERS, NOBODY, STRANGER))
+                caller = self._random.choice((*USERS[1:], *USERS, NOBODY, UNKNOWN))
                 request = random_request(self._random, self._revision)
                 if caller == "root" or not etcd_lets_through(request):
                     await self._compare(caller, request)
@@ -106,7 +106,7 @@ class Differential:
             except Status as refused:
                 answers.append((refused.code, refused.text))
         ours, theirs = answers
-        if caller in (NOBODY, STRANGER) and self._is_enabled and isinstance(theirs, tuple):
+        if caller in (NOBODY, UNKNOWN) and self._is_enabled and isinstance(theirs, tuple):
             theirs = ours if isinstance(ours, tuple) else theirs  # an etcd looks at the request first
         self.operations += 1
         self.counts["refused" if isinstance(ours, tuple) else type(request).__name__] += 1

@@ -45,9 +45,9 @@ async def test_a_client_by_the_same_authority_may_do_everything(
 async def test_invalid_client_certificates_are_refused(tmp_path: Path, program: str) -> None:
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
-    other.issue("stranger", MASTERS)
+    other.issue("unknown", MASTERS)
     for ending in ("crt", "key"):
-        (tmp_path / "other" / f"stranger.{ending}").rename(tmp_path / f"stranger.{ending}")
+        (tmp_path / "other" / f"unknown.{ending}").rename(tmp_path / f"unknown.{ending}")
     made.issue("expired", MASTERS, start_days=-2, end_days=-1)
     made.issue("serving", {"CN": "n1"}, purposes=[SERVING])
     made.issue("node", MASTERS, uris=["raftd://t/node/n1"])
@@ -57,7 +57,7 @@ async def test_invalid_client_certificates_are_refused(tmp_path: Path, program: 
     revoked = tmp_path / "revoked.crl"
     made.revoke(revoked, made.issue("revoked", MASTERS), encoding=Encoding.DER)
     async with serving(program, made, ["--client-crl-file", str(revoked)]) as port:
-        for name in ("", "stranger", "expired", "serving"):
+        for name in ("", "unknown", "expired", "serving"):
             with pytest.raises((trio.BrokenResourceError, ssl.SSLError)):
                 await port.ask(name, "/health")
         for name in ("revoked", "node", "elsewhere", "misspelt"):
@@ -123,7 +123,7 @@ async def test_stock_programs(tmp_path: Path, program: str) -> None:
 @programs
 async def test_clientctl_explains_a_certificate_that_names_no_user(tmp_path: Path, program: str) -> None:
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
-    for name in ("root", "stranger"):
+    for name in ("root", "unknown"):
         made.issue(name, {"CN": name})
     async with serving(program, made, ["--client-cert-auth"]) as port:
 
@@ -134,7 +134,7 @@ async def test_clientctl_explains_a_certificate_that_names_no_user(tmp_path: Pat
         for command in ("user add root --no-password", "auth enable"):
             assert (await clientctl("root", command)).status == 0
         for command in ("put k v", "get k", "member list"):
-            refused = await clientctl("stranger", command)
+            refused = await clientctl("unknown", command)
             error, hint = refused.stderr.splitlines()
             assert (refused.status, error) == (3, "Error: etcdserver: permission denied")
             assert "clientctl user add" in hint

@@ -63,7 +63,7 @@ class Forwarder:
 
 
 @pytest.fixture(scope="module")
-def stranger():
+def unrelated():
     with Cluster() as cluster:
         yield cluster.endpoints[0]
 
@@ -89,9 +89,9 @@ async def dial_own_link(address):
         yield SimpleNamespace(unary=channel.unary, stream=channel.stream)
 
 
-async def test_the_library_writes_through_its_follower(tmp_path, stranger):
+async def test_the_library_writes_through_its_follower(tmp_path, unrelated):
     async with misadvertised(tmp_path) as (forwarder, (leader, follower, other)):
-        for target in (stranger, follower, other):
+        for target in (unrelated, follower, other):
             forwarder.targets = repeat(target)
             for options in ({}, {"user": "ann", "password": "secret"}, {"dial": dial_own_link}):
                 async with Client([follower], timeout=BOUND_S, **options) as client:
@@ -115,9 +115,9 @@ async def test_the_library_does_not_wait_for_a_silent_leader(tmp_path, monkeypat
                 assert (await client.get("key")).kvs[0].version == 1
 
 
-async def test_each_connection_is_checked(tmp_path, stranger):
+async def test_each_connection_is_checked(tmp_path, unrelated):
     async with misadvertised(tmp_path) as (forwarder, (leader, _, _)):
-        forwarder.targets = chain([leader], repeat(stranger))
+        forwarder.targets = chain([leader], repeat(unrelated))
         status = await Client([leader], timeout=BOUND_S).status(leader)
         (url,) = advertised([forwarder.address], status.header.cluster_id)
         async with dial_endpoint(links.dial, url) as channel:
@@ -127,16 +127,16 @@ async def test_each_connection_is_checked(tmp_path, stranger):
                 await channel.ping()
             with pytest.raises(WrongCluster):
                 await channel.unary(KV["Put"], rpc_pb2.PutRequest(key=b"key"))
-        assert forwarder.has_only_asked_for_ids(stranger)
+        assert forwarder.has_only_asked_for_ids(unrelated)
 
 
-async def test_commands_leave_another_cluster_alone(tmp_path, stranger, capsys):
+async def test_commands_leave_another_cluster_alone(tmp_path, unrelated, capsys):
     async def clientctl(endpoints, command):
         arguments = ["--endpoints", endpoints, "--timeout", f"{BOUND_S}s", *command.split()]
         return await trio.to_thread.run_sync(run, arguments), "".join(capsys.readouterr())
 
     async with misadvertised(tmp_path) as (forwarder, (leader, follower, _)):
-        forwarder.targets = repeat(stranger)
+        forwarder.targets = repeat(unrelated)
         for command in ("endpoint status", "endpoint health", "endpoint hashkv", "defrag"):
             status, output = await clientctl(follower, f"{command} --cluster --user ann:secret")
             assert status == 3, output
@@ -147,7 +147,7 @@ async def test_commands_leave_another_cluster_alone(tmp_path, stranger, capsys):
         assert (await clientctl(follower, "del old/ --prefix"))[0] == 0
         assert (await clientctl(follower, "move-leader n1"))[0] == 3
         assert (await clientctl(f"{follower},{leader}", "move-leader n1"))[0] == 0
-        assert forwarder.has_only_asked_for_ids(stranger)
+        assert forwarder.has_only_asked_for_ids(unrelated)
 
 
 @pytest.mark.sample(first=1)
@@ -182,10 +182,10 @@ async def all_have_urls(endpoint):
     return all(member.clientURLs for member in listed.members)
 
 
-@pytest.mark.parametrize("later", ["stranger", "followers"])
-async def test_a_proxy_assumes_nothing_of_its_second_connection(tmp_path, stranger, later):
+@pytest.mark.parametrize("later", ["unrelated", "followers"])
+async def test_a_proxy_assumes_nothing_of_its_second_connection(tmp_path, unrelated, later):
     async with misadvertised(tmp_path) as (forwarder, (leader, *followers)):
-        wrong = [stranger] if later == "stranger" else followers
+        wrong = [unrelated] if later == "unrelated" else followers
         forwarder.targets = chain([leader], cycle(wrong))
         async with (
             proxy_of(SimpleNamespace(all=[forwarder])) as proxy,
@@ -215,7 +215,7 @@ def test_doctor_blames_a_proxy_whose_nodes_have_become_another_cluster():
     assert (found.subject, "restart 'proxyd*'" in str(found)) == ("proxy p:1", True)
 
 
-async def test_a_write_passes_over_an_endpoint_whose_name_is_unknown(stranger, monkeypatch):
+async def test_a_write_passes_over_an_endpoint_whose_name_is_unknown(unrelated, monkeypatch):
     resolve = trio.socket.getaddrinfo
 
     async def without_localhost(host, *arguments, **options):
@@ -224,6 +224,6 @@ async def test_a_write_passes_over_an_endpoint_whose_name_is_unknown(stranger, m
         return await resolve(host, *arguments, **options)
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", without_localhost)
-    async with Client(["localhost:1", stranger], timeout=BOUND_S) as client:
+    async with Client(["localhost:1", unrelated], timeout=BOUND_S) as client:
         await client.call_once(KV["Put"], rpc_pb2.PutRequest(key=b"key", value=b"value"))
         assert await client.get_value("key") == b"value"

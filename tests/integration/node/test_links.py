@@ -209,7 +209,7 @@ async def test_a_broken_stream_is_reported() -> None:
         ({"format": "1"}, "the versions are incompatible"),
     ],
 )
-async def test_strangers_are_refused_and_counted(metadata: dict[str, str], reason: str) -> None:
+async def test_unknown_nodes_are_refused_and_counted(metadata: dict[str, str], reason: str) -> None:
     """Messages from a node of another cluster reach no core (hazard 43)."""
     one, two = Peer(1), Peer(2)
     named = (

@@ -157,8 +157,8 @@ class Changes:
         return isinstance(message, REPLIES) or node.membership.names(peer)
 
     def accepts(self, node: Node, sender: Node) -> bool:
-        """A node refuses those that it knows to be removed, and strangers, unless these name a later change
-        than it has applied."""
+        """A node refuses those that it knows to be removed, and unknown nodes, unless these name a later
+        change than it has applied."""
         simulation, ours, peer = self._simulation, node.membership, sender.node_id
         if peer in ours.removed and simulation.mix.refuses_removed:
             timeout = simulation.mix.election_timeout_ticks * TICK

@@ -139,8 +139,8 @@ class IgnoresALeaderThatItWantedToRemove(Bug):
     first_seed = 10_022
     focus: ClassVar[Mapping[str, Any]] = {**CHANGES, "faults": ("depose leader",)}
 
-    def _may_be_member(self, stranger: int) -> bool:
-        return stranger in self._admitted
+    def _may_be_member(self, unknown: int) -> bool:
+        return unknown in self._admitted
 
 
 MEMBER_BUGS: tuple[type[Bug], ...] = (

@@ -18,7 +18,7 @@ from tests.repository.deploy.stack import DEPLOY
 from tests.support.waiting import BOUND_S, ELECTION_TIMEOUT_MS, block_until
 
 MEMBERS = ("etcd1.example", "etcd2.example", "etcd3.example")
-PROXY, INSIDE, OUTSIDE = "proxy.example", "app.example", "stranger.example"
+PROXY, INSIDE, OUTSIDE = "proxy.example", "app.example", "unknown.example"
 NAMES = (*MEMBERS, PROXY, INSIDE, OUTSIDE)
 NETWORKS = "10.77.0.0/30,10.77.0.4/31"
 """All addresses but that of OUTSIDE."""

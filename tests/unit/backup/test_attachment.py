@@ -90,7 +90,7 @@ async def test_a_restart_reports_what_the_backup_already_has(autojump_clock, mod
 
 @pytest.mark.parametrize("has_lineage", [True, False])
 @pytest.mark.parametrize(
-    "other", ["restored", "restored twice", "empty", "a stranger", "a stranger, by order"]
+    "other", ["restored", "restored twice", "empty", "an unrelated cluster", "an unrelated cluster, by order"]
 )
 async def test_another_cluster_must_descend_from_the_backup(autojump_clock, model, other, has_lineage):
     cluster = (await recorded(model, has_lineage)).restored(2, 3)
@@ -101,7 +101,7 @@ async def test_another_cluster_must_descend_from_the_backup(autojump_clock, mode
     cluster.put(*"xyz" * (other != "empty"))
     before = dict(model.storage.objects)
     run = await model.start(cluster, new_timeline=other.endswith("order"))
-    if other in ("empty", "a stranger"):
+    if other in ("empty", "an unrelated cluster"):
         assert (type(run.error), model.storage.objects) == (OtherCluster, before)
     else:
         assert (list(model.shape()), model.pairs()) == ([1, 2], cluster.pairs())

@@ -54,7 +54,7 @@ def other_history_compacted(model, cluster):
     compaction(model, cluster)
 
 
-def stranger(model, cluster):
+def unrelated(model, cluster):
     cluster.become(ModelCluster(2, has_lineage=bool(cluster.lineage)))
     cluster.put("x")
 
@@ -76,8 +76,8 @@ EVENTS = {
     "another history": other_history,
     "another history, compacted": other_history_compacted,
     "a restore": lambda _, cluster: cluster.become(cluster.restored(2, 3)),
-    "a stranger": stranger,
-    "a stranger with the same id": same_id,
+    "an unrelated cluster": unrelated,
+    "an unrelated cluster with the same id": same_id,
 }
 UPLOADERS = ("starts", "starts with --new-timeline", "has reconnected", "is connected", "needs a snapshot")
 C, S, B, R = "continue", "resnapshot", "begin", "refuse"
@@ -93,8 +93,8 @@ CHOICES = {
     "another history": ([B, B, B, B, B], [B, B, B, B, B]),
     "another history, compacted": ([S, S, S, S, S], [B, B, B, S, S]),
     "a restore": ([B, B, B, B, B], [B, B, B, B, B]),
-    "a stranger": ([R, B, R, R, R], [R, B, R, R, R]),
-    "a stranger with the same id": ([B, B, B, B, B], [R, B, R, R, R]),
+    "an unrelated cluster": ([R, B, R, R, R], [R, B, R, R, R]),
+    "an unrelated cluster with the same id": ([B, B, B, B, B], [R, B, R, R, R]),
 }
 """After each event, the choice of each of `UPLOADERS`: for a cluster with a lineage, and for an etcd."""
 
@@ -149,13 +149,13 @@ TIP = Tip(None, None, {})
         (Evidence(OWN), "is_starting", Resnapshot(OWN)),
         (Evidence(clone=CLONE), "is_starting", Refuse(CLONE)),
         (Evidence(clone=CLONE, is_in_doubt=True), "is_starting", Refuse(CLONE)),
-        (Evidence(clone=CLONE), "is_starting accepts_stranger", Begin(must_be_related=False)),
+        (Evidence(clone=CLONE), "is_starting accepts_unrelated", Begin(must_be_related=False)),
         (Evidence(clone=CLONE), "", Begin(must_be_related=True)),
         (Evidence(is_in_doubt=True), "is_starting", Begin(must_be_related=False)),
         (Evidence(), "is_starting", Begin(must_be_related=True)),
     ],
 )
 def test_the_rule(evidence, situation, choice):
-    flags = {flag: flag in situation for flag in ("is_starting", "accepts_stranger", "needs_snapshot")}
+    flags = {flag: flag in situation for flag in ("is_starting", "accepts_unrelated", "needs_snapshot")}
     chosen = choose(evidence, **flags)
     assert (type(chosen), chosen) == (type(choice), choice)

@@ -209,7 +209,7 @@ async def test_a_restored_cluster_gets_its_own_timeline(autojump_clock, model, c
     assert [it.is_live for it in model.repository.timelines()] == [False, True]
 
 
-async def test_a_stranger_at_the_endpoints_ends_the_uploader(autojump_clock, model, cluster):
+async def test_an_unrelated_cluster_at_the_endpoints_ends_the_uploader(autojump_clock, model, cluster):
     run = await model.start(cluster, new_timeline=True)
     cluster.become(ModelCluster(2))
     await trio.sleep(3 * SETTLED_S)

@@ -11,8 +11,8 @@ def test_a_guarded_port_is_taken_for_others_and_free_for_a_server_of_ours() -> N
     guard = PortGuard()
     try:
         port = guard.take_free()
-        with socket.socket() as stranger, pytest.raises(OSError, match="in use"):
-            stranger.bind(("127.0.0.1", port))
+        with socket.socket() as other_socket, pytest.raises(OSError, match="in use"):
+            other_socket.bind(("127.0.0.1", port))
         with socket.socket() as server:
             server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             server.bind(("127.0.0.1", port))

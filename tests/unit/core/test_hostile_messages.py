@@ -1,4 +1,5 @@
-"""Nothing that a peer sends trips an assertion: malformed, stale, repeated, reordered, from a stranger."""
+"""Nothing that a peer sends trips an assertion: malformed, stale, repeated, reordered, from an unknown
+node."""
 
 from random import Random
 

@@ -193,7 +193,7 @@ def test_a_member_leads_although_a_log_contains_its_removal() -> None:
     assert cluster[2].voters == (1, 2, 3)
 
 
-def test_a_member_is_a_stranger_once_its_removal_is_committed() -> None:
+def test_a_member_is_an_unknown_node_once_its_removal_is_committed() -> None:
     cluster = Cluster(3, read_members=read_members)
     cluster.elect(1)
     change(cluster, 1, [1, 2])

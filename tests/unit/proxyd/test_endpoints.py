@@ -202,12 +202,12 @@ async def test_a_refused_endpoint_beside_one_that_is_down_does_not_end_the_wait(
 
 
 async def test_a_node_of_another_cluster_is_not_used(autojump_clock: MockClock, setting: Setting) -> None:
-    stranger = setting.cluster.nodes[3]
-    stranger.kill()
+    foreign = setting.cluster.nodes[3]
+    foreign.kill()
     await trio.sleep(0.01)
     own_cluster, setting.cluster.cluster_id = setting.cluster.cluster_id, 0xC2
     setting.cluster.nodes[1].muted = setting.cluster.nodes[2].muted = True
-    stranger.up = True
+    foreign.up = True
     await until(lambda: setting.logged("endpoint refused"))
     setting.cluster.cluster_id = own_cluster
     assert setting.logged("endpoint refused")[0]["reason"].startswith(

@@ -9,7 +9,7 @@ from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
 N1, N2, ADDED = "127.0.0.1:2371", "127.0.0.1:2372", "127.0.0.1:2373"
 ENDPOINTS = (N1, N2)
-FIRST, STRANGER = Lineage(1), Lineage(2)
+FIRST, UNRELATED = Lineage(1), Lineage(2)
 RESTORED, FORCED = FIRST.forked(3, 10), FIRST.forked(4, 20)
 
 
@@ -53,12 +53,12 @@ def test_a_stale_node_that_answers_first_does_not_take_the_proxy_elsewhere(table
     assert follows(table, N2, FORCED, leader=0)
 
 
-@pytest.mark.parametrize("lineage", [FIRST, STRANGER])
+@pytest.mark.parametrize("lineage", [FIRST, UNRELATED])
 def test_another_cluster_in_the_place_of_the_successor_is_followed_at_once(table, lineage):
     assert follows(table, N1, lineage)
 
 
-@pytest.mark.parametrize("lineage", [FIRST, STRANGER], ids=["abandoned", "empty"])
+@pytest.mark.parametrize("lineage", [FIRST, UNRELATED], ids=["abandoned", "empty"])
 def test_a_cluster_that_is_away_is_not_left_for_one_at_other_addresses(table, lineage):
     table.on_lost(N1)
     for now in (0.0, 1e6):
@@ -73,7 +73,7 @@ def test_a_restore_that_was_undone_stays_abandoned(table):
     assert follows(table, N2, FORCED)
 
 
-@pytest.mark.parametrize("lineage", [FIRST, STRANGER], ids=["abandoned", "empty"])
+@pytest.mark.parametrize("lineage", [FIRST, UNRELATED], ids=["abandoned", "empty"])
 def test_a_cluster_is_gone_once_another_has_answered_in_the_place_of_its_majority(lineage):
     table = LeaderTable(endpoints=ENDPOINTS)
     own = update_of(RESTORED, N1, N2, ADDED)
@@ -92,7 +92,7 @@ def test_a_member_is_displaced_at_the_address_that_the_proxy_dials():
     table.observe("alias:2379", update_of(FIRST, N1), 0.0)
     table.on_lost("alias:2379")
     with pytest.raises(Replaced):
-        table.observe("alias:2379", update_of(STRANGER, N1), 1.0)
+        table.observe("alias:2379", update_of(UNRELATED, N1), 1.0)
 
 
 def test_the_address_of_a_successor_is_watched_once(table):
@@ -126,7 +126,7 @@ def test_a_restored_cluster_is_followed_after_a_lost_minority_has_stopped(alone)
 
 
 def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followed(alone):
-    copy = STRANGER.forked(8, 5)
+    copy = UNRELATED.forked(8, 5)
     assert not follows(alone, N2, copy, 1.0)
     alone.observe(N1, update_of(FORCED, N1), 2.0)
     alone.on_lost(N1)
@@ -134,12 +134,12 @@ def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followe
     table = successor_of(alone, RESTORED, 4.0)
     table.on_lost(N1)
     assert not follows(table, N2, copy, 5.0)
-    assert follows(table, N2, STRANGER.forked(9, 5), 6.0)
+    assert follows(table, N2, UNRELATED.forked(9, 5), 6.0)
 
 
 @pytest.mark.parametrize(
     ("lineage", "policy", "is_followed"),
-    [(STRANGER, 0, False), (STRANGER.forked(5, 1), 0, False), (STRANGER, 1, True), (RESTORED, 0, True)],
+    [(UNRELATED, 0, False), (UNRELATED.forked(5, 1), 0, False), (UNRELATED, 1, True), (RESTORED, 0, True)],
     ids=["empty", "another's backup", "with users", "own backup"],
 )
 def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(lineage, policy, is_followed):
@@ -154,8 +154,8 @@ def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(lineage, 
 
 @pytest.mark.parametrize(
     ("lineage", "has_answered", "is_followed"),
-    [(STRANGER, False, False), (STRANGER, True, False), (RESTORED, False, False), (RESTORED, True, True)],
-    ids=["stranger", "stranger at a reused address", "copy", "restored in place"],
+    [(UNRELATED, False, False), (UNRELATED, True, False), (RESTORED, False, False), (RESTORED, True, True)],
+    ids=["unrelated", "unrelated at a reused address", "copy", "restored in place"],
 )
 def test_an_advertised_address_shows_a_successor_only_in_a_members_place(lineage, has_answered, is_followed):
     table = LeaderTable(endpoints=ENDPOINTS)
@@ -165,8 +165,8 @@ def test_an_advertised_address_shows_a_successor_only_in_a_members_place(lineage
     assert follows(table, ADDED, lineage) == is_followed
 
 
-@pytest.mark.parametrize("lineage", [STRANGER, STRANGER.forked(5, 10)], ids=["bootstrapped", "restored"])
-def test_a_stranger_at_the_addresses_that_the_members_have_left_is_never_followed(lineage):
+@pytest.mark.parametrize("lineage", [UNRELATED, UNRELATED.forked(5, 10)], ids=["bootstrapped", "restored"])
+def test_an_unrelated_cluster_at_the_addresses_that_the_members_have_left_is_never_followed(lineage):
     table, moved = LeaderTable(endpoints=ENDPOINTS), ["10.0.0.1:2371", "10.0.0.2:2372"]
 
     def hear(addresses, now):
@@ -184,14 +184,14 @@ def test_a_stranger_at_the_addresses_that_the_members_have_left_is_never_followe
     assert not any(follows(table, address, lineage, 21.0) for address in ENDPOINTS)
 
 
-def test_a_stranger_at_advertised_addresses_displaces_no_member_behind_a_tunnel():
+def test_an_unrelated_cluster_at_advertised_addresses_displaces_no_member_behind_a_tunnel():
     advertised = [f"10.0.0.1:237{it}" for it in (1, 2, 3)]
     table = LeaderTable(endpoints=(N1, N2, ADDED))
     for number, tunnel in enumerate(table.endpoints):
         table.observe(tunnel, update_of(FIRST, *advertised[number:], *advertised[:number]), 0.0)
         table.on_lost(tunnel)
-    assert not any(follows(table, address, STRANGER) for address in (*advertised, N1))
-    assert follows(table, N2, STRANGER)
+    assert not any(follows(table, address, UNRELATED) for address in (*advertised, N1))
+    assert follows(table, N2, UNRELATED)
 
 
 def test_the_places_of_a_successor_are_remembered_even_if_it_is_gone_before_the_switch():
@@ -203,7 +203,7 @@ def test_the_places_of_a_successor_are_remembered_even_if_it_is_gone_before_the_
     table = LeaderTable(endpoints=ENDPOINTS)
     table.start_from_successor(first, N1, update_of(RESTORED, *advertised), 0.0)
     table.on_lost(N1)
-    assert [follows(table, address, STRANGER) for address in ENDPOINTS] == [False, True]
+    assert [follows(table, address, UNRELATED) for address in ENDPOINTS] == [False, True]
 
 
 @pytest.mark.parametrize("end", [LeaderTable.on_lost, LeaderTable.forget])
@@ -228,7 +228,7 @@ def test_a_restored_cluster_that_ran_beside_this_one_is_followed_only_in_a_membe
     table.observe("tunnel:1", update_of(FIRST, ADDED, N1, N2), 0.0)
     table.on_lost("tunnel:1")
     table.observe(N1, own, 0.0)
-    copy = update_of(STRANGER.forked(8, 5), N1)
+    copy = update_of(UNRELATED.forked(8, 5), N1)
     with pytest.raises(ForeignCluster):
         table.observe(address, copy, 1.0)
     table.observe(N1, own, 60.0)
@@ -242,15 +242,15 @@ def test_half_of_the_members_are_no_majority():
     table = LeaderTable(endpoints=ENDPOINTS)
     table.observe(N1, update_of(FIRST, N1, N2, ADDED, "127.0.0.1:2374"), 0.0)
     table.on_lost(N1)
-    assert [follows(table, address, STRANGER) for address in ENDPOINTS] == [False, True]
+    assert [follows(table, address, UNRELATED) for address in ENDPOINTS] == [False, True]
 
 
-def test_a_stranger_displaces_nobody_while_no_member_has_an_address():
+def test_an_unrelated_cluster_displaces_nobody_while_no_member_has_an_address():
     table, own = LeaderTable(endpoints=ENDPOINTS), update_of(FIRST, N1)
     own.members[0].ClearField("client_urls")
     table.observe(N1, own, 0.0)
     table.on_lost(N1)
-    assert not follows(table, N2, STRANGER)
+    assert not follows(table, N2, UNRELATED)
 
 
 def test_a_node_has_not_left_an_address_whose_next_report_was_not_yet_due():
@@ -260,4 +260,4 @@ def test_a_node_has_not_left_an_address_whose_next_report_was_not_yet_due():
     for address in table.endpoints:
         table.on_lost(address)
     with pytest.raises(Replaced):
-        table.observe("alias:2379", update_of(STRANGER, N1), 60.0)
+        table.observe("alias:2379", update_of(UNRELATED, N1), 60.0)

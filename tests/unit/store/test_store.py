@@ -16,7 +16,7 @@ from tests.support.waiting import BOUND_S
 
 
 def test_a_directory_gets_a_random_id_once(tmp_path: Path) -> None:
-    """Hazard 43: a wiped directory is a stranger."""
+    """Hazard 43: a wiped directory is an unknown node."""
     with open_store(tmp_path / "a") as store:
         first = store.identity
         assert 0 < first.member_id < 1 << 64
@@ -58,9 +58,9 @@ def test_a_directory_belongs_to_one_cluster(tmp_path: Path) -> None:
         store.require_cluster(cluster_id)
         with pytest.raises(StoreRefused, match=f"belongs to cluster {cluster_id:x}, not to 5"):
             store.require_cluster(5)
-        stranger = form_cluster("other", [Member(store.identity.member_id, "n1", (), ())])
-        with pytest.raises(StoreRefused, match=f"not to {stranger.cluster_id:x}"):
-            store.bootstrap(stranger)
+        unknown = form_cluster("other", [Member(store.identity.member_id, "n1", (), ())])
+        with pytest.raises(StoreRefused, match=f"not to {unknown.cluster_id:x}"):
+            store.bootstrap(unknown)
 
 
 def test_bootstrap_writes_the_same_entry_on_each_member(tmp_path: Path) -> None:

@@ -88,26 +88,26 @@ class Refuse(NamedTuple):
 
 
 def choose(
-    evidence: Evidence, *, is_starting: bool, accepts_stranger: bool, needs_snapshot: bool
+    evidence: Evidence, *, is_starting: bool, accepts_unrelated: bool, needs_snapshot: bool
 ) -> Continue | Resnapshot | Begin | Refuse:
     """A running uploader begins a timeline beside a clone's, because its cluster must stay backed up."""
     if evidence.own and evidence.tip and not needs_snapshot:
         return Continue(evidence.own, evidence.tip)
     if evidence.own:
         return Resnapshot(evidence.own)
-    if evidence.clone and is_starting and not accepts_stranger:
+    if evidence.clone and is_starting and not accepts_unrelated:
         return Refuse(evidence.clone)
-    return Begin(must_be_related=not (accepts_stranger or evidence.is_in_doubt))
+    return Begin(must_be_related=not (accepts_unrelated or evidence.is_in_doubt))
 
 
 class Attachment:
-    """With `accepts_stranger`, a cluster that is not known to be related to the backup is accepted, once."""
+    """With `accepts_unrelated`, a cluster that is not known to be related to the backup is accepted, once."""
 
-    def __init__(self, context: Context, accepts_stranger: bool) -> None:
+    def __init__(self, context: Context, accepts_unrelated: bool) -> None:
         self.timeline: TimelineId | None = None
         """The timeline that was last found to be the cluster's."""
         self._context = context
-        self._accepts_stranger = accepts_stranger
+        self._accepts_unrelated = accepts_unrelated
         self._source: Source | None = None
         """The source for which `timeline` was found."""
 
@@ -122,7 +122,7 @@ class Attachment:
         choice = choose(
             await self._gather(source, timelines),
             is_starting=self.timeline is None,
-            accepts_stranger=self._accepts_stranger,
+            accepts_unrelated=self._accepts_unrelated,
             needs_snapshot=needs_snapshot,
         )
         match choice:
@@ -145,7 +145,7 @@ class Attachment:
                     f"id {source.cluster_id:x}, so one of the two is a clone: give another URL, or stop "
                     "that uploader"
                 )
-        self.timeline, self._source, self._accepts_stranger = own.id, source, False
+        self.timeline, self._source, self._accepts_unrelated = own.id, source, False
         await in_thread(context.mark_writer.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
         duplicates = duplicates_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
         now_ms, checks = context.clock.now_ms(), own.of_kind(VERIFIED)
@@ -174,7 +174,7 @@ class Attachment:
             return Evidence(Timeline(known, ()))
         # A live timeline with the same id but another history is a clone's. Only a restored etcd keeps its id
         # too.
-        if source.lineage and is_starting and not (self._accepts_stranger or is_in_doubt or clone):
+        if source.lineage and is_starting and not (self._accepts_unrelated or is_in_doubt or clone):
             for timeline in with_same_id:
                 if await is_of_clone(context, timeline.id, lambda mark: False):
                     return Evidence(clone=timeline)

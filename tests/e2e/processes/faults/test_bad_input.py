@@ -110,8 +110,8 @@ async def test_a_directory_of_another_cluster(cluster: LocalCluster, tmp_path: P
             await client.put(b"of", b"the other")
         await other.kill("n1")
         await cluster.kill("n1")
-        stranger = changed(cluster.process("n1").argv, data_dir=other.record.node("n1").data_dir)
-        ended = await run(*stranger)
+        foreign = changed(cluster.process("n1").argv, data_dir=other.record.node("n1").data_dir)
+        ended = await run(*foreign)
         assert ended.status == STORAGE_REFUSED
         assert one_line(ended)
         await cluster.restart("n1")

@@ -225,10 +225,10 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
         of_one = {"memberID": one.node.raft.node_id, "alarm": rpc_pb2.NOSPACE}
         assert await alarms(leader, action=Alarm.DEACTIVATE, **of_one) == [], "its disk is still full"
         assert await refused(leader, KV["Put"], PUT) == NO_SPACE
-        of_stranger = {"memberID": 99, "alarm": rpc_pb2.NOSPACE}
-        assert await alarms(leader, action=Alarm.ACTIVATE, **of_stranger) == [99]
+        of_unknown_member = {"memberID": 99, "alarm": rpc_pb2.NOSPACE}
+        assert await alarms(leader, action=Alarm.ACTIVATE, **of_unknown_member) == [99]
         assert 0 in await alarms(other)
-        assert await alarms(other, action=Alarm.DEACTIVATE, **of_stranger) == [99]
+        assert await alarms(other, action=Alarm.DEACTIVATE, **of_unknown_member) == [99]
         assert 0 not in await alarms(leader)
         corrupt = Alarm(action=Alarm.ACTIVATE, alarm=rpc_pb2.CORRUPT)
         assert (await refused(leader, MAINTENANCE["Alarm"], corrupt))[0] == errors.UNIMPLEMENTED

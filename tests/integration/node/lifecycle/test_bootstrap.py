@@ -1,4 +1,4 @@
-"""A cluster forms, and refuses strangers, over real gRPC on loopback."""
+"""A cluster forms, and refuses unknown nodes, over real gRPC on loopback."""
 
 import pytest
 import trio

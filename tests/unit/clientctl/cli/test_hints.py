@@ -79,7 +79,7 @@ async def test_doctor_expects_a_local_nodes_backup_only_once_it_is_set_up(tmp_pa
 @pytest.mark.slow
 async def test_a_denied_user_is_told_their_prefixes(tmp_path, typed, program):
     authority = EtcdAuthority(tmp_path, TOOLS["openssl"])
-    for name in ("root", "app", "stranger"):
+    for name in ("root", "app", "unknown"):
         authority.issue(name, {"CN": name})
     async with client_ports.serving(program, authority, ["--client-cert-auth"]) as port:
 
@@ -99,12 +99,12 @@ async def test_a_denied_user_is_told_their_prefixes(tmp_path, typed, program):
         ):
             assert (await by("root", line))[0] == 0
         hint = "The user app may read and write the keys with the prefix 'app/'."
-        assert hint in (await by("stranger", "get k --user app:secret"))[1]
+        assert hint in (await by("unknown", "get k --user app:secret"))[1]
         for line in ("put k v", "get k", "del k"):
             status, said = await by("app", line)
             assert (status, hint in said) == (3, True), said
         assert hint not in (await by("app", "etcdctl get k"))[1]
-        assert "must exist" in (await by("stranger", "get k"))[1]
+        assert "must exist" in (await by("unknown", "get k"))[1]
 
         tls = port.tls("app")
         load = (

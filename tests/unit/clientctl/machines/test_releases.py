@@ -85,12 +85,12 @@ def test_a_new_machine_gets_the_release_that_most_servers_run_from_a_node(delive
     assert lines(deliver(seen)) == {"n1": "copy release 1.1.0-old from n2"}
 
 
-@pytest.mark.parametrize("stranger", ["a client", "another cluster's"])
-def test_no_release_is_copied_from_a_machine_that_the_cluster_does_not_trust(deliver, stranger):
+@pytest.mark.parametrize("untrusted", ["a client", "another cluster's"])
+def test_no_release_is_copied_from_a_machine_that_the_cluster_does_not_trust(deliver, untrusted):
     seen = observed()
-    for name in SERVERS if stranger == "a client" else NODES:
+    for name in SERVERS if untrusted == "a client" else NODES:
         wipe(seen, name)
-    if stranger != "a client":
+    if untrusted != "a client":
         seen.claims["p1"]["identity"] = "p1 of other"
     made = deliver(seen)
     assert lines(made)["n1"] == "install release 1.2.0-new from checkout"

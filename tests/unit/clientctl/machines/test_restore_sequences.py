@@ -153,9 +153,9 @@ class Cluster(Nodes):
         if not (title := self.serving()):
             return "no leader"
         filled = [name for name, claim in self.seen().claims.items() if claim["has_data"]]
-        if strangers := [name for name in filled if self.held_by(name) != title]:
+        if foreign := [name for name in filled if self.held_by(name) != title]:
             # The restore that has left the node out has printed this.
-            return f"`clientctl deliver --replace {strangers[0]}`"
+            return f"`clientctl deliver --replace {foreign[0]}`"
         for name in set(made.names_in(Phase.CHANGE_MEMBERS)) - {CLUSTER, *self.dead}:
             self.join(name)
         return ""

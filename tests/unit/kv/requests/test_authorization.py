@@ -113,7 +113,7 @@ def test_a_session_and_its_results_are_its_users():
     assert rpc_pb2.PutResponse.FromString(repeated.body).prev_kv.value == b"secret"
 
 
-@pytest.mark.parametrize("user", ["", "stranger"])
+@pytest.mark.parametrize("user", ["", "unknown"])
 def test_an_unknown_user_cannot_evict_sessions(user):
     (refused,) = Cluster().of(user, Command(Kind.REGISTER, 1, b""))
     assert refused.code
@@ -240,7 +240,7 @@ def test_even_a_request_without_keys_needs_a_valid_user(check):
         ("", errors.USER_EMPTY),
         ("ann\0of an old password", errors.INVALID_AUTH_TOKEN),
         ("deleted\0fingerprint", errors.INVALID_AUTH_TOKEN),
-        ("stranger", errors.PERMISSION_DENIED_ERROR),
+        ("unknown", errors.PERMISSION_DENIED_ERROR),
     ):
         with pytest.raises(errors.Status) as refused:
             getattr(Authorizer(policy(), user, None, lambda *_: True), check)(*CHECKS[check])

@@ -155,7 +155,9 @@ def test_without_certificates_nobody_has_a_name(made: EtcdAuthority) -> None:
 
 @pytest.mark.parametrize("asks", [True, False])
 @pytest.mark.parametrize("has_users", [True, False])
-def test_a_stranger_needs_a_certificate_or_a_user(made: EtcdAuthority, asks: bool, has_users: bool) -> None:
+def test_an_unknown_client_needs_a_certificate_or_a_user(
+    made: EtcdAuthority, asks: bool, has_users: bool
+) -> None:
     port = guard(certificates(made, asks=asks))
     port.has_users = lambda: has_users
     assert port.admits_address("127.0.0.1")
