@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from clientctl.tls import Tls
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.certificates.issuing import CERTIFICATE_DAYS, CertificateDirectory, Holder
 from raftd.shared.tls.identity import Role
 

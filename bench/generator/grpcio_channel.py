@@ -72,7 +72,7 @@ async def dial_grpcio(tls: Tls | None, address: str) -> AsyncIterator[GrpcioChan
 def _channel(tls: Tls | None, address: str) -> grpc.Channel:
     if not tls:
         return grpc.insecure_channel(address, _OPTIONS)
-    authorities, key, chain = (
+    ca_bundle, key, chain = (
         Path(path).read_bytes() if path else None for path in (tls.cacert, tls.key, tls.cert)
     )
-    return grpc.secure_channel(address, grpc.ssl_channel_credentials(authorities, key, chain), _OPTIONS)
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(ca_bundle, key, chain), _OPTIONS)

@@ -16,7 +16,7 @@ from bench.live.observation import CUE
 from bench.signals import at_signal
 from bench.trials.faults import spoken
 from clientctl.cli.machines.plans import is_interactive
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.machines.describe.description import DescriptionFile
 from clientctl.tools.machines.describe.preparation import MachineFolders

@@ -12,7 +12,7 @@ from clientctl.cli.machines import plans
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import refuse_on_windows
 lazy from clientctl.connection.link import Dial
-lazy from clientctl.tools.certificates.authority import CertificatesRefused
+lazy from clientctl.tools.certificates.ca import CertificatesRefused
 lazy from clientctl.tools.certificates.issuing import OPERATOR, CertificateDirectory
 lazy from clientctl.tools.machines.describe.configuration import operator_settings
 lazy from clientctl.tools.machines.describe.preparation import MachineFolders

@@ -73,7 +73,7 @@ class WarningKind(Enum):
     """What a server's warning about its certificates is about. The values appear on the wire."""
 
     NOT_RELOADED = "not-reloaded"
-    AUTHORITY_EXPIRES = "authority-expires"
+    CA_EXPIRES = "authority-expires"
     RENEWAL_DUE = "renewal-due"
 
 

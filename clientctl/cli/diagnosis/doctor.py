@@ -20,7 +20,7 @@ from clientctl.cli.settings import Settings
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.systems import IS_WINDOWS
 lazy from clientctl.cli.output import replies
-lazy from clientctl.tools.certificates.authority import CertificatesRefused
+lazy from clientctl.tools.certificates.ca import CertificatesRefused
 lazy from clientctl.tools.doctor.broken_paths import survey_with_paths
 lazy from clientctl.tools.doctor.cluster import Diagnosis, diagnose
 lazy from clientctl.tools.doctor.machines import (

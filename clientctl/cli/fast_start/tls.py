@@ -25,7 +25,7 @@ def context_of(settings: Settings) -> ssl.SSLContext:
         credentials = TlsCredentials(
             chain=read_pem(Path(settings.cert), CERTIFICATE) if settings.cert else None,
             key=read_key(Path(settings.key)) if settings.key else None,
-            authorities=read_pem(Path(settings.cacert), CERTIFICATE) if settings.cacert else None,
+            ca_bundle=read_pem(Path(settings.cacert), CERTIFICATE) if settings.cacert else None,
         )
     except CertificateRefused as refused:
         raise ValueError(str(refused)) from None
@@ -54,5 +54,5 @@ def handshake(secured: ssl.SSLSocket, host: str) -> Iterator[tuple[socket.socket
 
 
 def is_of_raftd(secured: ssl.SSLSocket) -> bool:
-    """True if the server's certificate has a raftd identity. One from another authority may lack it."""
+    """True if the server's certificate has a raftd identity. One from another CA may lack it."""
     return b"raftd://" in (secured.getpeercert(binary_form=True) or b"")

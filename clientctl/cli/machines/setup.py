@@ -14,7 +14,7 @@ from clientctl.cli.security.certs import print_changes, run_in_directory
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_duration
 lazy from clientctl.tools.certificates.issuing import (
-    AUTHORITY_DAYS,
+    CA_DAYS,
     RENEWED_DAYS_MIN,
     CertificateDirectory,
     Holder,
@@ -177,7 +177,7 @@ def _split_destination(text: str) -> tuple[str, str]:
 
 def _cost_of_renewal(description: Description, days: float) -> str:
     """Say how the certificates stay valid, and what that choice costs."""
-    days = min(days, AUTHORITY_DAYS)
+    days = min(days, CA_DAYS)
     lifetime = f"{days:g} days" if days > 1 and days % 1 == 0 else format_duration(round(days * 86_400))
     lasting = f"Certificates last {lifetime}"
     if name := description.renew_on:

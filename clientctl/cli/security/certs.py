@@ -20,7 +20,7 @@ from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from clientctl.cli.output import replies
 lazy from clientctl.files.output_file import names_standard_output, write_output
-lazy from clientctl.tools.certificates.authority import CertificatesRefused
+lazy from clientctl.tools.certificates.ca import CertificatesRefused
 lazy from clientctl.tools.certificates.issuing import OPERATOR, OPERATOR_FOLDER, CertificateDirectory, Holder
 lazy from clientctl.tools.machines.describe.description import DescriptionFile
 lazy from clientctl.tools.machines.describe.preparation import Change, MachineFolders, set_up
@@ -81,6 +81,7 @@ def _holders[Decorated: Callable[..., Any]](function: Decorated) -> Decorated:
 @_DAYS
 @click.option(
     "--authority-days",
+    "ca_days",
     type=DAYS,
     default="1825d",
     show_default=True,
@@ -95,7 +96,7 @@ def _init(
     client: tuple[str, ...],
     admin: tuple[str, ...],
     days: float | None,
-    authority_days: float,
+    ca_days: float,
 ) -> int:
     """Create the certificate authorities of a new cluster, and issue certificates to the given holders.
 
@@ -104,7 +105,7 @@ def _init(
     holders = _parse_holders(node, proxy, client, admin)
 
     def init(certificates: CertificateDirectory) -> None:
-        certificates.init(cluster, holders, days or certificates.default_days, authority_days)
+        certificates.init(cluster, holders, days or certificates.default_days, ca_days)
         say(f"Keep {directory}/authorities secret, and do not copy it to the cluster's machines.")
         _print_folders(directory, (holder.name for holder in holders))
 
@@ -260,7 +261,7 @@ def _show(settings: Settings, directory: Path) -> int:
 
     def show(certificates: CertificateDirectory) -> None:
         rows = [_row(*row) for row in certificates.show()]
-        rows += [_row("authorities", kind, "", end, state) for kind, end, state in certificates.authorities()]
+        rows += [_row("authorities", kind, "", end, state) for kind, end, state in certificates.ca_states()]
         keys = ("holder", "kind", "identity", "expires", "state")
         headings = [key.upper() for key in keys]
         if settings.write_out == "json":

@@ -9,7 +9,7 @@ There are three certificate authorities, one per purpose: serving clients (`serv
     alice/   client.crt .key                                                server-ca.crt
 
 Each such machine or person is a *holder*. The *register*, `register.json`, records the holders, the serial
-numbers issued to them, and the revoked ones. In the code, "authority" means a CA, and "list" means a
+numbers issued to them, and the revoked ones. In the code, "list" means a
 certificate revocation list (CRL).
 
 Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
@@ -33,7 +33,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from clientctl.files.output_file import write_output
-from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period, general_name
+from clientctl.tools.certificates.ca import CertificateAuthority, CertificatesRefused, Period, general_name
 from clientctl.tools.certificates.revocation_lists import lists_by, revoked_by
 from raftd.shared.existence import file_exists
 from raftd.shared.tls.identity import Identity, Role
@@ -44,7 +44,7 @@ from raftd.shared.tls.pem import REVOCATION_LIST, pem_blocks, plain_pem
 CERTIFICATE_DAYS: Final = 30
 RENEWED_DAYS_MIN: Final = 7
 """The minimum lifetime after a renewal, so that the cluster survives several failed daily renewals."""
-AUTHORITY_DAYS: Final = 5 * 365
+CA_DAYS: Final = 5 * 365
 
 DESCRIPTION_FILE: Final = "cluster.toml"
 REGISTER_FILE: Final = "register.json"
@@ -59,9 +59,9 @@ SHARED_NAME: Final = "raftd.internal"
 """In the certificate of every node and proxy, for clients that verify one name for all their endpoints."""
 
 SERVER, CLIENT, PEER = "server", "client", "peer"
-AUTHORITIES: Final = (SERVER, CLIENT, PEER)
+CA_KINDS: Final = (SERVER, CLIENT, PEER)
 REVOCABLE: Final = (CLIENT, PEER)
-"""The authorities that have revocation lists. Servers check these lists on every call."""
+"""The CAs that have revocation lists. Servers check these lists on every call."""
 
 _PURPOSES: Final[Mapping[str, Sequence[x509.ObjectIdentifier]]] = {
     SERVER: (ExtendedKeyUsageOID.SERVER_AUTH,),
@@ -75,7 +75,7 @@ HOLDINGS: Final[Mapping[Role, Sequence[str]]] = {
     Role.CLIENT: (CLIENT,),
     Role.ADMIN: (CLIENT,),
 }
-"""The authorities that issue certificates to each role."""
+"""The CAs that issue certificates to each role."""
 
 _TRUSTS: Final[Mapping[Role, Sequence[str]]] = {
     Role.NODE: (CLIENT, PEER),
@@ -106,7 +106,7 @@ class CertificateDirectory:
 
     @property
     def exists(self) -> bool:
-        """True once the authorities have been created."""
+        """True once the CAs have been created."""
         return file_exists(self._register)
 
     @property
@@ -134,16 +134,14 @@ class CertificateDirectory:
 
     def fingerprint(self) -> str:
         """Return an identifier that is unique to this directory's CAs."""
-        certificate = _read_certificate(self._authority_path(CLIENT, "crt"), "restore it from a backup")
+        certificate = _read_certificate(self._ca_path(CLIENT, "crt"), "restore it from a backup")
         return x509.SubjectKeyIdentifier.from_public_key(certificate.public_key()).digest.hex()
 
-    def authorities_pem(self) -> str:
-        return "".join(_read_pem(self._authority_path(kind, "crt")).decode() for kind in AUTHORITIES)
+    def ca_bundle(self) -> str:
+        return "".join(_read_pem(self._ca_path(kind, "crt")).decode() for kind in CA_KINDS)
 
-    def init(
-        self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
-    ) -> None:
-        """Create the authorities, and issue certificates to each holder."""
+    def init(self, cluster: str, holders: Sequence[Holder], days: float, ca_days: float = CA_DAYS) -> None:
+        """Create the CAs, and issue certificates to each holder."""
         if file_exists(self._register):
             raise CertificatesRefused(
                 f"{self.directory} already contains CAs; use certs issue or certs renew"
@@ -151,18 +149,18 @@ class CertificateDirectory:
         check_holders(holders)
         if not cluster:
             raise CertificatesRefused("the cluster needs a name; give the nodes' --initial-cluster-token")
-        period = Period.from_now(authority_days)
+        period = Period.from_now(ca_days)
         Period.from_now(days)  # validates `days` before any file is created
         _private_directory(self.directory)
         self._hide_from_git(())
         _private_directory(self.directory / "authorities")
-        for name in AUTHORITIES:
+        for name in CA_KINDS:
             # The kind comes first, because a long common name is truncated.
-            authority = Authority.make(f"{name} authority of {cluster}", period)
-            write_output(self._authority_path(name, "crt"), _certificate_pem(authority.certificate), 0o644)
-            write_output(self._authority_path(name, "key"), _key_pem(authority.key), 0o600)
+            ca = CertificateAuthority.make(f"{name} authority of {cluster}", period)
+            write_output(self._ca_path(name, "crt"), _certificate_pem(ca.certificate), 0o644)
+            write_output(self._ca_path(name, "key"), _key_pem(ca.key), 0o600)
             if name in REVOCABLE:
-                self._write_crl(name, authority, ())
+                self._write_crl(name, ca, ())
         self._save({"cluster": cluster, "holders": {}, "revoked": {name: [] for name in REVOCABLE}})
         for holder in holders:
             self.issue(holder, days)
@@ -197,7 +195,7 @@ class CertificateDirectory:
         made = {}
         for name in HOLDINGS[holder.role]:
             hosts = {SERVER: (*holder.hosts, SHARED_NAME), PEER: holder.hosts}.get(name, ())
-            certificate, key = self.authority(name).issue(identity, hosts, _PURPOSES[name], period)
+            certificate, key = self.ca(name).issue(identity, hosts, _PURPOSES[name], period)
             made[name] = certificate, key
             serials.setdefault(name, []).append(certificate.serial_number)
         register["holders"][holder.name] = {
@@ -220,9 +218,7 @@ class CertificateDirectory:
         server's other certificates."""
         register = self._load()
         identity = Identity(register["cluster"], Role.ADMIN, name, user=OPERATOR)
-        certificate, key = self.authority(CLIENT).issue(
-            identity, (), _PURPOSES[CLIENT], Period.from_now(days)
-        )
+        certificate, key = self.ca(CLIENT).issue(identity, (), _PURPOSES[CLIENT], Period.from_now(days))
         self._holder(register, name)["serials"].setdefault(CLIENT, []).append(certificate.serial_number)
         self._save(register)
         _write_pair(self.directory / name / OPERATOR_FOLDER, CLIENT, certificate, key)
@@ -247,7 +243,7 @@ class CertificateDirectory:
         for name in names:
             if self._holder(register, name)["revoked"]:
                 raise CertificatesRefused(f"{name} is revoked; use certs issue to give it new certificates")
-        self.backdate_authorities()
+        self.backdate_cas()
         renewed = []
         for name, known in register["holders"].items():
             if known["revoked"] or (names and name not in names):
@@ -267,23 +263,23 @@ class CertificateDirectory:
         A revocable certificate also keeps its serial number. Revoking it then revokes its extended versions
         too, although the register does not record them.
         """
-        paths = {kind: path for kind in AUTHORITIES if file_exists(path := folder / f"{kind}.crt")}
+        paths = {kind: path for kind in CA_KINDS if file_exists(path := folder / f"{kind}.crt")}
         if not paths:
             raise CertificatesRefused(f"{folder} has no certificates; name a holder's folder")
         period, extended = Period.from_now(days or max(self.default_days, RENEWED_DAYS_MIN)), {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
-            lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
+            lists = (self._ca_path(kind, "crl"), folder / f"{kind}.crl")
             if any(_is_listed(old, listed) for listed in lists if file_exists(listed)):
                 return False
             serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
-            authority = self.authority(kind)
+            ca = self.ca(kind)
             # A certificate that is not valid yet was issued while a clock was wrong, so ignore its expiry.
             is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
             end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
             try:
                 added = SHARED_NAME if kind == SERVER else ""  # up to 0.3.0, certificates lack it
-                extended[path] = authority.extend(old, Period(period.start, end), serial, added)
+                extended[path] = ca.extend(old, Period(period.start, end), serial, added)
             except CertificatesRefused as refused:
                 raise CertificatesRefused(f"{path}: {refused}") from None
         for path, certificate in extended.items():
@@ -315,7 +311,7 @@ class CertificateDirectory:
         register = self._load()
         known = self._holder(register, name)
         revoked = register["revoked"]
-        kinds = [kind for kind in AUTHORITIES if kind in (*HOLDINGS[Role(known["role"])], *known["serials"])]
+        kinds = [kind for kind in CA_KINDS if kind in (*HOLDINGS[Role(known["role"])], *known["serials"])]
         for kind in kinds:
             # Move the serials to the revoked list, so that they stay revoked if the holder gets new
             # certificates.
@@ -326,9 +322,7 @@ class CertificateDirectory:
         # Save the register before the lists. Otherwise, after a crash in between, the next revocation would
         # write lists that omit this one.
         self._save(register)
-        changed = [
-            self._write_crl(kind, self.authority(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE
-        ]
+        changed = [self._write_crl(kind, self.ca(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE]
         self._distribute_to_all()
         return changed
 
@@ -336,7 +330,7 @@ class CertificateDirectory:
         """True if a revocation is missing from a CA's list or from a server's copy of it. That happens if
         `revoke` is interrupted."""
         revoked = self._load()["revoked"]
-        lists = [(kind, self._authority_path(kind, "crl")) for kind in REVOCABLE]
+        lists = [(kind, self._ca_path(kind, "crl")) for kind in REVOCABLE]
         for holder in self.holders():
             if (folder := self.directory / holder.name).is_dir():
                 lists += [
@@ -347,28 +341,28 @@ class CertificateDirectory:
     def complete_lists(self) -> None:
         """Bring all revocation lists up to date with the register."""
         for kind, serials in self._load()["revoked"].items():
-            if not _lists_all(self._authority_path(kind, "crl"), serials):
-                self._write_crl(kind, self.authority(kind), serials)
+            if not _lists_all(self._ca_path(kind, "crl"), serials):
+                self._write_crl(kind, self.ca(kind), serials)
         self._distribute_to_all()
 
-    def premature_authorities(self) -> list[str]:
-        """Return the authorities that are not valid yet, because a clock was ahead when they were made."""
-        now, paths = datetime.now(UTC), {kind: self._authority_path(kind, "crt") for kind in AUTHORITIES}
+    def premature_cas(self) -> list[str]:
+        """Return the CAs that are not valid yet, because a clock was ahead when they were made."""
+        now, paths = datetime.now(UTC), {kind: self._ca_path(kind, "crt") for kind in CA_KINDS}
         return [
             kind
             for kind, path in paths.items()
             if _read_certificate(path, "restore it from a backup").not_valid_before_utc > now
         ]
 
-    def backdate_authorities(self) -> None:
-        """Make `premature_authorities` and their revocation lists valid from now on, with the same keys."""
-        for kind in self.premature_authorities():
-            authority, path = self.authority(kind), self._authority_path(kind, "crt")
-            old = authority.certificate
+    def backdate_cas(self) -> None:
+        """Make `premature_cas` and their revocation lists valid from now on, with the same keys."""
+        for kind in self.premature_cas():
+            ca, path = self.ca(kind), self._ca_path(kind, "crt")
+            old = ca.certificate
             period = Period(Period.from_now(1).start, old.not_valid_after_utc)
             if kind in REVOCABLE:
-                self._write_crl(kind, authority, self._load()["revoked"][kind])
-            new = _certificate_pem(authority.extend(old, period, old.serial_number))
+                self._write_crl(kind, ca, self._load()["revoked"][kind])
+            new = _certificate_pem(ca.extend(old, period, old.serial_number))
             write_output(path, _read_pem(path).replace(_certificate_pem(old), new), 0o644)
             self._distribute_to_all()
             for folder in self.directory.glob(f"*/{OPERATOR_FOLDER}/"):
@@ -382,7 +376,7 @@ class CertificateDirectory:
         before = sum(map(len, register["revoked"].values()))
         for kind, serials in register["revoked"].items():
             serials += sorted(
-                revoked_by(_read_pem(self._authority_path(kind, "crt")).decode(), lists) - set(serials)
+                revoked_by(_read_pem(self._ca_path(kind, "crt")).decode(), lists) - set(serials)
             )
         if sum(map(len, register["revoked"].values())) == before:
             return False
@@ -403,14 +397,14 @@ class CertificateDirectory:
         ]
 
     def list_versions(self) -> list[ListVersion]:
-        """Return the versions of the authorities' revocation lists, as servers report them."""
+        """Return the versions of the CAs' revocation lists, as servers report them."""
         versions = []
         for kind in REVOCABLE:
-            authority, listed = (self._authority_path(kind, suffix) for suffix in ("crt", "crl"))
-            certificate = _read_certificate(authority, "restore it from a backup")
+            ca, listed = (self._ca_path(kind, suffix) for suffix in ("crt", "crl"))
+            certificate = _read_certificate(ca, "restore it from a backup")
             versions += [
                 version_of(part, certificate)
-                for part in lists_by(_read_pem(authority).decode(), _read_pem(listed).decode())
+                for part in lists_by(_read_pem(ca).decode(), _read_pem(listed).decode())
             ]
         return versions
 
@@ -428,12 +422,12 @@ class CertificateDirectory:
                 rows.append((name, kind, identity, certificate.not_valid_after_utc, state))
         return rows
 
-    def authority(self, name: str) -> Authority:
-        """Read one of `AUTHORITIES`, with its key."""
-        key_path = self._authority_path(name, "key")
+    def ca(self, name: str) -> CertificateAuthority:
+        """Read one of `CA_KINDS`, with its key."""
+        key_path = self._ca_path(name, "key")
         try:
             key = serialization.load_pem_private_key(_read_pem(key_path), None)
-            certificate = x509.load_pem_x509_certificate(_read_pem(self._authority_path(name, "crt")))
+            certificate = x509.load_pem_x509_certificate(_read_pem(self._ca_path(name, "crt")))
         except FileNotFoundError:
             raise CertificatesRefused(
                 f"{key_path} is missing; run this on the machine that holds the CA keys"
@@ -442,16 +436,16 @@ class CertificateDirectory:
             raise CertificatesRefused(f"{key_path} or its certificate cannot be read") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise CertificatesRefused(f"{key_path} was not created by this program")
-        return Authority(certificate, key)
+        return CertificateAuthority(certificate, key)
 
-    def authorities(self) -> list[tuple[str, datetime, str]]:
-        """Return the kind, expiry and state of each authority. The state is never "due": authorities are not
+    def ca_states(self) -> list[tuple[str, datetime, str]]:
+        """Return the kind, expiry and state of each CA. The state is never "due": CAs are not
         renewed."""
         self._load()
         rows = []
-        for kind in AUTHORITIES:
+        for kind in CA_KINDS:
             end = _read_certificate(
-                self._authority_path(kind, "crt"), "restore it from a backup"
+                self._ca_path(kind, "crt"), "restore it from a backup"
             ).not_valid_after_utc
             rows.append((kind, end, "valid" if datetime.now(UTC) <= end else "expired"))
         return rows
@@ -487,13 +481,13 @@ class CertificateDirectory:
         return any(_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
 
     def lifetime_days(self, name: str, role: Role) -> float:
-        """Return the shortest lifetime of the holder's certificates. One that lasts as long as its authority
+        """Return the shortest lifetime of the holder's certificates. One that lasts as long as its CA
         counts as infinite, since it cannot be extended."""
         lifetimes = [math.inf]
         for kind in HOLDINGS[role]:
             own = self._certificate(name, kind)
-            authority = _read_certificate(self._authority_path(kind, "crt"), "restore it from a backup")
-            if own.not_valid_after_utc < authority.not_valid_after_utc:
+            ca = _read_certificate(self._ca_path(kind, "crt"), "restore it from a backup")
+            if own.not_valid_after_utc < ca.not_valid_after_utc:
                 lifetimes.append((own.not_valid_after_utc - own.not_valid_before_utc) / timedelta(days=1))
         return min(lifetimes)
 
@@ -536,26 +530,26 @@ class CertificateDirectory:
     def _distribute(self, name: str, role: Role) -> None:
         """Copy the CA certificates and revocation lists that a holder needs to verify others into its
         folder."""
-        for authority in _TRUSTS[role]:
-            pem = self._authority_path(authority, "crt").read_bytes()
-            write_output(self.directory / name / f"{authority}-ca.crt", pem, 0o644)
+        for ca in _TRUSTS[role]:
+            pem = self._ca_path(ca, "crt").read_bytes()
+            write_output(self.directory / name / f"{ca}-ca.crt", pem, 0o644)
             # Only servers verify callers, so only they need the lists.
-            if authority in REVOCABLE and role in (Role.NODE, Role.PROXY):
-                listed = self._authority_path(authority, "crl").read_bytes()
-                write_output(self.directory / name / f"{authority}.crl", listed, 0o644)
+            if ca in REVOCABLE and role in (Role.NODE, Role.PROXY):
+                listed = self._ca_path(ca, "crl").read_bytes()
+                write_output(self.directory / name / f"{ca}.crl", listed, 0o644)
 
     def _distribute_to_all(self) -> None:
         for name, holder in self._load()["holders"].items():
             if (self.directory / name).is_dir():  # skip a deleted folder, and still update the others
                 self._distribute(name, Role(holder["role"]))
 
-    def _write_crl(self, name: str, authority: Authority, serials: Iterable[int]) -> Path:
-        path = self._authority_path(name, "crl")
-        listed = authority.revoke(serials, datetime.now(UTC).replace(microsecond=0))
+    def _write_crl(self, name: str, ca: CertificateAuthority, serials: Iterable[int]) -> Path:
+        path = self._ca_path(name, "crl")
+        listed = ca.revoke(serials, datetime.now(UTC).replace(microsecond=0))
         write_output(path, listed.public_bytes(serialization.Encoding.PEM), 0o644)
         return path
 
-    def _authority_path(self, name: str, extension: str) -> Path:
+    def _ca_path(self, name: str, extension: str) -> Path:
         file = f"{name}.crl" if extension == "crl" else f"{name}-ca.{extension}"
         return self.directory / "authorities" / file
 
@@ -636,7 +630,7 @@ def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
 
 
 def _lists_all(path: Path, serials: Iterable[int]) -> bool:
-    """True if a file revokes all of `serials`. While authorities are being replaced, it has several lists."""
+    """True if a file revokes all of `serials`. While CAs are being replaced, it has several lists."""
     try:
         parts = pem_blocks(path.read_bytes(), REVOCATION_LIST)
         listed = {entry.serial_number for part in parts for entry in x509.load_pem_x509_crl(part)}

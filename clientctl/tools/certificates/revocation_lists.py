@@ -14,10 +14,10 @@ from cryptography import x509
 _PEM: Final = re.compile("-----BEGIN [^-]+-----[^-]+-----END [^-]+-----")
 
 
-def lists_by(authorities: str, text: str) -> list[x509.CertificateRevocationList]:
-    """Return the revocation lists in a PEM text that one of the authorities has signed."""
+def lists_by(ca_bundle: str, text: str) -> list[x509.CertificateRevocationList]:
+    """Return the revocation lists in a PEM text that one of the CAs has signed."""
     lists = []
-    for pem, part in product(_PEM.findall(authorities), _PEM.findall(text)):
+    for pem, part in product(_PEM.findall(ca_bundle), _PEM.findall(text)):
         with suppress(ValueError, TypeError):  # a damaged part revokes nothing
             key: Any = x509.load_pem_x509_certificate(pem.encode()).public_key()
             if (listed := x509.load_pem_x509_crl(part.encode())).is_signature_valid(key):
@@ -25,25 +25,25 @@ def lists_by(authorities: str, text: str) -> list[x509.CertificateRevocationList
     return lists
 
 
-def revoked_by(authorities: str, text: str) -> set[int]:
+def revoked_by(ca_bundle: str, text: str) -> set[int]:
     """Return the serial numbers in `lists_by`."""
-    return {revoked.serial_number for listed in lists_by(authorities, text) for revoked in listed}
+    return {revoked.serial_number for listed in lists_by(ca_bundle, text) for revoked in listed}
 
 
-def drops_revocations(authorities: str, installed: str, text: str) -> bool:
-    """True if the lists `text` lack a revocation of `installed` by an authority that remains trusted."""
-    return not revoked_by(authorities, installed) <= revoked_by(authorities, text)
+def drops_revocations(ca_bundle: str, installed: str, text: str) -> bool:
+    """True if the lists `text` lack a revocation of `installed` by a CA that remains trusted."""
+    return not revoked_by(ca_bundle, installed) <= revoked_by(ca_bundle, text)
 
 
-def are_foreign(installed: str, authorities: str) -> bool:
-    """True if there are `installed` authorities, and `authorities` has the key of none of them."""
-    own, other = _keys(installed), _keys(authorities)
+def are_foreign(installed: str, ca_bundle: str) -> bool:
+    """True if there are `installed` CAs, and `ca_bundle` has the key of none of them."""
+    own, other = _keys(installed), _keys(ca_bundle)
     return bool(own) and not any(key in other for key in own)
 
 
-def _keys(authorities: str) -> list[object]:
+def _keys(ca_bundle: str) -> list[object]:
     keys: list[object] = []
-    for pem in _PEM.findall(authorities):
+    for pem in _PEM.findall(ca_bundle):
         with suppress(ValueError, TypeError):  # a damaged part vouches for nobody
             keys.append(x509.load_pem_x509_certificate(pem.encode()).public_key())
     return keys

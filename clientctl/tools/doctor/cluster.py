@@ -53,7 +53,7 @@ _CERTIFICATE_REMEDIES: Final = {
     WarningKind.NOT_RELOADED.value: (
         "fix the file before this server restarts; it will be reloaded automatically"
     ),
-    WarningKind.AUTHORITY_EXPIRES.value: 'see "Replace the CAs" in the security reference',
+    WarningKind.CA_EXPIRES.value: 'see "Replace the CAs" in the security reference',
 }
 _RENEW_EXPIRED: Final = 'renew the certificates; see "certificate has expired" in the runbook'
 _NO_NODE: Final = Problem("cluster", "no node is serving: all of them are down or waiting", START_ALL)
@@ -471,7 +471,7 @@ def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
 
 
 def _revocation_lists(survey: Survey) -> Iterator[Problem]:
-    """Yield the servers that have an older list of an authority than another server or the caller."""
+    """Yield the servers that have an older list of a CA than another server or the caller."""
     newest: dict[bytes, tuple[int, int]] = {}
     for other in (
         *survey.own_lists,

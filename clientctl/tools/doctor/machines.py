@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.doctor.releases import problems_of_releases, summary_of_releases
 from clientctl.tools.machines.describe.configuration import client_url, proxy_url
@@ -67,7 +67,7 @@ def examine(
         command = Command("restore", *shlex.split(unfinished["command"]))
         advice = ("unless it is still running, finish it with ", command, " before you fix anything else")
         problems.insert(0, Problem("cluster", "has an unfinished restore", advice))
-    if conflict := explain_conflicts(claimed, folders.edition(), certificates.authorities_pem()):
+    if conflict := explain_conflicts(claimed, folders.edition(), certificates.ca_bundle()):
         remedy = "get the directory that was used for the last delivery before you fix anything else"
         problems.insert(0, Problem(THIS_COMPUTER, conflict, remedy))
     found.machine_problems = problems

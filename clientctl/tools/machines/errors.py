@@ -1,6 +1,6 @@
 """The error for input that `setup`, `deliver` and `teardown` cannot work with."""
 
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 
 
 class InvalidSetup(CertificatesRefused):

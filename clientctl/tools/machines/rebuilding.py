@@ -46,7 +46,7 @@ def rebuild(
     directory.parent.mkdir(parents=True, exist_ok=True)
     with logins(key, say) as made, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
         (draft := Path(scratch, "certs")).mkdir(mode=0o700)
-        file = _fetch_authorities(source, made, draft, say)
+        file = _fetch_cas(source, made, draft, say)
         if _runs_plain_python(source, made):
             (draft / PURE_FILE).touch()
         file.set("ssh-user", user or None)
@@ -67,9 +67,7 @@ def rebuild(
         draft.rename(directory.resolve())
 
 
-def _fetch_authorities(
-    source: Machine, made: Logins, draft: Path, say: Callable[[str], None]
-) -> DescriptionFile:
+def _fetch_cas(source: Machine, made: Logins, draft: Path, say: Callable[[str], None]) -> DescriptionFile:
     """Copy what the renewal has, and return the description of the last delivery."""
     if not source.ssh:
         raise InvalidSetup("--rebuild-from needs the SSH address of the machine that renews the certificates")

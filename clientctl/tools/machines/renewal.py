@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.machines.describe.description import DescriptionFile, host_keys_in
 from clientctl.tools.machines.describe.preparation import SSH_FILE
 from clientctl.tools.machines.describe.renewal_files import public_files

@@ -108,7 +108,7 @@ class Teardown:
                 self._take_inventory(machine, claimed.get(machine.name))
             except Refused as refused:
                 failures[machine.name] = str(refused)
-        conflict = explain_conflicts(claimed, folders.edition(), folders.certificates.authorities_pem())
+        conflict = explain_conflicts(claimed, folders.edition(), folders.certificates.ca_bundle())
         self.plan = plan_teardown(self._inventories, failures, conflict, deletes)
         self.outcomes = self.plan.begin([machine.name for machine in self._machines])
 
@@ -155,7 +155,7 @@ class Teardown:
                 "it has no SSH address; remove the package there, or run `sudo deploy/install.sh "
                 "--uninstall` in a checkout"
             )
-        if claim is None or not (claim["authorities"] or claim["edition"]):
+        if claim is None or not (claim["ca_bundle"] or claim["edition"]):
             return
         if claim["identity"] not in ("", self._description.identity_of(machine)):
             raise Refused(f"this machine is {claim['identity']}; correct the address")

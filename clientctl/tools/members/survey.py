@@ -36,7 +36,7 @@ class Survey(Reports):
     own_warning: str = ""
     """About the caller's certificate."""
     own_lists: Sequence[RevocationList] = ()
-    """The authorities' current revocation lists, if the caller has them."""
+    """The CAs' current revocation lists, if the caller has them."""
     is_run_by_hand: bool = field(default=False, kw_only=True)
     """True if the servers are known not to be systemd services."""
     machine_problems: Sequence[Problem] = ()

@@ -60,13 +60,13 @@ _UNTRUSTED: Final = "its CA may no longer be trusted; reconnect"
 
 
 class VerifiedCertificate(bytes):
-    """A client's certificate in PEM, with the `authorities` that its connection's handshake has trusted."""
+    """A client's certificate in PEM, with the `ca_bundle` that its connection's handshake has trusted."""
 
-    authorities: bytes | None
+    ca_bundle: bytes | None
 
-    def __new__(cls, pem: bytes, authorities: bytes | None) -> Self:
+    def __new__(cls, pem: bytes, ca_bundle: bytes | None) -> Self:
         certificate = super().__new__(cls, pem)
-        certificate.authorities = authorities
+        certificate.ca_bundle = ca_bundle
         return certificate
 
 
@@ -107,7 +107,7 @@ class Guard:
         self.certificates = certificates
         own = None if certificates is None else certificates.material
         self._needs_identity = own is not None and own.identity is not None
-        self._needs_certificates = own is not None and own.credentials.authorities is not None
+        self._needs_certificates = own is not None and own.credentials.ca_bundle is not None
         names_users = names_users or self._needs_identity
         self._peer_rules = None if self._needs_identity else peer_rules
         unnamed = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
@@ -187,13 +187,13 @@ class Guard:
     def verified(self, certificate: bytes, credentials: TlsCredentials) -> bytes:
         """Return what stands for a connection's certificate in the other methods, after a handshake with
         these credentials."""
-        return VerifiedCertificate(certificate, credentials.authorities)
+        return VerifiedCertificate(certificate, credentials.ca_bundle)
 
     def has_lost_trust(self, certificate: bytes) -> bool:
         """True if a CA that may have signed this certificate has since been removed."""
         if self.certificates is None or not isinstance(certificate, VerifiedCertificate):
             return False
-        former, present = certificate.authorities, self.certificates.material.credentials.authorities
+        former, present = certificate.ca_bundle, self.certificates.material.credentials.ca_bundle
         return former != present and not _is_still_trusted(certificate, former or b"", present or b"")
 
     def identity_in(self, certificate: bytes) -> Identity | None:

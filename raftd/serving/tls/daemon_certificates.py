@@ -48,7 +48,7 @@ class DaemonCertificates:
     def counters(self) -> dict[str, int]:
         expiries = {counter: certificates.expires_s for counter, certificates in self._in_use.items()}
         for counter, certificates in self._in_use.items():
-            if validity := certificates.material.authority_validity:
+            if validity := certificates.material.ca_validity:
                 expiries[counter.replace("certificate", "authority")] = int(validity[1].timestamp())
         return {"calls_refused": self.refusals.count, **expiries}
 

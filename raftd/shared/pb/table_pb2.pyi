@@ -606,7 +606,7 @@ class RevocationList(_message.Message):
     ISSUED_S_FIELD_NUMBER: _builtins.int
     ENTRIES_FIELD_NUMBER: _builtins.int
     issuer: _builtins.bytes
-    """The SHA-1 of the authority's public key."""
+    """The SHA-1 of the CA's public key."""
     issued_s: _builtins.int
     """In seconds since 1970."""
     entries: _builtins.int

@@ -20,7 +20,7 @@ _MFD_CLOEXEC: Final = 1
 def server_context(credentials: TlsCredentials, serves_http2: bool = True) -> ssl.SSLContext:
     """Return a server's context. It requires a client certificate if the credentials have CAs."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.verify_mode = ssl.CERT_NONE if credentials.authorities is None else ssl.CERT_REQUIRED
+    context.verify_mode = ssl.CERT_NONE if credentials.ca_bundle is None else ssl.CERT_REQUIRED
     # Load balancers offer both protocols and need h2 for gRPC; either works for JSON.
     context.set_alpn_protocols(["h2", "http/1.1"] if serves_http2 else ["http/1.1"])
     return _with(context, credentials)
@@ -32,7 +32,7 @@ def client_context(credentials: TlsCredentials, protocol: str = "h2") -> ssl.SSL
     the server's name with `raftd.shared.tls.host_names.check_server_name`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    if credentials.authorities is None:
+    if credentials.ca_bundle is None:
         context.load_default_certs()
     context.set_alpn_protocols([protocol])
     return _with(context, credentials)
@@ -52,8 +52,8 @@ def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContex
         context.set_ciphers(":".join(protocols.ciphers))
     # As in Go, a chain may end at any trusted certificate, even if that is not a root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if credentials.authorities is not None:
-        context.load_verify_locations(cadata=credentials.authorities.decode())
+    if credentials.ca_bundle is not None:
+        context.load_verify_locations(cadata=credentials.ca_bundle.decode())
     if credentials.chain is not None and credentials.key is not None:
         with _as_file(credentials.key + b"\n" + credentials.chain) as path:
             context.load_cert_chain(path)

@@ -6,13 +6,13 @@ from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols
 
 
 class TlsCredentials(NamedTuple):
-    """In PEM: a certificate `chain`, its `key`, and the `authorities` (CAs) that verify the other side.
+    """In PEM: a certificate `chain`, its `key`, and the `ca_bundle` that verifies the other side.
 
-    Without `chain` and `key`, a client presents no certificate. Without `authorities`, a client uses the
+    Without `chain` and `key`, a client presents no certificate. Without `ca_bundle`, a client uses the
     system's, and a server requests no client certificate.
     """
 
     chain: bytes | None = None
     key: bytes | None = None
-    authorities: bytes | None = None
+    ca_bundle: bytes | None = None
     protocols: Protocols = DEFAULT_PROTOCOLS

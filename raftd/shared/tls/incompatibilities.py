@@ -16,7 +16,7 @@ _WITH_KEY_ID: Final = "reissue it with authorityKeyIdentifier=keyid"
 
 
 def incompatibilities_of(
-    certificate: x509.Certificate, authorities: Sequence[x509.Certificate], *, is_client: bool
+    certificate: x509.Certificate, ca_certificates: Sequence[x509.Certificate], *, is_client: bool
 ) -> Iterator[str]:
     """Yield each reason why OpenSSL refuses a certificate that etcd accepts, with its remedy."""
     key_id = _extension(certificate, x509.AuthorityKeyIdentifier)
@@ -25,7 +25,7 @@ def incompatibilities_of(
             yield (
                 "it has the same name as its CA, so it looks self-signed; reissue it with a different name"
             )
-        elif certificate.issuer in ambiguous_names(authorities):
+        elif certificate.issuer in ambiguous_names(ca_certificates):
             yield (
                 f"several CAs have the same name, and it does not say which of them signed it; {_WITH_KEY_ID}"
             )
@@ -41,20 +41,20 @@ def incompatibilities_of(
         yield f"its extended key usage lacks {name}; reissue it with that usage"
 
 
-def ambiguous_names(authorities: Sequence[x509.Certificate]) -> list[x509.Name]:
+def ambiguous_names(ca_certificates: Sequence[x509.Certificate]) -> list[x509.Name]:
     """Return the names of several CAs with different keys. OpenSSL tries only one of them, unless a
     certificate has the id of its CA's key."""
     keys: dict[x509.Name, set[bytes]] = {}
-    for authority in authorities:
+    for ca in ca_certificates:
         with suppress(Exception):  # the library cannot parse every CA that OpenSSL can
-            key = x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
-            keys.setdefault(authority.subject, set()).add(key)
+            key = x509.SubjectKeyIdentifier.from_public_key(ca.public_key()).digest
+            keys.setdefault(ca.subject, set()).add(key)
     return [name for name, of_name in keys.items() if len(of_name) > 1]
 
 
-def ambiguity_in(authorities: Sequence[x509.Certificate]) -> str:
+def ambiguity_in(ca_certificates: Sequence[x509.Certificate]) -> str:
     """Return a warning about the certificates that these CAs have signed; empty if there is none."""
-    names = ", ".join(name.rfc4514_string() for name in ambiguous_names(authorities))
+    names = ", ".join(name.rfc4514_string() for name in ambiguous_names(ca_certificates))
     return names and (
         f"several CAs are named {names}, so a certificate without its CA's key ID may be rejected; if that "
         f"happens, {_WITH_KEY_ID}"

@@ -92,7 +92,7 @@ class Revocations:
     serials: frozenset[Serial] = frozenset()
     next_update: datetime | None = None
     versions: tuple[ListVersion, ...] = ()
-    by_authority: Mapping[bytes, Revoked] = field(default_factory=dict, hash=False)
+    by_ca: Mapping[bytes, Revoked] = field(default_factory=dict, hash=False)
     """For each trusted CA, by the id of its key."""
     unlisted: int = 0
     """How many of `serials` the file no longer lists."""
@@ -101,11 +101,11 @@ class Revocations:
         """Return these revocations with those of `former` whose CAs are still trusted. With
         `may_shrink`, a list that was issued later replaces the former one."""
         joined = {}
-        for authority, new in self.by_authority.items():
-            old = former.by_authority.get(authority, Revoked())
-            joined[authority] = new if may_shrink and new.issued_s > old.issued_s else new.joined(old)
+        for ca, new in self.by_ca.items():
+            old = former.by_ca.get(ca, Revoked())
+            joined[ca] = new if may_shrink and new.issued_s > old.issued_s else new.joined(old)
         serials = self.serials.union(*(revoked.serials for revoked in joined.values()))
-        return replace(self, serials=serials, by_authority=joined, unlisted=len(serials - self.serials))
+        return replace(self, serials=serials, by_ca=joined, unlisted=len(serials - self.serials))
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class Material:
     not_before: datetime
     not_after: datetime
     revocations: Revocations
-    authority_validity: tuple[datetime, datetime] | None = None
+    ca_validity: tuple[datetime, datetime] | None = None
     """The start and end of the trusted CA that lasts longest; an older one is being phased out."""
     has_identity_uri: bool = False
     """True if `identity` comes from a URI, not from the common name."""
@@ -149,23 +149,23 @@ def load(
         if needs_identity or not isinstance(error, NoIdentity):
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
             raise CertificateRefused(text) from None
-    authorities, trusted = _read_authorities(files.authorities)
+    ca_bundle, trusted = _read_ca_file(files.ca_file)
     incompatibilities = _incompatibilities(files.certificate, certificate, trusted, usages)
     # The certificates of `clientctl certs` all have key ids.
     if identity is None and (ambiguity := ambiguity_in(trusted)):
-        incompatibilities.append(f"{files.authorities}: {ambiguity}")
+        incompatibilities.append(f"{files.ca_file}: {ambiguity}")
     protocols = files.protocols.usable_with(is_rsa_key=isinstance(certificate.public_key(), RSAPublicKey))
     if protocols.oldest != files.protocols.oldest:
         incompatibilities.append(
             f"{files.certificate}: none of --cipher-suites is compatible with its key, so only TLS 1.3 is "
             "allowed"
         )
-    credentials = TlsCredentials(chain, key, authorities, protocols)
-    with _tried(files.certificate, files.authorities, credentials):
+    credentials = TlsCredentials(chain, key, ca_bundle, protocols)
+    with _tried(files.certificate, files.ca_file, credentials):
         distrust = try_credentials(credentials)
-    newest = max(trusted, key=lambda authority: authority.not_valid_after_utc, default=None)
+    newest = max(trusted, key=lambda ca: ca.not_valid_after_utc, default=None)
     return Material(
-        authority_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
+        ca_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
         credentials=credentials,
         distrust=(distrust.as_server if Usage.SERVING in usages else "")
         or (distrust.as_client if Usage.CALLING in usages else ""),
@@ -181,17 +181,15 @@ def load(
 
 def load_revocations(files: CertificateFiles, in_use: Material) -> Revocations:
     """Load only the revocation lists, for the CAs in use. Raises CertificateRefused."""
-    if files.revoked is None or files.authorities is None:
+    if files.revoked is None or files.ca_file is None:
         return in_use.revocations
-    return _revocations(
-        files.revoked, _certificates(files.authorities, in_use.credentials.authorities or b"")
-    )
+    return _revocations(files.revoked, _certificates(files.ca_file, in_use.credentials.ca_bundle or b""))
 
 
-def load_caller(authorities: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
+def load_caller(ca_file: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
     """Load a client's credentials for any etcd-compatible server; no raftd identity is required. Raises
     CertificateRefused."""
-    credentials = TlsCredentials(authorities=_read_authorities(authorities)[0])
+    credentials = TlsCredentials(ca_bundle=_read_ca_file(ca_file)[0])
     if certificate is not None and key is not None:
         key_pem, chain = read_key(key), read_pem(certificate, CERTIFICATE)
         own = _own_certificate(certificate, chain)
@@ -199,15 +197,15 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
         _check_time(certificate, own, datetime.now(UTC))
         _check_usage(certificate, own, Usage.CALLING)
         credentials = credentials._replace(chain=chain, key=key_pem)
-    with _tried(certificate, authorities, credentials):
+    with _tried(certificate, ca_file, credentials):
         client_context(credentials)
     return credentials
 
 
-def incompatibilities_of_caller(authorities: Path | None, certificate: Path) -> list[str]:
+def incompatibilities_of_caller(ca_file: Path | None, certificate: Path) -> list[str]:
     """Return why raftd refuses a client's certificate that etcd accepts. Raises CertificateRefused."""
     own = _own_certificate(certificate, read_pem(certificate, CERTIFICATE))
-    return _incompatibilities(certificate, own, _read_authorities(authorities)[1], [Usage.CALLING])
+    return _incompatibilities(certificate, own, _read_ca_file(ca_file)[1], [Usage.CALLING])
 
 
 def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
@@ -246,9 +244,9 @@ def is_still_trusted(pem: bytes, former: bytes, present: bytes) -> bool:
         )
         if certificate in now or set(map(_key_id, before)) <= set(map(_key_id, now)):
             return True
-        for authority in now:
+        for ca in now:
             with suppress(InvalidSignature, *PARSE_ERRORS):
-                certificate.verify_directly_issued_by(authority)
+                certificate.verify_directly_issued_by(ca)
                 return True
     return False
 
@@ -270,20 +268,20 @@ def as_text(when: datetime) -> str:
 
 
 @contextmanager
-def _tried(certificate: Path | None, authorities: Path | None, credentials: TlsCredentials) -> Iterator[None]:
+def _tried(certificate: Path | None, ca_file: Path | None, credentials: TlsCredentials) -> Iterator[None]:
     """Turn an error of OpenSSL in the block into a refusal of the file that has caused it."""
     try:
         yield
     except ssl.SSLError as error:
         path = certificate
         try:
-            client_context(TlsCredentials(authorities=credentials.authorities))
+            client_context(TlsCredentials(ca_bundle=credentials.ca_bundle))
         except ssl.SSLError:
-            path = authorities
+            path = ca_file
         raise CertificateRefused(f"{path} cannot be used for TLS: {explained(error)}; reissue it") from None
 
 
-def _read_authorities(path: Path | None) -> tuple[bytes | None, list[x509.Certificate]]:
+def _read_ca_file(path: Path | None) -> tuple[bytes | None, list[x509.Certificate]]:
     if path is None:
         return None, []
     pem = read_pem(path, CERTIFICATE)
@@ -364,10 +362,14 @@ def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> Non
 
 
 def _incompatibilities(
-    path: Path, certificate: x509.Certificate, authorities: list[x509.Certificate], usages: Collection[Usage]
+    path: Path,
+    certificate: x509.Certificate,
+    ca_certificates: list[x509.Certificate],
+    usages: Collection[Usage],
 ) -> list[str]:
     found = [
-        incompatibilities_of(certificate, authorities, is_client=usage is Usage.CALLING) for usage in usages
+        incompatibilities_of(certificate, ca_certificates, is_client=usage is Usage.CALLING)
+        for usage in usages
     ]
     return [
         f"{path} may be rejected by OpenSSL, and therefore by raftd: {incompatibility}"
@@ -375,15 +377,15 @@ def _incompatibilities(
     ]
 
 
-def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations:
+def _revocations(path: Path, ca_certificates: list[x509.Certificate]) -> Revocations:
     """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
     one of the CAs."""
     content = read_file(path)
     parts = [] if content.startswith(_DER_STARTS) else blocks_of(path, content, REVOCATION_LIST)
-    by_authority = {}
-    for authority in authorities:
+    by_ca = {}
+    for ca in ca_certificates:
         with suppress(*PARSE_ERRORS):  # such a CA signs no list either
-            by_authority[_key_id(authority)] = Revoked()
+            by_ca[_key_id(ca)] = Revoked()
     updates = []
     versions = []
     for part in parts or [content]:
@@ -394,32 +396,30 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
             raise CertificateRefused(
                 f"{path} is not a certificate revocation list in PEM or DER format"
             ) from None
-        if (
-            signer := next((authority for authority in authorities if _is_signed_by(listed, authority)), None)
-        ) is None:
+        if (signer := next((ca for ca in ca_certificates if _is_signed_by(listed, ca)), None)) is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted CAs")
         versions.append(version := version_of(listed, signer))
         own = Revoked(frozenset((issuer, number) for number in numbers), version.issued_s)
-        by_authority[version.issuer] = by_authority[version.issuer].joined(own)
+        by_ca[version.issuer] = by_ca[version.issuer].joined(own)
         if listed.next_update_utc is not None:
             updates.append(listed.next_update_utc)
-    serials = frozenset(serial for own in by_authority.values() for serial in own.serials)
-    return Revocations(serials, min(updates, default=None), tuple(versions), by_authority)
+    serials = frozenset(serial for own in by_ca.values() for serial in own.serials)
+    return Revocations(serials, min(updates, default=None), tuple(versions), by_ca)
 
 
-def version_of(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> ListVersion:
-    return ListVersion(_key_id(authority), int(listed.last_update_utc.timestamp()), len(listed))
+def version_of(listed: x509.CertificateRevocationList, ca: x509.Certificate) -> ListVersion:
+    return ListVersion(_key_id(ca), int(listed.last_update_utc.timestamp()), len(listed))
 
 
-def _key_id(authority: x509.Certificate) -> bytes:
+def _key_id(ca: x509.Certificate) -> bytes:
     """A CA and its successor have the same name, so only their keys tell them apart."""
-    return x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
+    return x509.SubjectKeyIdentifier.from_public_key(ca.public_key()).digest
 
 
-def _is_signed_by(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> bool:
+def _is_signed_by(listed: x509.CertificateRevocationList, ca: x509.Certificate) -> bool:
     try:
-        if listed.issuer != authority.subject:
+        if listed.issuer != ca.subject:
             return False
-        return bool(listed.is_signature_valid(authority.public_key()))  # type: ignore[arg-type]
+        return bool(listed.is_signature_valid(ca.public_key()))  # type: ignore[arg-type]
     except (InvalidSignature, *PARSE_ERRORS):
         return False

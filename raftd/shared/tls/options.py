@@ -25,19 +25,19 @@ _HOW_TO_MAKE: Final = "(clientctl certs init creates the certificates)"
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
     """The paths of a certificate, its key, the CAs that verify the other side, and their revocation
-    lists. `flags` are the option names of the first three. Without `authorities`, the other side needs no
+    lists. `flags` are the option names of the first three. Without `ca_file`, the other side needs no
     certificate."""
 
     certificate: Path
     key: Path
-    authorities: Path | None
+    ca_file: Path | None
     revoked: Path | None
     flags: tuple[str, str, str]
     protocols: Protocols = DEFAULT_PROTOCOLS
 
     @property
     def all(self) -> tuple[Path, ...]:
-        files = (self.certificate, self.key, self.authorities, self.revoked)
+        files = (self.certificate, self.key, self.ca_file, self.revoked)
         return tuple(file for file in files if file is not None)
 
 
@@ -113,17 +113,15 @@ def certificate_files(
     flags: tuple[str, str, str],
     certificate: Path | None,
     key: Path | None,
-    authorities: Path | None,
+    ca_file: Path | None,
     revoked: Path | None = None,
     *,
     revoked_flag: str = "",
 ) -> CertificateFiles | None:
     """Return the three files, or None if none is given. Raises ConfigurationError if only some are."""
-    if certificate is not None and key is not None and authorities is not None:
-        return CertificateFiles(certificate, key, authorities, revoked, flags)
-    missing = [
-        flag for flag, file in zip(flags, (certificate, key, authorities), strict=True) if file is None
-    ]
+    if certificate is not None and key is not None and ca_file is not None:
+        return CertificateFiles(certificate, key, ca_file, revoked, flags)
+    missing = [flag for flag, file in zip(flags, (certificate, key, ca_file), strict=True) if file is None]
     if len(missing) < len(flags):
         given = next(flag for flag in flags if flag not in missing)
         raise ConfigurationError(
@@ -139,17 +137,17 @@ def certificate_files(
 def client_port_files(
     certificate: Path | None,
     key: Path | None,
-    authorities: Path | None,
+    ca_file: Path | None,
     revoked: Path | None,
     *,
     client_cert_auth: bool,
 ) -> CertificateFiles | None:
     """Return the files of a client port, or None if none is given. The certificate and key suffice, unless an
     option about client certificates is given. Raises ConfigurationError."""
-    if certificate and key and not authorities and not revoked and not client_cert_auth:
+    if certificate and key and not ca_file and not revoked and not client_cert_auth:
         return CertificateFiles(certificate, key, None, None, CLIENT_PORT_TLS)
     return certificate_files(
-        CLIENT_PORT_TLS, certificate, key, authorities, revoked, revoked_flag="client-crl-file"
+        CLIENT_PORT_TLS, certificate, key, ca_file, revoked, revoked_flag="client-crl-file"
     )
 
 

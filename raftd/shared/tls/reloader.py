@@ -28,7 +28,7 @@ from raftd.shared.tls.steady_clock import SteadyWallClock
 
 log = get_logger()
 
-AUTHORITY_WARNING = timedelta(days=180)
+CA_WARNING = timedelta(days=180)
 """How long before its end a CA is warned of: replacing one takes an operator three steps."""
 
 
@@ -64,8 +64,7 @@ class Certificates:
         # Members trust one another's certificates, so they usually trust their own.
         if self.material.distrust and set(self._usages) == set(Usage):
             log.warning(
-                f"{files.certificate} cannot be verified with {files.authorities}: members may reject each "
-                "other",
+                f"{files.certificate} cannot be verified with {files.ca_file}: members may reject each other",
                 reason=self.material.distrust,
             )
 
@@ -159,21 +158,18 @@ class Certificates:
         """The problems that need an operator's attention, each with its kind."""
         refusal = self._refusal and f"{NOT_RELOADED}: {self._refusal}"
         kinds = dict.fromkeys((refusal, self._outdated_list), WarningKind.NOT_RELOADED)
-        kinds[self.warning] = (
-            WarningKind.AUTHORITY_EXPIRES if self._authority_warning else WarningKind.RENEWAL_DUE
-        )
+        kinds[self.warning] = WarningKind.CA_EXPIRES if self._ca_warning else WarningKind.RENEWAL_DUE
         return {warning: kind for warning, kind in kinds.items() if warning}
 
     @property
-    def _authority_warning(self) -> str:
-        if self.material.authority_validity is None:
+    def _ca_warning(self) -> str:
+        if self.material.ca_validity is None:
             return ""
-        (start, end), now = self.material.authority_validity, datetime.now(UTC)
-        if end - now >= min(AUTHORITY_WARNING, RENEWAL_DUE * (end - start)):
+        (start, end), now = self.material.ca_validity, datetime.now(UTC)
+        if end - now >= min(CA_WARNING, RENEWAL_DUE * (end - start)):
             return ""
         return (
-            f"CA certificate {self._files.authorities} {'expires' if end > now else 'expired'} at "
-            f"{as_text(end)}"
+            f"CA certificate {self._files.ca_file} {'expires' if end > now else 'expired'} at {as_text(end)}"
         )
 
     @property
@@ -190,7 +186,7 @@ class Certificates:
         """What is due for renewal; empty if nothing is."""
         material, now = self.material, datetime.now(UTC)
         # First, because no certificate outlives its CA, so renewing would not help.
-        if warning := self._authority_warning:
+        if warning := self._ca_warning:
             return warning
         if warning := expiry_warning(self._files.certificate, material.not_before, material.not_after, now):
             return warning
@@ -215,7 +211,7 @@ class Certificates:
             return material
         if reason := self._rejection_reason(material.identity):
             raise CertificateRefused(f"{files.certificate} is for {material.identity}, {reason}")
-        if files.authorities is None:
+        if files.ca_file is None:
             given, _, missing = files.flags
             raise CertificateRefused(
                 f"--{given} is given without --{missing}; TLS needs all three, because {files.certificate} "
@@ -233,7 +229,7 @@ class Certificates:
             )
         if material.distrust and not self.material.distrust:
             raise CertificateRefused(
-                f"{self._files.certificate} could no longer be verified with {self._files.authorities} "
+                f"{self._files.certificate} could no longer be verified with {self._files.ca_file} "
                 f"({material.distrust}); correct one of them, or restart if that is intended"
             )
         return material

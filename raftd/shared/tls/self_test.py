@@ -27,7 +27,7 @@ def try_credentials(credentials: TlsCredentials) -> Distrust:
     is_distrusted = isinstance(server_error, ssl.SSLCertVerificationError)
     if not is_distrusted and (error := server_error or client_error):
         raise error
-    if credentials.authorities is None:
+    if credentials.ca_bundle is None:
         return Distrust()
     client_error, _ = _handshake(client_context(credentials), server)
     return Distrust(_reason(client_error), _reason(server_error))

@@ -1,6 +1,6 @@
 """Runs on a machine: calls each address with each key, by grpcio, and prints the statuses as JSON.
 
-probe.py AUTHORITY METHOD KEY,… ADDRESS,…        a KEY is the path of a .crt and a .key, without the ending
+probe.py CA METHOD KEY,… ADDRESS,…        a KEY is the path of a .crt and a .key, without the ending
 """
 
 import json
@@ -10,8 +10,8 @@ from pathlib import Path
 import grpc
 
 
-def status_of(authority, method, key, address):
-    files = (Path(name).read_bytes() for name in (authority, f"{key}.key", f"{key}.crt"))
+def status_of(ca, method, key, address):
+    files = (Path(name).read_bytes() for name in (ca, f"{key}.key", f"{key}.crt"))
     with grpc.secure_channel(address, grpc.ssl_channel_credentials(*files)) as channel:
         try:
             channel.unary_unary(method)(b"", timeout=30)
@@ -21,6 +21,6 @@ def status_of(authority, method, key, address):
 
 
 if __name__ == "__main__":
-    authority, method, keys, addresses = sys.argv[1:]
+    ca, method, keys, addresses = sys.argv[1:]
     pairs = [(key, address) for key in keys.split(",") for address in addresses.split(",")]
-    print(json.dumps({" at ".join(pair): status_of(authority, method, *pair) for pair in pairs}))
+    print(json.dumps({" at ".join(pair): status_of(ca, method, *pair) for pair in pairs}))

@@ -175,7 +175,7 @@ def test_clientctl_finds_the_machines_settings(site):
     assert "join the group raftd" in site["n1"].attempt(get, as_user=True).stderr
 
 
-def test_only_the_chosen_machine_has_the_authorities_keys(site):
+def test_only_the_chosen_machine_has_the_cas_keys(site):
     def keys(name):
         return site[name].shell("find /etc/raftd /var/cache -name '*-ca.key' -printf '%m\\n'")
 

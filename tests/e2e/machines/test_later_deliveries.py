@@ -219,7 +219,7 @@ def test_a_known_machine_is_recognized_at_a_new_address(site):
     site.trust_host_keys()
 
 
-def test_the_authorities_are_replaced_as_the_guide_says(site):
+def test_the_cas_are_replaced_as_the_guide_says(site):
     guide = (DOCS / "reference/security.md").read_text().partition("### Replace the CAs")[2]
     function = re.search(r"(?ms)^    append\(\) \{.*?^    \}", guide)[0]
     steps = re.findall(r"(?m)^\d\. Run `(.+?)`, and deliver from `(\w+)`", guide)

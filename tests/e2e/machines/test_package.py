@@ -147,7 +147,7 @@ def test_the_examples_run(machine):
     assert machine.shell("dpkg --verify raftd") == ""
 
 
-def test_the_machines_authorities_and_time_zones_apply(machine):
+def test_the_machines_cas_and_time_zones_apply(machine):
     machine.shell(
         "mkdir -p /etc/ssl/certs /usr/share/zoneinfo/Own && cd /root && "
         "cp /usr/share/zoneinfo/Asia/Tokyo /usr/share/zoneinfo/Own/Zone && "

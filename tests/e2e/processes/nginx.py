@@ -42,13 +42,11 @@ def make_certificates(directory: Path) -> None:
 
     new = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2")
     for name in ("server", "client"):
-        authority = f"{name}-ca"
-        make(
-            "req", "-x509", *new, "-keyout", f"{authority}.key", "-out", f"{authority}.crt", "-subj", "/CN=x"
-        )
+        stem = f"{name}-ca"
+        make("req", "-x509", *new, "-keyout", f"{stem}.key", "-out", f"{stem}.crt", "-subj", "/CN=x")
         make("req", *new, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", f"/CN={name}")
         (directory / "names").write_text("subjectAltName=IP:127.0.0.1,DNS:proxyd")
-        ca = ("-CA", f"{authority}.crt", "-CAkey", f"{authority}.key", "-CAcreateserial", "-extfile", "names")
+        ca = ("-CA", f"{stem}.crt", "-CAkey", f"{stem}.key", "-CAcreateserial", "-extfile", "names")
         make("x509", "-req", "-in", f"{name}.csr", *ca, "-days", "2", "-out", f"{name}.crt")
 
 

@@ -86,17 +86,17 @@ async def put_as(address: str, shown: TlsCredentials | None) -> Status:
 
 @pytest.mark.parametrize("target", ["n1", "p1"])
 async def test_the_server_logs_why_tls_refused_a_client(cluster: LocalCluster, target: str) -> None:
-    authority = kept(cluster).authority("client")
-    authorities = Path(client_tls(cluster.directory).cacert).read_bytes()
+    ca = kept(cluster).ca("client")
+    ca_bundle = Path(client_tls(cluster.directory).cacert).read_bytes()
     log = log_of(cluster, target)
 
     def shown(issued: Issued) -> TlsCredentials:
-        return TlsCredentials(issued.chain_pem, issued.key_pem, authorities)
+        return TlsCredentials(issued.chain_pem, issued.key_pem, ca_bundle)
 
     cases: list[tuple[str, TlsCredentials | None]] = [
-        ("certificate has expired", shown(issue(authority, valid=period(-2, -1), purposes=(CALLING,)))),
-        ("certificate is not yet valid", shown(issue(authority, valid=period(1, 2), purposes=(CALLING,)))),
-        ("the other side did not present a certificate", TlsCredentials(authorities=authorities)),
+        ("certificate has expired", shown(issue(ca, valid=period(-2, -1), purposes=(CALLING,)))),
+        ("certificate is not yet valid", shown(issue(ca, valid=period(1, 2), purposes=(CALLING,)))),
+        ("the other side did not present a certificate", TlsCredentials(ca_bundle=ca_bundle)),
         ("the other side does not speak TLS", None),
     ]
     for reason, showing in cases:
@@ -205,8 +205,8 @@ async def said(program: str, argv: list[str], status: int = USAGE) -> str:
 
 async def test_a_node_refuses_files_that_are_not_right(directory: Path) -> None:
     made = certificates_of(directory)
-    authority = CertificateDirectory(made).authority("server")
-    old = issue(authority, Role.NODE, "n1", cluster="blue", valid=period(-2, -1))
+    ca = CertificateDirectory(made).ca("server")
+    old = issue(ca, Role.NODE, "n1", cluster="blue", valid=period(-2, -1))
     for path, content in (("old.crt", old.chain_pem), ("old.key", old.key_pem)):
         (directory / path).touch(0o600)
         (directory / path).write_bytes(content)
@@ -237,8 +237,8 @@ async def test_a_node_refuses_files_that_are_not_right(directory: Path) -> None:
 
 async def test_a_node_whose_clock_is_behind_is_tried_again(directory: Path) -> None:
     """systemd restarts it: a machine without a clock of its own has the right time only after a while."""
-    authority = CertificateDirectory(certificates_of(directory)).authority("server")
-    early = issue(authority, Role.NODE, "n1", cluster="blue", valid=period(1, 2))
+    ca = CertificateDirectory(certificates_of(directory)).ca("server")
+    early = issue(ca, Role.NODE, "n1", cluster="blue", valid=period(1, 2))
     for path, content in (("early.crt", early.chain_pem), ("early.key", early.key_pem)):
         (directory / path).touch(0o600)
         (directory / path).write_bytes(content)

@@ -20,7 +20,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from bench.clusters.certificates import certificates_of
-from clientctl.tools.certificates.authority import Authority
+from clientctl.tools.certificates.ca import CertificateAuthority
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.serving.tls.method_roles import ALLOWED_ROLES
 from raftd.shared import errors
@@ -114,8 +114,8 @@ def clients(cluster: LocalCluster) -> list[Caller]:
     """The kinds of caller at a client port, of a node or of a proxy."""
     kept = CertificateDirectory(certificates_of(cluster.directory))
     token = kept.show()[0][2].cluster
-    authority = kept.authority("client")
-    of = partial(issue, authority, cluster=token, purposes=(CALLING,))
+    ca = kept.ca("client")
+    of = partial(issue, ca, cluster=token, purposes=(CALLING,))
     alice, root = Identity(token, Role.CLIENT, "alice"), Identity(token, Role.ADMIN, "root")
     unknown, node = Identity("another", Role.ADMIN, "root"), Identity(token, Role.NODE, "n1")
     claim = {IDENTITY_METADATA: str(root)}
@@ -131,16 +131,20 @@ def clients(cluster: LocalCluster) -> list[Caller]:
         Caller("client that claims to be an admin", of(), claim, role=Role.CLIENT),
         Caller("admin that claims to be itself", of(Role.ADMIN, "root"), claim, role=Role.ADMIN),
         Caller("node at a client port", of(Role.NODE, "n1"), role=Role.NODE),
-        Caller("of another cluster", issue(authority, cluster="another", purposes=(CALLING,))),
-        Caller("without an identity", without_identity(authority)),
+        Caller("of another cluster", issue(ca, cluster="another", purposes=(CALLING,))),
+        Caller("without an identity", without_identity(ca)),
         Caller("revoked", of_files(cluster, REVOKED_CLIENT, "client"), role=Role.CLIENT),
         Caller("nobody", None, trusted=False),
         Caller("in plaintext", None, trusted=False, plaintext=True),
         Caller("expired", of(valid=period(-2, -1)), trusted=False),
         Caller("not yet valid", of(valid=period(1, 2)), trusted=False),
         Caller("self-signed", self_signed(), trusted=False),
-        Caller("of another authority", issue(Authority.make("x", period()), cluster=token), trusted=False),
-        Caller("of the peers' authority", issue(kept.authority("peer"), Role.NODE, "n1"), trusted=False),
+        Caller(
+            "of another authority",
+            issue(CertificateAuthority.make("x", period()), cluster=token),
+            trusted=False,
+        ),
+        Caller("of the peers' authority", issue(kept.ca("peer"), Role.NODE, "n1"), trusted=False),
         Caller("a server's", of(purposes=(SERVING,)), trusted=False),
     ]
 
@@ -168,13 +172,13 @@ def expected_of_peers(caller: Caller, method: MethodDescriptor) -> str:
 
 
 async def outcome(
-    address: str, caller: Caller, authorities: bytes, expected: Mapping[str, str]
+    address: str, caller: Caller, ca_bundle: bytes, expected: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the status of a call of each method, all on one connection."""
     found: dict[str, str] = {}
-    shown = TlsCredentials(authorities=authorities)
+    shown = TlsCredentials(ca_bundle=ca_bundle)
     if caller.issued is not None:
-        shown = shown_of(caller.issued, authorities)
+        shown = shown_of(caller.issued, ca_bundle)
     # The server's rule about plaintext is under test, so the client's own allows everything.
     options = CLIENT_OPTIONS._replace(plaintext_networks=(ip_network("0.0.0.0/0"),))
     async with connect(
@@ -220,7 +224,7 @@ def verdict(status: Status) -> str:
 
 async def test_client_ports(cluster: LocalCluster) -> None:
     """Directly at the leader and at a follower, and through the proxy."""
-    authorities = Path(cluster.record.tls.cacert).read_bytes() if cluster.record.tls else b""
+    ca_bundle = Path(cluster.record.tls.cacert).read_bytes() if cluster.record.tls else b""
     leader = await cluster.leader()
     follower = next(name for name in cluster.names if name != leader)
     await until_revoked(cluster, leader, follower, "p1")
@@ -230,13 +234,13 @@ async def test_client_ports(cluster: LocalCluster) -> None:
     wrong: list[str] = []
     for caller in (it for it in kinds if it.effective_role is None):
         for target in (leader, follower, "p1"):
-            await check_row(cluster, caller, target, authorities, cells, wrong)
+            await check_row(cluster, caller, target, ca_bundle, cells, wrong)
     assert not wrong
     # Nothing that was refused has left a trace.
     assert await revision(cluster) == before
     for caller in (it for it in kinds if it.effective_role is not None):
         for target in (leader, follower, "p1"):
-            await check_row(cluster, caller, target, authorities, cells, wrong)
+            await check_row(cluster, caller, target, ca_bundle, cells, wrong)
     assert not wrong
     assert sum(cells.values()) == len(METHODS) * len(kinds) * 3
     assert min(cells[it] for it in (SERVED, REFUSED, UNTRUSTED, ABSENT)) > 0
@@ -246,12 +250,12 @@ async def check_row(
     cluster: LocalCluster,
     caller: Caller,
     target: str,
-    authorities: bytes,
+    ca_bundle: bytes,
     cells: Counter[str],
     wrong: list[str],
 ) -> None:
     wanted = {path_of(it): expected(caller, it, through_proxy=target == "p1") for it in METHODS}
-    found = await outcome(cluster.address(target), caller, authorities, wanted)
+    found = await outcome(cluster.address(target), caller, ca_bundle, wanted)
     cells.update(found.values())
     wrong += [
         f"{caller.name} {path} at {target}: {found[path]}, not {wanted[path]}"
@@ -297,16 +301,16 @@ async def test_peer_port(cluster: LocalCluster) -> None:
     await until_revoked(cluster, "n1")
     kept = CertificateDirectory(certificates_of(cluster.directory))
     token = kept.show()[0][2].cluster
-    authority = kept.authority("peer")
-    authorities = (certificates_of(cluster.directory) / "n1" / "peer-ca.crt").read_bytes()
-    of = partial(issue, authority, Role.NODE, cluster=token)
-    client_token = partial(issue, kept.authority("client"), cluster=token)
+    ca = kept.ca("peer")
+    ca_bundle = (certificates_of(cluster.directory) / "n1" / "peer-ca.crt").read_bytes()
+    of = partial(issue, ca, Role.NODE, cluster=token)
+    client_token = partial(issue, kept.ca("client"), cluster=token)
     callers = [
         Caller("node", of(name="n2"), role=Role.NODE, effective_role=Role.NODE),
-        Caller("client by the peers' authority", issue(authority, cluster=token), role=Role.CLIENT),
-        Caller("proxy by the peers' authority", issue(authority, Role.PROXY, "p1", cluster=token)),
+        Caller("client by the peers' authority", issue(ca, cluster=token), role=Role.CLIENT),
+        Caller("proxy by the peers' authority", issue(ca, Role.PROXY, "p1", cluster=token)),
         Caller("node that claims an identity", of(name="n2"), forwarding(Identity(token, Role.ADMIN, "a"))),
-        Caller("node of another cluster", issue(authority, Role.NODE, "n2", cluster="another")),
+        Caller("node of another cluster", issue(ca, Role.NODE, "n2", cluster="another")),
         Caller("revoked", of_files(cluster, REVOKED_NODE, "peer"), role=Role.NODE),
         Caller("client", client_token(), trusted=False),
         Caller("admin", client_token(Role.ADMIN, "root"), trusted=False),
@@ -316,14 +320,18 @@ async def test_peer_port(cluster: LocalCluster) -> None:
         Caller("expired", of(name="n2", valid=period(-2, -1)), trusted=False),
         Caller("not yet valid", of(name="n2", valid=period(1, 2)), trusted=False),
         Caller("self-signed", self_signed(Role.NODE, "n2"), trusted=False),
-        Caller("another authority", issue(Authority.make("x", period()), Role.NODE, "n2"), trusted=False),
+        Caller(
+            "another authority",
+            issue(CertificateAuthority.make("x", period()), Role.NODE, "n2"),
+            trusted=False,
+        ),
     ]
     for caller in callers:
         wanted = {path_of(it): expected_of_peers(caller, it) for it in METHODS}
-        found = await outcome(cluster.peer_address("n1"), caller, authorities, wanted)
+        found = await outcome(cluster.peer_address("n1"), caller, ca_bundle, wanted)
         assert {path: it for path, it in found.items() if it != wanted[path]} == {}, caller.name
     async with connect(
-        cluster.peer_address("n1"), credentials=shown_of(of(name="n2"), authorities), isolated=True
+        cluster.peer_address("n1"), credentials=shown_of(of(name="n2"), ca_bundle), isolated=True
     ) as channel:
         with pytest.raises(Status) as refused:
             await channel.unary(
@@ -337,5 +345,5 @@ async def test_peer_port(cluster: LocalCluster) -> None:
     )
 
 
-def shown_of(issued: Issued, authorities: bytes) -> TlsCredentials:
-    return TlsCredentials(issued.chain_pem, issued.key_pem, authorities)
+def shown_of(issued: Issued, ca_bundle: bytes) -> TlsCredentials:
+    return TlsCredentials(issued.chain_pem, issued.key_pem, ca_bundle)

@@ -18,7 +18,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.testing import Cluster
 from tests.support.processes.commands import patient_environment
 from tests.support.tls.client_ports import programs, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = pytest.mark.processes
@@ -44,7 +44,7 @@ def environment(endpoints, **settings):
 
 @programs
 async def test_the_guide_runs_with_tls_and_one_prefix(tmp_path, program):
-    steps, made = sections("guides/commands.md")["Everyday jobs"], EtcdAuthority(tmp_path, TOOLS["openssl"])
+    steps, made = sections("guides/commands.md")["Everyday jobs"], EtcdCa(tmp_path, TOOLS["openssl"])
     for name in ("root", "app"):
         made.issue(name, {"CN": name})
     async with serving(program, made, ["--client-cert-auth"]) as port:

@@ -158,8 +158,8 @@ async def test_refusals_are_in_words_of_grpc(grpc_front: Front, cluster: LocalCl
     async with grpc_front.running(both(cluster), narrow) as nginx:
         async with grpc_front.dial(nginx.address) as link:
             await refused(link, put, errors.RESOURCE_EXHAUSTED, "nginx: request is too large")
-        authority = (grpc_front.certificates / "server-ca.crt").read_bytes()
-        unknown = TlsCredentials(authorities=authority)
+        ca = (grpc_front.certificates / "server-ca.crt").read_bytes()
+        unknown = TlsCredentials(ca_bundle=ca)
         async with connect(nginx.address, credentials=unknown, isolated=True) as link:
             await refused(link, put, errors.UNAUTHENTICATED, "nginx: a client certificate is needed")
     with closing(PortGuard()) as ports:

@@ -16,7 +16,7 @@ from tests.support.methods import WATCH
 from tests.support.nodes.users import responses_until, with_users
 from tests.support.nodes.via import BEHIND
 from tests.support.tls.client_ports import KEY, programs, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 each_path = pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
@@ -123,7 +123,7 @@ async def test_cve_2021_28235_passwords_are_kept_nowhere(tmp_path, via, capfd):
 @programs
 async def test_cve_2018_16886_the_servers_own_certificate_signs_nobody_in(tmp_path, program):
     """The server's certificate and the proxy's have the name of a user, and serve JSON."""
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     made.issue("nobody", {"CN": "nobody"})
     made.issue("root", {"CN": "root"})
     async with serving(program, made, ["--client-cert-auth"]) as port:
@@ -149,7 +149,7 @@ async def test_cve_2018_16886_the_servers_own_certificate_signs_nobody_in(tmp_pa
 @programs
 async def test_ghsa_3wh4_j44w_pg92_a_revoked_certificate_is_refused_everywhere(tmp_path, program):
     """By gRPC, see tests/integration/auth/test_who_may_call.py, and by whatever else the port serves."""
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     made.issue("client", {"CN": "root"})
     revoked = tmp_path / "revoked.crl"
     made.revoke(revoked, made.issue("revoked", {"CN": "root"}))
@@ -178,7 +178,7 @@ async def test_cve_2026_33186_a_path_without_its_slash_reaches_no_method(tmp_pat
 @pytest.mark.parametrize("stalled", ["handshake", "headers"])
 async def test_ghsa_6vch_q96h_7gc3_a_client_that_stalls_is_cut_off(tmp_path, monkeypatch, program, stalled):
     """For HTTP/2, see tests/unit/shared/transport/test_silent_clients.py."""
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     made.issue("client", {"CN": "root"})
     async with serving(program, made) as port:
         host, number = port.address.split(":")

@@ -14,7 +14,7 @@ from tests.support.client_port import serving_by_tls
 from tests.support.processes.commands import run, run_python
 from tests.support.tls.certificates import SERVING
 from tests.support.tls.client_ports import KEY, MASTERS, PORT_FLAGS, Port, programs, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 
 
 async def may_do_everything(port: Port, name: str) -> None:
@@ -32,10 +32,8 @@ async def may_do_everything(port: Port, name: str) -> None:
 @pytest.mark.sample("kubeadm-raftd", "cfssl-proxyd")
 @programs
 @pytest.mark.parametrize("tool", TOOLS)
-async def test_a_client_by_the_same_authority_may_do_everything(
-    tmp_path: Path, program: str, tool: str
-) -> None:
-    made = EtcdAuthority(tmp_path, TOOLS[tool])
+async def test_a_client_by_the_same_ca_may_do_everything(tmp_path: Path, program: str, tool: str) -> None:
+    made = EtcdCa(tmp_path, TOOLS[tool])
     made.issue("client", MASTERS)
     async with serving(program, made, ["--client-cert-auth"]) as port:
         await may_do_everything(port, "client")
@@ -43,8 +41,8 @@ async def test_a_client_by_the_same_authority_may_do_everything(
 
 @programs
 async def test_invalid_client_certificates_are_refused(tmp_path: Path, program: str) -> None:
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
-    other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
+    other = EtcdCa(tmp_path / "other", TOOLS["openssl"])
     other.issue("unknown", MASTERS)
     for ending in ("crt", "key"):
         (tmp_path / "other" / f"unknown.{ending}").rename(tmp_path / f"unknown.{ending}")
@@ -68,14 +66,14 @@ async def test_invalid_client_certificates_are_refused(tmp_path: Path, program: 
 
 @programs
 async def test_without_certificates_of_clients(tmp_path: Path, program: str) -> None:
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     async with serving(program, made, flags=PORT_FLAGS[:2]) as port:
         await may_do_everything(port, "")
 
 
 async def test_a_proxy_in_front_of_a_node_that_asks_for_no_certificate(tmp_path: Path) -> None:
     """The node does not know the proxy, and serves it as any other client."""
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     made.issue_server()
     made.issue("proxy", {"CN": "p1"}, uris=["raftd://t/proxy/p1"])
     made.issue("client", MASTERS)
@@ -87,7 +85,7 @@ async def test_a_proxy_in_front_of_a_node_that_asks_for_no_certificate(tmp_path:
 
 @programs
 async def test_new_certificate_files_take_effect_without_a_restart(tmp_path: Path, program: str) -> None:
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     client = made.issue("client", MASTERS)
     revoked = tmp_path / "revoked.crl"
     made.revoke(revoked)
@@ -103,7 +101,7 @@ async def test_new_certificate_files_take_effect_without_a_restart(tmp_path: Pat
 @pytest.mark.processes
 @programs
 async def test_stock_programs(tmp_path: Path, program: str) -> None:
-    made = EtcdAuthority(tmp_path, TOOLS["kubeadm"])
+    made = EtcdCa(tmp_path, TOOLS["kubeadm"])
     made.issue("client", MASTERS)
     async with serving(program, made, ["--client-cert-auth"]) as port:
         url = f"https://{port.address}"
@@ -122,7 +120,7 @@ async def test_stock_programs(tmp_path: Path, program: str) -> None:
 @pytest.mark.processes
 @programs
 async def test_clientctl_explains_a_certificate_that_names_no_user(tmp_path: Path, program: str) -> None:
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     for name in ("root", "unknown"):
         made.issue(name, {"CN": name})
     async with serving(program, made, ["--client-cert-auth"]) as port:

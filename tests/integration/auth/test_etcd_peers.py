@@ -17,15 +17,15 @@ from raftd.shared.tls.loader import load_caller
 from raftd.shared.transport.client.channel import connect
 from tests.support.nodes.serving import serving
 from tests.support.tls.certificates import CALLING, SERVING
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S, until
 
 IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
 
 @pytest.fixture
-def authority(tmp_path):
-    return EtcdAuthority(tmp_path / "pki", TOOLS["cfssl"])
+def ca(tmp_path):
+    return EtcdCa(tmp_path / "pki", TOOLS["cfssl"])
 
 
 @pytest.fixture(autouse=True)
@@ -47,27 +47,27 @@ def reverse_names(monkeypatch):
     return names
 
 
-def with_peer_certificate(configuration, authority, uris=(), **options):
+def with_peer_certificate(configuration, ca, uris=(), **options):
     name = configuration.name
-    authority.issue(name, {"CN": "etcd-peer"}, hosts=["127.0.0.1"], uris=uris, purposes=(SERVING, CALLING))
+    ca.issue(name, {"CN": "etcd-peer"}, hosts=["127.0.0.1"], uris=uris, purposes=(SERVING, CALLING))
     return replace(
         configuration,
         listen_peer_urls=tuple(url.replace("http:", "https:") for url in configuration.listen_peer_urls),
         initial_cluster=tuple(
             (it, url.replace("http:", "https:")) for it, url in configuration.initial_cluster
         ),
-        peer_cert_file=authority.directory / f"{name}.crt",
-        peer_key_file=authority.directory / f"{name}.key",
-        peer_trusted_ca_file=authority.path,
+        peer_cert_file=ca.directory / f"{name}.crt",
+        peer_key_file=ca.directory / f"{name}.key",
+        peer_trusted_ca_file=ca.path,
         **options,
     )
 
 
-async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_path, authority):
+async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_path, ca):
     async with serving(tmp_path, 3, started=0) as members:
         for member in members.all:
             member.configuration = with_peer_certificate(
-                member.configuration, authority, peer_allowed_names=("etcd-peer",)
+                member.configuration, ca, peer_allowed_names=("etcd-peer",)
             )
             members.start(member)
         await until(lambda: all(member.process.is_ready.is_set() for member in members.all))
@@ -81,11 +81,9 @@ async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_pa
             ("etcd-peer", [], ["raftd://raftd-cluster/admin/a"], "wrong role|permission denied"),
             ("etcd-peer", [], ["raftd://other/node/n2"], "another cluster"),
         ):
-            authority.issue("other", {"CN": common_name}, hosts=hosts, uris=uris)
-            files = (authority.directory / name for name in ("other.crt", "other.key"))
-            async with connect(
-                address, credentials=load_caller(authority.path, *files), isolated=True
-            ) as channel:
+            ca.issue("other", {"CN": common_name}, hosts=hosts, uris=uris)
+            files = (ca.directory / name for name in ("other.crt", "other.key"))
+            async with connect(address, credentials=load_caller(ca.path, *files), isolated=True) as channel:
                 with pytest.raises(Status, match=text):
                     await channel.unary(IDENTIFY, peer_pb2.IdentifyRequest(name="n2"), timeout=BOUND_S)
         for member in members.all:
@@ -112,9 +110,9 @@ async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_pa
         (PeerRules(hostnames=("10.0.0.1",)), ["10.0.0.1"], "10.0.0.1", ""),
     ],
 )
-async def test_the_rules(authority, rules, hosts, address, rejection_reason):
-    authority.issue("peer", {"CN": "m1"}, hosts=hosts)
-    found = await rules.rejection_reason((authority.directory / "peer.crt").read_bytes(), address)
+async def test_the_rules(ca, rules, hosts, address, rejection_reason):
+    ca.issue("peer", {"CN": "m1"}, hosts=hosts)
+    found = await rules.rejection_reason((ca.directory / "peer.crt").read_bytes(), address)
     assert rejection_reason in found
     assert bool(rejection_reason) == bool(found)
 
@@ -130,42 +128,40 @@ async def test_the_rules(authority, rules, hosts, address, rejection_reason):
         ([], False),
     ],
 )
-async def test_any_reverse_name_of_the_address_may_match(authority, reverse_names, names, is_accepted):
+async def test_any_reverse_name_of_the_address_may_match(ca, reverse_names, names, is_accepted):
     reverse_names += names
-    authority.issue("peer", {"CN": "m1"}, hosts=["*.members.test", "localhost"])
+    ca.issue("peer", {"CN": "m1"}, hosts=["*.members.test", "localhost"])
     rejection_reason = await PeerRules().rejection_reason(
-        (authority.directory / "peer.crt").read_bytes(), "10.0.0.1"
+        (ca.directory / "peer.crt").read_bytes(), "10.0.0.1"
     )
     assert bool(rejection_reason) != is_accepted
 
 
-async def test_a_named_member_stays_strict(tmp_path, authority):
+async def test_a_named_member_stays_strict(tmp_path, ca):
     async with serving(tmp_path, 1, started=0) as members:
-        named = with_peer_certificate(
-            members.all[0].configuration, authority, ["raftd://raftd-cluster/node/n1"]
-        )
-    authority.issue("other", {"CN": "n2"}, hosts=["127.0.0.1"])
+        named = with_peer_certificate(members.all[0].configuration, ca, ["raftd://raftd-cluster/node/n1"])
+    ca.issue("other", {"CN": "n2"}, hosts=["127.0.0.1"])
     with pytest.raises(Status, match="no identity"):
         Security(named).peers.admit(
-            "/raftd.peer.Peer/Identify", (authority.directory / "other.crt").read_bytes(), ()
+            "/raftd.peer.Peer/Identify", (ca.directory / "other.crt").read_bytes(), ()
         )
     with pytest.raises(CertificateRefused, match="remove --peer-cert-allowed-cn"):
         Security(replace(named, peer_allowed_names=("n2",)))
 
 
-async def test_members_may_have_one_certificate_for_each_direction(tmp_path, authority):
+async def test_members_may_have_one_certificate_for_each_direction(tmp_path, ca):
     async with serving(tmp_path, 2, started=0) as members:
         for member in members.all:
             name = member.configuration.name
-            both = with_peer_certificate(member.configuration, authority)
-            authority.issue(name, {"CN": "server"}, hosts=["127.0.0.1"], purposes=(SERVING,))
+            both = with_peer_certificate(member.configuration, ca)
+            ca.issue(name, {"CN": "server"}, hosts=["127.0.0.1"], purposes=(SERVING,))
             with pytest.raises(CertificateRefused, match="cannot be used for the client's side"):
                 Security(both)
-            authority.issue(f"{name}-client", {"CN": "client"}, hosts=["127.0.0.1"], purposes=(CALLING,))
+            ca.issue(f"{name}-client", {"CN": "client"}, hosts=["127.0.0.1"], purposes=(CALLING,))
             member.configuration = replace(
                 both,
-                peer_client_cert_file=authority.directory / f"{name}-client.crt",
-                peer_client_key_file=authority.directory / f"{name}-client.key",
+                peer_client_cert_file=ca.directory / f"{name}-client.crt",
+                peer_client_key_file=ca.directory / f"{name}-client.key",
             )
             members.start(member)
         await until(lambda: all(member.process.is_ready.is_set() for member in members.all))
@@ -184,12 +180,12 @@ async def test_members_may_have_one_certificate_for_each_direction(tmp_path, aut
     ],
 )
 async def test_an_ordinary_key_may_be_protected_by_its_directory(
-    tmp_path, authority, directory_mode, uris, has_link, is_accepted
+    tmp_path, ca, directory_mode, uris, has_link, is_accepted
 ):
     async with serving(tmp_path, 1, started=0) as members:
-        configuration = with_peer_certificate(members.all[0].configuration, authority, uris)
+        configuration = with_peer_certificate(members.all[0].configuration, ca, uris)
     configuration.peer_key_file.chmod(0o644)
-    authority.directory.chmod(directory_mode)
+    ca.directory.chmod(directory_mode)
     if has_link:
         (tmp_path / "link").hardlink_to(configuration.peer_key_file)
     with nullcontext() if is_accepted else pytest.raises(CertificateRefused, match="accessible to others"):

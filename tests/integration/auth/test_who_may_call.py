@@ -29,7 +29,7 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
 from tests.support.http import ask, get, open_stream
 from tests.support.tls.client_ports import programs, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 # Session.Stream, for clients of ours alone, has the requests of the others. test_authentication has it.
@@ -243,8 +243,8 @@ async def by_json(port, caller):
 @programs
 @pytest.mark.parametrize("via", [by_grpc, by_json])
 async def test_who_may_call(tmp_path, program, via):
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
-    other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
+    other = EtcdCa(tmp_path / "other", TOOLS["openssl"])
     other.issue("other authority", {"CN": "root"})
     for ending in ("crt", "key"):
         (tmp_path / "other" / f"other authority.{ending}").rename(tmp_path / f"other authority.{ending}")

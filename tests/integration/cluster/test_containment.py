@@ -29,7 +29,7 @@ from tests.support.nodes.every_call import CALLS, TABLE, made
 from tests.support.nodes.serving import serving
 from tests.support.nodes.users import responses_until, with_users
 from tests.support.tls import client_ports
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.injects_bugs
@@ -93,11 +93,11 @@ async def cluster_with_users(directory):
 
 @asynccontextmanager
 async def proxy_with_tls(directory):
-    authority = EtcdAuthority(directory, TOOLS["openssl"])
-    authority.issue("app", {"CN": "app"})
+    ca = EtcdCa(directory, TOOLS["openssl"])
+    ca.issue("app", {"CN": "app"})
     more = ["--audit-log", str(directory / "audit"), "--listen-metrics-urls", "http://127.0.0.1:0"]
-    async with client_ports.serving("proxyd", authority, more) as port:
-        credentials = load_caller(authority.path, directory / "app.crt", directory / "app.key")
+    async with client_ports.serving("proxyd", ca, more) as port:
+        credentials = load_caller(ca.path, directory / "app.crt", directory / "app.key")
         async with connect(port.address, credentials=credentials, isolated=True) as channel:
             yield [], calls_at("the proxy", channel, port.context("app"))
 

@@ -15,7 +15,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from clientctl.etcd3 import etcdrpc
 from raftd.testing import Cluster
 from tests.support.tls.client_ports import MASTERS, programs, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 
 MANUAL = (Path(__file__).parents[3] / "docs/guides/stubs.md").read_text()
 
@@ -70,7 +70,7 @@ def call_by_reflection(port):
 
 @programs
 async def test_a_client_without_proto_files_calls_by_reflection(program, tmp_path):
-    made = EtcdAuthority(tmp_path, TOOLS["cfssl"])
+    made = EtcdCa(tmp_path, TOOLS["cfssl"])
     made.issue("client", MASTERS)
     async with serving(program, made) as port:
         await trio.to_thread.run_sync(call_by_reflection, port)

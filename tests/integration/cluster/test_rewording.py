@@ -35,7 +35,7 @@ from tests.support.nodes.sickness import full as full
 from tests.support.nodes.sickness import until_closed
 from tests.support.retries import overwrite_and_retry
 from tests.support.tls import client_ports
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S, until
 
 
@@ -159,10 +159,10 @@ async def test_a_peer_port_is_recognized(tmp_path):
 
 @pytest.mark.parametrize("has_password", [False, True])
 async def test_a_revoked_certificate_is_named_as_the_cause(tmp_path, has_password):
-    authority = EtcdAuthority(tmp_path, TOOLS["openssl"])
-    authority.revoke(tmp_path / "revoked.crl", authority.issue("app", {"CN": "app"}))
+    ca = EtcdCa(tmp_path, TOOLS["openssl"])
+    ca.revoke(tmp_path / "revoked.crl", ca.issue("app", {"CN": "app"}))
     flags = ["--client-cert-auth", f"--client-crl-file={tmp_path / 'revoked.crl'}"]
-    async with client_ports.serving("raftd", authority, flags) as port:
+    async with client_ports.serving("raftd", ca, flags) as port:
         dial = dialling(port.tls("app"))
         dial = User("app", "secret").dialling(dial) if has_password else dial
         async with Client([port.address], dial=dial, timeout=BOUND_S, dial_timeout=0.01) as client:

@@ -251,12 +251,12 @@ def test_a_copy_without_symbolic_links_renders_no_empty_monitoring(tmp_path, set
     assert "use the packaged chart" in helm("template", "db", chart=copy, settings=[setting]).stderr
 
 
-def test_the_guides_authority_keeps_its_key_and_is_renewed_before_its_alert():
+def test_the_guides_ca_keeps_its_key_and_is_renewed_before_its_alert():
     manifests = yaml.safe_load_all(re.search(r"<<END\n(.+?)^END", GUIDE, re.DOTALL | re.MULTILINE)[1])
-    (authority,) = (it["spec"] for it in manifests if it["kind"] == "Certificate")
-    assert authority["privateKey"]["rotationPolicy"] == "Never"
-    # The Secrets get the renewed authority with their own next renewal, within 90 days.
-    assert int(authority["renewBefore"].removesuffix("h")) > (180 + 90) * 24
+    (ca,) = (it["spec"] for it in manifests if it["kind"] == "Certificate")
+    assert ca["privateKey"]["rotationPolicy"] == "Never"
+    # The Secrets get the renewed CA with their own next renewal, within 90 days.
+    assert int(ca["renewBefore"].removesuffix("h")) > (180 + 90) * 24
 
 
 def test_generated_certificates_load_and_name_their_holders(tmp_path):

@@ -13,7 +13,7 @@ import trio
 from raftd.testing import Cluster
 from tests.repository.manual.programs import FOLLOWER, PROGRAMS, ROOT, SERVICE, WORKER
 from tests.support.tls.client_ports import MASTERS, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S, block_until
 
 TLS_ENDPOINT = "https://10.0.1.10:5379"
@@ -91,7 +91,7 @@ def test_the_worker_finishes_its_job_on_sigterm(tmp_path, is_busy):
 
 async def test_the_program_with_tls_runs_twice(monkeypatch, tmp_path):
     printed = []  # the servers log to standard output
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     made.issue("client", MASTERS)
     async with serving("proxyd", made) as port:
         files, app = port.tls("client"), tmp_path / "app"

@@ -19,7 +19,7 @@ from tests.repository.manual.programs import FOLLOWER, PROGRAMS, ROOT
 from tests.support.nodes.serving import serving
 from tests.support.nodes.via import address_of
 from tests.support.tls import client_ports
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 
@@ -49,7 +49,7 @@ async def test_the_python_program_works_with_tls_and_beside_another_package_name
     shell, line = await prepare(tmp_path, program)
     (other := next(tmp_path.glob("venv/lib/*/site-packages")) / "proto").mkdir()
     (other / "__init__.py").write_text("Message = None")
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     made.issue("client", client_ports.MASTERS)
     shutil.copy(made.path, tmp_path / "server-ca.crt")
     async with client_ports.serving("proxyd", made) as port, trio.open_nursery() as nursery:

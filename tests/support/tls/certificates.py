@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from clientctl.tools.certificates.authority import Authority, Period
+from clientctl.tools.certificates.ca import CertificateAuthority, Period
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.options import CertificateFiles
@@ -40,22 +40,22 @@ class Issued:
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
 
-    def credentials(self, authority: Authority) -> TlsCredentials:
-        return TlsCredentials(self.chain_pem, self.key_pem, authority_pem(authority))
+    def credentials(self, ca: CertificateAuthority) -> TlsCredentials:
+        return TlsCredentials(self.chain_pem, self.key_pem, ca_pem(ca))
 
 
-def authority_pem(authority: Authority) -> bytes:
-    return authority.certificate.public_bytes(serialization.Encoding.PEM)
+def ca_pem(ca: CertificateAuthority) -> bytes:
+    return ca.certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def list_pem(authority: Authority, *revoked: Issued) -> bytes:
+def list_pem(ca: CertificateAuthority, *revoked: Issued) -> bytes:
     serials = [it.certificate.serial_number for it in revoked]
-    listed = authority.revoke(serials, datetime.now(UTC).replace(microsecond=0))
+    listed = ca.revoke(serials, datetime.now(UTC).replace(microsecond=0))
     return listed.public_bytes(serialization.Encoding.PEM)
 
 
 def issue(
-    authority: Authority,
+    ca: CertificateAuthority,
     role: Role = Role.CLIENT,
     name: str = "alice",
     *,
@@ -64,19 +64,19 @@ def issue(
     purposes: tuple[x509.ObjectIdentifier, ...] = (SERVING, CALLING),
 ) -> Issued:
     identity = Identity(cluster, role, name)
-    return Issued(*authority.issue(identity, HOSTS, purposes, valid or period()))
+    return Issued(*ca.issue(identity, HOSTS, purposes, valid or period()))
 
 
 def self_signed(role: Role = Role.CLIENT, name: str = "alice") -> Issued:
     """As the real one, but signed by its own key."""
-    real = issue(Authority.make("nobody", period()), role, name).certificate
+    real = issue(CertificateAuthority.make("nobody", period()), role, name).certificate
     return _like(real, real.subject, None, x509.AuthorityKeyIdentifier, x509.KeyUsage)
 
 
-def without_identity(authority: Authority) -> Issued:
+def without_identity(ca: CertificateAuthority) -> Issued:
     """As the real one of a client, but with a common name alone."""
-    real = issue(authority, purposes=(CALLING,)).certificate
-    return _like(real, real.issuer, authority.key, x509.SubjectAlternativeName)
+    real = issue(ca, purposes=(CALLING,)).certificate
+    return _like(real, real.issuer, ca.key, x509.SubjectAlternativeName)
 
 
 def _like(
@@ -117,7 +117,7 @@ def write_files(
     files.certificate.write_bytes(issued.chain_pem)
     files.key.touch(0o600)
     files.key.write_bytes(issued.key_pem)
-    files.authorities.write_bytes(trusted)
+    files.ca_file.write_bytes(trusted)
     if files.revoked is not None and revoked is not None:
         files.revoked.write_bytes(revoked)
     return files

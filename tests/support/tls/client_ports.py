@@ -14,7 +14,7 @@ from clientctl.tls import Tls
 from raftd.serving.process.daemon import Daemon
 from tests.support.client_port import serving_by_tls
 from tests.support.http import Answer, get
-from tests.support.tls.etcd_certificates import EtcdAuthority
+from tests.support.tls.etcd_certificates import EtcdCa
 
 PORT_FLAGS = ("--cert-file", "--key-file", "--trusted-ca-file")
 KEY = base64.b64encode(b"k").decode()
@@ -28,7 +28,7 @@ class Port:
 
     address: str
     process: Daemon
-    made: EtcdAuthority
+    made: EtcdCa
 
     def tls(self, name: str) -> Tls:
         """Return the files that a client with this certificate gives; without a name it has none."""
@@ -54,7 +54,7 @@ class Port:
 
 @asynccontextmanager
 async def serving(
-    program: str, made: EtcdAuthority, more: Sequence[str] = (), flags: Sequence[str] = PORT_FLAGS
+    program: str, made: EtcdCa, more: Sequence[str] = (), flags: Sequence[str] = PORT_FLAGS
 ) -> AsyncIterator[Port]:
     """Start the node with a certificate of `made`, and the proxy, which the node knows by its name."""
     made.issue_server()

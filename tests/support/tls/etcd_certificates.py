@@ -1,4 +1,4 @@
-"""Ordinary etcd certificates from a private authority, as openssl, cfssl and kubeadm make them."""
+"""Ordinary etcd certificates from a private CA, as openssl, cfssl and kubeadm make them."""
 
 import warnings
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
-from clientctl.tools.certificates.authority import general_name
+from clientctl.tools.certificates.ca import general_name
 from tests.support.tls.certificates import CALLING, SERVING, period
 
 PEM = serialization.Encoding.PEM
@@ -43,8 +43,8 @@ TOOLS = {
 }
 
 
-class EtcdAuthority:
-    """An authority for servers and clients alike. Files are written to `directory`: `ca.crt`, `NAME.crt` and
+class EtcdCa:
+    """A CA for servers and clients alike. Files are written to `directory`: `ca.crt`, `NAME.crt` and
     `NAME.key`."""
 
     def __init__(self, directory: Path, tool: Tool) -> None:
@@ -54,9 +54,9 @@ class EtcdAuthority:
         self._name = self._subject({"CN": "etcd-ca"})
         directory.mkdir(parents=True, exist_ok=True)
         builder = self._builder(self._name, self._key)
-        authority = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        ca = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         self.path = directory / "ca.crt"
-        self.path.write_bytes(authority.sign(self._key, hashes.SHA256()).public_bytes(PEM))
+        self.path.write_bytes(ca.sign(self._key, hashes.SHA256()).public_bytes(PEM))
 
     def issue(
         self,
@@ -96,7 +96,7 @@ class EtcdAuthority:
         path.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(encoding))
 
     def flags(self, name: str, *flags: str) -> list[str]:
-        """Return these flags with the files of a certificate: its own, its key, and the authority."""
+        """Return these flags with the files of a certificate: its own, its key, and the CA."""
         files = (self.directory / f"{name}.crt", self.directory / f"{name}.key", self.path)
         return [part for flag, file in zip(flags, files, strict=False) for part in (flag, str(file))]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from clientctl.tools.certificates.authority import Authority
+from clientctl.tools.certificates.ca import CertificateAuthority
 from raftd.serving.tls.access_control import Guard
 from raftd.serving.tls.refusal_log import RefusalLog
 from raftd.serving.transport.grpc_server import serve
@@ -19,7 +19,7 @@ from raftd.shared.transport.client.channel import connect
 from tests.support.tls.certificates import (
     SERVING,
     Issued,
-    authority_pem,
+    ca_pem,
     issue,
     list_pem,
     period,
@@ -32,26 +32,24 @@ PUT = rpc_pb2.PutRequest(key=b"do")
 
 
 class Listener:
-    """A listener for clients and proxies, with authorities of its own."""
+    """A listener for clients and proxies, with CAs of its own."""
 
     def __init__(self, directory: Path) -> None:
-        self.servers = Authority.make("servers", period())
-        self.callers = Authority.make("callers", period())
+        self.servers = CertificateAuthority.make("servers", period())
+        self.callers = CertificateAuthority.make("callers", period())
         self.host = Host()
         self.own = issue(self.servers, Role.NODE, "n1", purposes=(SERVING,))
-        self.files = write_files(
-            directory, self.own, authority_pem(self.callers), revoked=list_pem(self.callers)
-        )
+        self.files = write_files(directory, self.own, ca_pem(self.callers), revoked=list_pem(self.callers))
         self.certificates = Certificates(self.files, [Usage.SERVING], lambda _: "")
         roles = (*CLIENT_ROLES, Role.PROXY)
         self.guard = Guard("clients", self.certificates, roles, RefusalLog())
         self.address = ""
 
     def credentials(self, issued: Issued | None) -> TlsCredentials:
-        authorities = authority_pem(self.servers)
+        ca_bundle = ca_pem(self.servers)
         if issued is None:
-            return TlsCredentials(authorities=authorities)
-        return TlsCredentials(issued.chain_pem, issued.key_pem, authorities)
+            return TlsCredentials(ca_bundle=ca_bundle)
+        return TlsCredentials(issued.chain_pem, issued.key_pem, ca_bundle)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -68,9 +66,7 @@ class Listener:
     async def renew_own_certificate(self) -> None:
         """This also makes the server check its clients' certificates now, not at the next poll."""
         renewed = issue(self.servers, Role.NODE, "n1", purposes=(SERVING,))
-        write_files(
-            self.files.key.parent, renewed, authority_pem(self.callers), revoked=list_pem(self.callers)
-        )
+        write_files(self.files.key.parent, renewed, ca_pem(self.callers), revoked=list_pem(self.callers))
         await self.certificates.reload()
 
     async def put(self, issued: Issued | None, metadata: dict[str, str] | None = None) -> Identity | None:

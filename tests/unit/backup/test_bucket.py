@@ -183,7 +183,7 @@ def test_a_reader_outlasts_a_transient_fault(server, monkeypatch, fault, outage_
 
 @pytest.mark.parametrize("place", ["SSL_CERT_FILE", "SSL_CERT_DIR", "AWS_CA_BUNDLE", "nowhere"])
 @pytest.mark.parametrize("other_file", ["absent", "store/peer-ca.crt"])
-def test_the_machines_authorities_apply(server, tmp_path, monkeypatch, place, other_file):
+def test_the_machines_cas_apply(server, tmp_path, monkeypatch, place, other_file):
     certs = tmp_path / "certs"
     assert run(["certs", "init", f"--dir={certs}", "--node=store=127.0.0.1"]) == 0
     (context := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(

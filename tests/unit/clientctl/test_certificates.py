@@ -10,7 +10,7 @@ import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.loader import Material, Usage, load
@@ -37,11 +37,11 @@ def directory(tmp_path: Path) -> Path:
     return made
 
 
-def read(folder: Path, kind: str, authority: str, usage: Usage, revoked: str = "") -> Material:
+def read(folder: Path, kind: str, ca: str, usage: Usage, revoked: str = "") -> Material:
     files = CertificateFiles(
         folder / f"{kind}.crt",
         folder / f"{kind}.key",
-        folder / f"{authority}-ca.crt",
+        folder / f"{ca}-ca.crt",
         folder / revoked if revoked else None,
         ("cert-file", "key-file", "trusted-ca-file"),
     )
@@ -121,8 +121,8 @@ def test_what_is_revoked_stays_so(directory: Path) -> None:
     assert certs(directory, "issue", "--client", "alice") == 0
     assert certs(directory, "revoke", "root") == 0
     root = serial(directory / "root", "client")
-    for folder, kind, authority in (("n1", "server", "client"), ("p1", "server", "client")):
-        shown = read(directory / folder, kind, authority, Usage.SERVING, "client.crl")
+    for folder, kind, ca in (("n1", "server", "client"), ("p1", "server", "client")):
+        shown = read(directory / folder, kind, ca, Usage.SERVING, "client.crl")
         revoked = {number for _, number in shown.revocations.serials}
         assert {old, stolen, root} <= revoked
         assert serial(directory / "alice", "client") not in revoked
@@ -180,7 +180,7 @@ def test_impossible_requests_are_reported(
     assert line in capfd.readouterr().err
 
 
-def test_without_authorities_nothing_is_issued(tmp_path: Path, directory: Path) -> None:
+def test_without_cas_nothing_is_issued(tmp_path: Path, directory: Path) -> None:
     with pytest.raises(CertificatesRefused, match="create them with clientctl setup"):
         CertificateDirectory(tmp_path).renew([], 1)
     (directory / "authorities" / "client-ca.key").unlink()

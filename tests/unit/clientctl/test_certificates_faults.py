@@ -13,7 +13,7 @@ from cryptography import x509
 
 from clientctl.main import run
 from clientctl.tools.certificates import issuing as certificates
-from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period
+from clientctl.tools.certificates.ca import CertificateAuthority, CertificatesRefused, Period
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.loader import Usage, identity_of, load, serial_of
@@ -248,9 +248,9 @@ def test_names_may_be_long_and_of_any_script(certs: Certs) -> None:
     name = "名" * 40
     assert certs("init", "--cluster", "x" * 200, "--client", name)[0] == 0
     assert identity_of(certs.certificate(f"{name}/client.crt")).name == name
-    # Different authorities have different names, however much of them is cut off.
+    # Different CAs have different names, however much of them is cut off.
     issuers = {
-        serial_of(certs.certificate(f"authorities/{kind}-ca.crt"))[0] for kind in certificates.AUTHORITIES
+        serial_of(certs.certificate(f"authorities/{kind}-ca.crt"))[0] for kind in certificates.CA_KINDS
     }
     assert len(issuers) == 3
 
@@ -277,23 +277,23 @@ def test_a_missing_certificate_is_named_and_can_be_reissued(made: Certs) -> None
     assert made("show")[0] == 0
 
 
-def test_an_authority_that_has_expired_issues_nothing() -> None:
+def test_a_ca_that_has_expired_issues_nothing() -> None:
     now = Period.from_now(1)
-    expired = Authority.make("old", Period(now.start - (now.end - now.start), now.start))
+    expired = CertificateAuthority.make("old", Period(now.start - (now.end - now.start), now.start))
     identity = Identity("c", Role.CLIENT, "alice")
     with pytest.raises(CertificatesRefused, match="expired"):
         expired.issue(identity, (), (), now)
 
 
-def test_show_names_the_end_of_authorities(made: Certs) -> None:
+def test_show_names_the_end_of_cas(made: Certs) -> None:
     shown = made.shown()
-    assert {kind for holder, kind in shown if holder == "authorities"} == set(certificates.AUTHORITIES)
+    assert {kind for holder, kind in shown if holder == "authorities"} == set(certificates.CA_KINDS)
     end = made.certificate("authorities/peer-ca.crt").not_valid_after_utc
     assert shown["authorities", "peer"]["expires"] == end.strftime("%Y-%m-%dT%H:%M:%SZ")
     assert shown["n1", "peer"]["identity"] == "raftd://a%20cluster/node/n1"
 
 
-def test_old_and_new_authorities_are_trusted_side_by_side(
+def test_old_and_new_cas_are_trusted_side_by_side(
     made: Certs, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """To replace the CAs, docs/reference/security.md puts old and new ones in one file, and their lists."""

@@ -172,7 +172,7 @@ def _open_session(endpoint: str | None) -> Any:
     """Return a session that defaults to this machine's certificate authorities and, on EC2, its region."""
     settings = botocore.session.get_session()
     if not (settings.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")):
-        settings.set_config_variable("ca_bundle", _machines_authorities())
+        settings.set_config_variable("ca_bundle", _system_ca_file())
     region = None
     if not (endpoint or settings.get_config_variable("region")):
         # Only a machine that has got its credentials from the metadata service is known to have one.
@@ -183,8 +183,8 @@ def _open_session(endpoint: str | None) -> Any:
     return boto3.Session(botocore_session=settings, region_name=region)
 
 
-def _machines_authorities() -> str | None:
-    """Return a file of the authorities that this machine trusts; None to use botocore's own list. OpenSSL
+def _system_ca_file() -> str | None:
+    """Return a file of the CAs that this machine trusts; None to use botocore's own list. OpenSSL
     reads a file and a directory. botocore cannot read a directory, but Debian also keeps a bundle there."""
     paths = ssl.get_default_verify_paths()
     candidates = (paths.cafile, paths.capath and os.path.join(paths.capath, _DEBIAN_BUNDLE))

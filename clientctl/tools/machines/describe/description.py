@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from clientctl.files.output_file import write_output
 from clientctl.tools.backup.config import parse_max_size
-from clientctl.tools.certificates.authority import DAYS_MAX, CertificatesRefused
+from clientctl.tools.certificates.ca import DAYS_MAX, CertificatesRefused
 from clientctl.tools.certificates.issuing import (
     CERTIFICATE_DAYS,
     DESCRIPTION_FILE,

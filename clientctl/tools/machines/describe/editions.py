@@ -41,7 +41,7 @@ class Listed(TypedDict):
 @dataclass(frozen=True)
 class Edition:
     authorities: str = ""
-    """Their fingerprint."""
+    """The fingerprint of the CAs. The name is that of the stored field."""
     described: Mapping[str, str] = field(default_factory=dict)
     """The description without the SSH settings, which may differ between colleagues."""
     digests: Mapping[str, str] = field(default_factory=dict)
@@ -147,22 +147,22 @@ def save(directory: Path, edition: Edition) -> None:
         write_output(directory / EDITION_FILE, edition.as_json().encode(), 0o644)
 
 
-def conflict_with(claim: Claim, own: Edition, authorities: str) -> Conflict | None:
-    """Return why a directory with this edition and these authorities must not change a machine."""
+def conflict_with(claim: Claim, own: Edition, ca_bundle: str) -> Conflict | None:
+    """Return why a directory with this edition and these CAs must not change a machine."""
     theirs = Edition.parse(claim["edition"])
-    if are_foreign(claim["authorities"], authorities):
+    if are_foreign(claim["ca_bundle"], ca_bundle):
         return Conflict.FOREIGN
     if not theirs.id or theirs.id in own.history or own.has_content_of(theirs):
         return None
     if theirs.authorities != own.authorities:
-        # A machine that trusts both is having its authorities replaced.
-        return None if claim["authorities"] else Conflict.FOREIGN
+        # A machine that trusts both is having its CAs replaced.
+        return None if claim["ca_bundle"] else Conflict.FOREIGN
     return Conflict.OLDER if own.id in theirs.history else Conflict.DIVERGED
 
 
-def explain_conflicts(claims: Mapping[str, Claim], own: Edition, authorities: str) -> str:
+def explain_conflicts(claims: Mapping[str, Claim], own: Edition, ca_bundle: str) -> str:
     """Say in one line how the directory conflicts with these machines; nothing if it does not."""
-    found = {name: kind for name, claim in claims.items() if (kind := conflict_with(claim, own, authorities))}
+    found = {name: kind for name, claim in claims.items() if (kind := conflict_with(claim, own, ca_bundle))}
     if not found:
         return ""
     kind = next(kind for kind in Conflict if kind in found.values())

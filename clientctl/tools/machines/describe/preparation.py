@@ -102,7 +102,7 @@ class MachineFolders:
         self._directory = certificates.directory
 
     def update(self) -> list[Change]:
-        """Make all changes, and return them. The authorities are created if there are none."""
+        """Make all changes, and return them. The CAs are created if there are none."""
         if not self.certificates.exists:
             self.certificates.init(self.description.cluster, (), self._days)
         changes = self.changes()
@@ -144,7 +144,7 @@ class MachineFolders:
             (self._directory / folder / BOOTSTRAPPED_FILE).unlink(missing_ok=True)
 
     def changes(self) -> list[Change]:
-        """Return what `update` would do in a directory that has authorities."""
+        """Return what `update` would do in a directory that has CAs."""
         cluster = self.certificates.cluster
         if self.description.cluster != cluster:
             raise InvalidSetup(
@@ -199,9 +199,9 @@ class MachineFolders:
         )
 
     def _revocations(self) -> Iterator[Change]:
-        if self.certificates.premature_authorities():
+        if self.certificates.premature_cas():
             text = "corrected their start date, which was in the future"
-            yield Change("authorities", text, self.certificates.backdate_authorities)
+            yield Change("authorities", text, self.certificates.backdate_cas)
         if self.certificates.has_incomplete_lists():
             yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
         listed = {OPERATOR, *(holder.name for holder in self.description.holders)}

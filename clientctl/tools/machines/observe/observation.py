@@ -44,7 +44,7 @@ class Observation:
     # The directory
     description: Description
     edition: Edition
-    authorities: str = ""
+    ca_bundle: str = ""
     """In PEM."""
     is_bootstrapped: bool = False
     retiring: Sequence[Machine] = ()
@@ -144,7 +144,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
     seen = Observation(
         folders.description,
         folders.edition(),
-        authorities=certificates.authorities_pem(),
+        ca_bundle=certificates.ca_bundle(),
         is_bootstrapped=folders.is_bootstrapped,
         retiring=folders.retiring(),
         revoked=folders.revoked(),

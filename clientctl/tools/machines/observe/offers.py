@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe import attempts
 from clientctl.tools.machines.observe.software import Software, read_software

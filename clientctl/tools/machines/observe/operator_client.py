@@ -7,7 +7,7 @@ from typing import Final
 
 from clientctl.connection.administration import Administration
 from clientctl.tls import Tls
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.certificates.issuing import OPERATOR, CertificateDirectory
 from clientctl.tools.machines.describe.configuration import operator_settings
 from clientctl.tools.machines.describe.preparation import MachineFolders

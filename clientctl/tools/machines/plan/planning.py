@@ -152,7 +152,7 @@ class _Planner:
     def plan(self) -> Plan:
         seen = self._seen
         self._find_problems()
-        conflict = explain_conflicts(seen.claims, seen.edition, seen.authorities)
+        conflict = explain_conflicts(seen.claims, seen.edition, seen.ca_bundle)
         if refusal := self._refusal(conflict):
             return Plan(problems=self._problems, refusal=refusal)
         for name in seen.revoked_elsewhere:
@@ -539,7 +539,7 @@ class _Planner:
         if (own := parts.get(name)) is None:
             return
         phase = Phase.ARRANGE_RENEWAL
-        if name != chosen and own["has_authorities"]:
+        if name != chosen and own["has_ca_keys"]:
             yield Step(phase, name, "stop renewing, and delete the CA keys", is_final=not chosen)
         if not chosen and own["accepted_keys"]:
             yield Step(phase, name, "remove the SSH key used for renewals")

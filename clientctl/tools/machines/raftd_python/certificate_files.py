@@ -24,10 +24,10 @@ from clientctl.tools.certificates.revocation_lists import are_foreign, drops_rev
 from clientctl.tools.machines.system_python.host import Refused, decoded, read_text, write_text
 from clientctl.tools.machines.system_python.systemd import Systemd
 
-_AUTHORITIES: Final = ("client-ca.crt", "peer-ca.crt", "server-ca.crt", "operator/server-ca.crt")
+_CA_FILES: Final = ("client-ca.crt", "peer-ca.crt", "server-ca.crt", "operator/server-ca.crt")
 _LISTS: Final = {"client.crl": "client-ca.crt", "peer.crl": "peer-ca.crt"}
 _PAIRS: Final = {f"{kind}.key": f"{kind}.crt" for kind in ("client", "peer", "server", "operator/client")}
-NAMES: Final = (*_AUTHORITIES, *_LISTS, *(name for pair in _PAIRS.items() for name in pair))
+NAMES: Final = (*_CA_FILES, *_LISTS, *(name for pair in _PAIRS.items() for name in pair))
 """All that is installed, in this order. A program that reads between a key and its certificate retries."""
 ARCHIVE_BYTES_MAX: Final = 16 * 1024 * 1024
 _BAD_CONFIGURATION: Final = "2"
@@ -42,13 +42,13 @@ class _Verdict(Enum):
     DROPS_REVOCATIONS = auto()
     """A list that would take a revocation back."""
     DAMAGED = auto()
-    """A list that its authority has not signed."""
+    """A list that its CA has not signed."""
     INSTALLED_IS_NEWER = auto()
     """A certificate that the machine has in a later version."""
     KEY_MISMATCH = auto()
     """A key that does not belong to its certificate."""
     COUNTERPART_KEPT = auto()
-    """The authority of a list that drops revocations, or the certificate of a mismatched key."""
+    """The CA of a list that drops revocations, or the certificate of a mismatched key."""
 
 
 def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str, _Verdict]:
@@ -57,11 +57,11 @@ def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str
     verdicts = {
         name: _Verdict.UNCHANGED if new[name] == installed[name] else _Verdict.INSTALL for name in NAMES
     }
-    for name, authority in _LISTS.items():
-        if drops_revocations(new[authority], installed[name], new[name]):
-            verdicts[name], verdicts[authority] = _Verdict.DROPS_REVOCATIONS, _Verdict.COUNTERPART_KEPT
+    for name, ca in _LISTS.items():
+        if drops_revocations(new[ca], installed[name], new[name]):
+            verdicts[name], verdicts[ca] = _Verdict.DROPS_REVOCATIONS, _Verdict.COUNTERPART_KEPT
         # While nothing is revoked, a damaged list takes nothing back.
-        elif lists_by(new[authority], installed[name]) and not lists_by(new[authority], new[name]):
+        elif lists_by(new[ca], installed[name]) and not lists_by(new[ca], new[name]):
             verdicts[name] = _Verdict.DAMAGED
     for key, certificate in _PAIRS.items():
         if (key in offered or certificate in offered) and not _fits(new[certificate], new[key]):
@@ -80,8 +80,8 @@ class CertificateFiles:
         self._offered = {name: offered[name] for name in NAMES if name in offered}
         self.installed = {name: read_text(self.path(name)) or "" for name in NAMES}
         old, new = self.installed, self.installed | self._offered
-        self.foreign = [name for name in _AUTHORITIES if are_foreign(old[name], new[name])]
-        """The authorities that have nothing in common with the installed ones."""
+        self.foreign = [name for name in _CA_FILES if are_foreign(old[name], new[name])]
+        """The CAs that have nothing in common with the installed ones."""
         self._verdicts = _judge(self.installed, self._offered)
         self.shrinking = self._names(_Verdict.DROPS_REVOCATIONS)
         self.newer = self._names(_Verdict.INSTALLED_IS_NEWER)
@@ -95,7 +95,7 @@ class CertificateFiles:
         return (self._operator if "/" in name else self._tls) / Path(name).name
 
     def install(self, group: str, *, takes_over: bool = False) -> None:
-        """Write `changed`. Raises Refused, and writes nothing, for foreign authorities without
+        """Write `changed`. Raises Refused, and writes nothing, for foreign CAs without
         `takes_over`."""
         if self.foreign and not takes_over:
             paths = " ".join(str(self.path(name)) for name in self.foreign)
@@ -120,11 +120,11 @@ class CertificateFiles:
         ]
 
     def is_old_copy(self, name: str) -> bool:
-        """True if the installed list is of the same authorities as the offered one, and has all its
+        """True if the installed list is of the same CAs as the offered one, and has all its
         revocations."""
-        authorities = self._offered.get(_LISTS[name], "")
-        is_of_same = self.installed[_LISTS[name]] == authorities
-        return is_of_same and not drops_revocations(authorities, self._offered[name], self.installed[name])
+        ca_bundle = self._offered.get(_LISTS[name], "")
+        is_of_same = self.installed[_LISTS[name]] == ca_bundle
+        return is_of_same and not drops_revocations(ca_bundle, self._offered[name], self.installed[name])
 
 
 def _fits(certificate: str, key: str) -> bool:

@@ -66,7 +66,7 @@ from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UN
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
 BOOTSTRAPPED_FILE: Final = "founded"
-"""This file exists in the authorities' directory, and in each node's folder, once a delivery has seen the
+"""This file exists in the CAs' directory, and in each node's folder, once a delivery has seen the
 cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
 RESTART_ROUNDS_MAX: Final = 4
@@ -80,7 +80,7 @@ class Request(StrEnum):
     PREVIEW = "preview"
     INSTALL = "install"
     TAKE_OVER = "take-over"
-    """Install, even over other authorities."""
+    """Install, even over other CAs."""
     START = "start"
     STOP = "stop"
     RESTART = "restart"

@@ -26,7 +26,7 @@ class Claim(TypedDict):
     """NAME of CLUSTER."""
     edition: str
     """The text of `EDITION_FILE`."""
-    authorities: str
+    ca_bundle: str
     """All that it trusts, in PEM."""
     has_data: bool
     last_seen: str
@@ -36,11 +36,11 @@ class Claim(TypedDict):
 def read(name: str) -> Claim:
     """`name` is that of the node whose data is looked for."""
     configuration = Path(f"{root()}/etc/raftd")
-    authorities = (configuration / f"tls/{kind}-ca.crt" for kind in ("client", "peer", "server"))
+    ca_files = (configuration / f"tls/{kind}-ca.crt" for kind in ("client", "peer", "server"))
     return Claim(
         identity=read_text(configuration / "delivered/identity") or "",
         edition=read_text(Path(root() + EDITION_FILE)) or "",
-        authorities="".join(read_text(path) or "" for path in authorities),
+        ca_bundle="".join(read_text(path) or "" for path in ca_files),
         has_data=has_data(Path(f"{root()}/var/lib/raftd/{name}")),
         last_seen=read_text(Path(root() + LAST_SEEN_PATH)) or "",
     )

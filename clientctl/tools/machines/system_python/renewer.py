@@ -22,7 +22,7 @@ from clientctl.tools.machines.system_python.session import login_user
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 DIRECTORY: Final = Path("/etc/raftd/renewal")
-"""A certificate directory with the authorities' keys, but with no holder's."""
+"""A certificate directory with the CAs' keys, but with no holder's."""
 HOST_KEYS: Final = "ssh-host-keys"
 """In a machine's folder: its lines of `_KNOWN_HOSTS`."""
 RECEIVE: Final = "/opt/raftd/venv/share/raftd/renew-certificates.sh receive"
@@ -56,7 +56,7 @@ class Part(TypedDict):
     """The public SSH keys with which renewals may arrive, for any user."""
     login_keys: list[str]
     """Those of the user who has logged in."""
-    has_authorities: bool
+    has_ca_keys: bool
     key: str
     """The public SSH key with which it delivers renewals."""
     renewed: list[str]
@@ -73,7 +73,7 @@ def part() -> Part:
     return Part(
         accepted_keys=sorted({key for keys in accepted_keys().values() for key in keys}),
         login_keys=accepted_keys().get(login_user(), []),
-        has_authorities=DIRECTORY.exists(),
+        has_ca_keys=DIRECTORY.exists(),
         key=(read_text(_KEY.with_suffix(".pub")) or "").strip(),
         renewed=[path.parent.name for path in renewed],
         working_with=(read_text(_TRIED) or "") if is_working else "",
@@ -175,7 +175,7 @@ def take_over(files: dict[str, str]) -> dict[str, str] | None:
 
 
 def resign() -> bool:
-    """Stop renewing, and delete the authorities' keys. Returns False if this machine has none."""
+    """Stop renewing, and delete the CAs' keys. Returns False if this machine has none."""
     if not DIRECTORY.exists():
         return False
     systemd = Systemd("")

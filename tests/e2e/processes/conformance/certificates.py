@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 PEM = serialization.Encoding.PEM
-AUTHORITY = x509.BasicConstraints(ca=True, path_length=None)
+CA = x509.BasicConstraints(ca=True, path_length=None)
 LOOPBACK = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
 
 
@@ -54,7 +54,7 @@ def issue(name, issuer, *extensions, key=None, days=(-1, 30), with_key_ids=True)
         *(datetime.now(UTC) + timedelta(days=day) for day in days),
     )
     for extension in extensions:
-        builder = builder.add_extension(extension, critical=extension is AUTHORITY)
+        builder = builder.add_extension(extension, critical=extension is CA)
     return Issued(builder.sign(signer, hashes.SHA256()), key, issuer)
 
 
@@ -66,12 +66,12 @@ def rsa_key(bits=2048):
     return rsa.generate_private_key(65537, bits)
 
 
-ROOT = issue("root", None, AUTHORITY)
-COMPANY = issue("company", None, AUTHORITY)
-TEAM, OTHER_TEAM = issue("team", COMPANY, AUTHORITY), issue("other team", COMPANY, AUTHORITY)
-OLD, NEW = issue("rotated", None, AUTHORITY), issue("rotated", None, AUTHORITY)
-EXPIRED = issue("expired", None, AUTHORITY, days=(-2, -1))
-TRUSTED = b"".join(authority.pem for authority in (ROOT, TEAM, OLD, NEW, EXPIRED))
+ROOT = issue("root", None, CA)
+COMPANY = issue("company", None, CA)
+TEAM, OTHER_TEAM = issue("team", COMPANY, CA), issue("other team", COMPANY, CA)
+OLD, NEW = issue("rotated", None, CA), issue("rotated", None, CA)
+EXPIRED = issue("expired", None, CA, days=(-2, -1))
+TRUSTED = b"".join(ca.pem for ca in (ROOT, TEAM, OLD, NEW, EXPIRED))
 
 ENCIPHERS = x509.KeyUsage(False, False, True, True, False, False, False, False, False)
 ANY_PURPOSE = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE])
@@ -86,14 +86,14 @@ def of_either_side(*more):
         "RSA": (True, issue("a", ROOT, *more, key=rsa_key())),
         "Ed25519": (True, issue("a", ROOT, *more, key=ed25519.Ed25519PrivateKey.generate())),
         "no key ids": (True, issue("a", ROOT, *more, with_key_ids=False)),
-        "below an intermediate": (True, issue("a", issue("branch", ROOT, AUTHORITY), *more)),
+        "below an intermediate": (True, issue("a", issue("branch", ROOT, CA), *more)),
         "of the trusted intermediate": (True, issue("a", TEAM, *more)),
         "of the second authority of one name": (True, issue("a", NEW, *more)),
         "same name as its CA, with key ids": (True, issue("root", ROOT, *more)),
         "expired": (False, issue("a", ROOT, *more, days=(-2, -1))),
         "not valid yet": (False, issue("a", ROOT, *more, days=(1, 2))),
         "of an expired authority": (False, issue("a", EXPIRED, *more)),
-        "of another authority": (False, issue("a", issue("root", None, AUTHORITY), *more)),
+        "of another authority": (False, issue("a", issue("root", None, CA), *more)),
         "self-signed": (False, issue("a", None, *more)),
         "signed by a leaf": (False, issue("a", issue("leaf", ROOT), *more)),
         "of the intermediate's sibling": (False, issue("a", OTHER_TEAM, *more)),

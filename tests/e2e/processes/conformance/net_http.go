@@ -21,10 +21,10 @@ func check(err error) {
 }
 
 func main() {
-	address, authority, certificate, key := os.Args[1], os.Args[2], os.Args[3], os.Args[4]
+	address, caFile, certificate, key := os.Args[1], os.Args[2], os.Args[3], os.Args[4]
 	own, err := tls.LoadX509KeyPair(certificate, key)
 	check(err)
-	trusted, err := os.ReadFile(authority)
+	trusted, err := os.ReadFile(caFile)
 	check(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(trusted)

@@ -9,8 +9,8 @@ from grpclib.client import Channel, StreamStreamMethod, UnaryUnaryMethod
 from raftd.shared.pb import rpc_pb2 as rpc
 
 
-async def main(address, authority, certificate, key):
-    context = ssl.create_default_context(cafile=authority)
+async def main(address, ca, certificate, key):
+    context = ssl.create_default_context(cafile=ca)
     context.load_cert_chain(certificate, key)
     context.set_alpn_protocols(["h2"])
     host, _, port = address.rpartition(":")

@@ -133,7 +133,7 @@ async def test_any_command_warns_of_a_certificate_that_only_etcd_accepts(servers
     assert (ended.status, ended.stderr.count("digitalSignature")) == (0, 1), ended.stderr
 
 
-def test_a_server_warns_of_authorities_of_one_name(servers):
+def test_a_server_warns_of_cas_of_one_name(servers):
     log = (servers[0].folder / "raftd.log").read_text()
     assert "ca.crt: several CAs are named CN=rotated" in log
 

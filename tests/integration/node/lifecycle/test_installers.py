@@ -19,7 +19,7 @@ from raftd.shared.settings.configuration_files import ConfigurationError
 from raftd.shared.settings.units import parse_duration
 from tests.support.processes.commands import run_python
 from tests.support.tls.certificates import CALLING, SERVING
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 SPELLINGS = ("flags", "variables", "yaml")
@@ -82,8 +82,8 @@ each_case = pytest.mark.parametrize(
 @pytest.fixture
 def addresses(tmp_path, monkeypatch):
     """Enters a directory with certificates, and yields the placeholders' addresses."""
-    authority = EtcdAuthority(tmp_path, TOOLS["cfssl"])
-    authority.issue("m", {"CN": "m"}, hosts=["127.0.0.1", "localhost"], purposes=(SERVING, CALLING))
+    ca = EtcdCa(tmp_path, TOOLS["cfssl"])
+    ca.issue("m", {"CN": "m"}, hosts=["127.0.0.1", "localhost"], purposes=(SERVING, CALLING))
     monkeypatch.chdir(tmp_path)
     Path("group.key").write_bytes(Path("m.key").read_bytes())
     Path("group.key").chmod(0o640)
@@ -133,7 +133,7 @@ async def test_the_corrections(addresses):
     assert set(corrected("very short timers").not_obeyed()) == {"heartbeat-interval", "election-timeout"}
     assert corrected("zeros").limits == NodeConfiguration().limits
     assert corrected("plaintext peers").peer_certificates is None
-    assert corrected("optional peer certificates").peer_certificates.authorities == Path("ca.crt")
+    assert corrected("optional peer certificates").peer_certificates.ca_file == Path("ca.crt")
     assert accepted("yaml", {"experimental-corrupt-check-time": 90 * 10**9}, addresses).corrupt_check_s == 90
 
 

@@ -22,7 +22,7 @@ from tests.support.methods import KV, WATCH
 from tests.support.nodes.options import configured
 from tests.support.nodes.serving import Process
 from tests.support.tls.certificates import CALLING, SERVING
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 
@@ -72,17 +72,17 @@ def test_metrics_may_be_served_to_other_machines():
 
 async def test_only_https_metrics_need_a_client_certificate(tmp_path, addresses):
     clients, plain, secure = addresses
-    authority = EtcdAuthority(tmp_path / "pki", TOOLS["cfssl"])
-    authority.issue("any", {"CN": "any"}, hosts=["127.0.0.1"], purposes=(SERVING, CALLING))
-    certificate, key = authority.directory / "any.crt", authority.directory / "any.key"
+    ca = EtcdCa(tmp_path / "pki", TOOLS["cfssl"])
+    ca.issue("any", {"CN": "any"}, hosts=["127.0.0.1"], purposes=(SERVING, CALLING))
+    certificate, key = ca.directory / "any.crt", ca.directory / "any.key"
     async with lone_node(
         tmp_path,
-        *(f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={authority.path}"),
+        *(f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={ca.path}"),
         f"--listen-client-urls=https://{clients}",
         f"--listen-metrics-urls=http://{plain},https://{secure}",
     ):
         assert (await get(plain, "/livez")).status == 200
-        tls = ssl.create_default_context(cafile=authority.path)
+        tls = ssl.create_default_context(cafile=ca.path)
         tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
         with pytest.raises(trio.BrokenResourceError):
             await get(secure, "/metrics", tls=tls)
@@ -131,17 +131,17 @@ async def test_calls_beyond_max_concurrent_streams_wait(tmp_path, addresses):
 
 async def test_plaintext_on_loopback_is_served_beside_tls(tmp_path, addresses):
     secure, plain, _ = addresses
-    authority = EtcdAuthority(tmp_path / "pki", TOOLS["cfssl"])
-    authority.issue("any", {"CN": "any"}, hosts=["127.0.0.1"], purposes=(SERVING, CALLING))
-    certificate, key = authority.directory / "any.crt", authority.directory / "any.key"
+    ca = EtcdCa(tmp_path / "pki", TOOLS["cfssl"])
+    ca.issue("any", {"CN": "any"}, hosts=["127.0.0.1"], purposes=(SERVING, CALLING))
+    certificate, key = ca.directory / "any.crt", ca.directory / "any.key"
     async with (
         lone_node(
             tmp_path,
-            *(f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={authority.path}"),
+            *(f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={ca.path}"),
             f"--listen-client-urls=http://{plain},https://{secure}",
         ),
         Client([plain], timeout=BOUND_S) as local,
-        Client([secure], timeout=BOUND_S, tls=Tls(authority.path, certificate, key)) as remote,
+        Client([secure], timeout=BOUND_S, tls=Tls(ca.path, certificate, key)) as remote,
     ):
         await local.put("k", "v")
         assert (await remote.get("k")).kvs[0].value == b"v"

@@ -37,7 +37,7 @@ def test_without_flags_the_client_chooses() -> None:
         Settings(endpoints=("https://example.org:1",), as_etcdctl=True),
     ],
 )
-def test_tls_by_the_authorities_of_the_system(settings: Settings) -> None:
+def test_tls_by_the_cas_of_the_system(settings: Settings) -> None:
     assert dialling(settings) is _dial_with_system_cas
 
 

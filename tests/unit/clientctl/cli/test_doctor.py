@@ -174,7 +174,7 @@ def test_a_good_report_at_a_former_leader_does_not_hide_a_lost_backup(report_age
 
 
 def revocation_lists(found: Survey, *issued_s: int) -> None:
-    """The proxy has the list of another authority, and that is older."""
+    """The proxy has the list of another CA, and that is older."""
     for node, second in zip(found.nodes.values(), issued_s, strict=True):
         node.revocation_lists.add(issuer=b"ours", issued_s=second)
     found.proxies["p:1"].revocation_lists.add(issuer=b"other", issued_s=1)

@@ -15,7 +15,7 @@ from raftd.shared.reasons import Reason
 from raftd.shared.transport.client.channel import not_connected
 from tests.support.nodes.serving import serving
 from tests.support.tls import client_ports
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 from tests.unit.bench.commands import bench
 
@@ -78,10 +78,10 @@ async def test_doctor_expects_a_local_nodes_backup_only_once_it_is_set_up(tmp_pa
 @client_ports.programs
 @pytest.mark.slow
 async def test_a_denied_user_is_told_their_prefixes(tmp_path, typed, program):
-    authority = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    ca = EtcdCa(tmp_path, TOOLS["openssl"])
     for name in ("root", "app", "unknown"):
-        authority.issue(name, {"CN": name})
-    async with client_ports.serving(program, authority, ["--client-cert-auth"]) as port:
+        ca.issue(name, {"CN": name})
+    async with client_ports.serving(program, ca, ["--client-cert-auth"]) as port:
 
         async def by(name, line):
             tls = port.tls(name)

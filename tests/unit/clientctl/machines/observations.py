@@ -78,7 +78,7 @@ def survey(names, *, by_node=True):
 def observed(state=MEMBER, **changes):
     """A running cluster that is up to date, with these changes."""
     facts = {name: facts_of(it) for name, it in MACHINES.items()}
-    claim = {"edition": EDITION.as_json(), "authorities": "", "has_data": False}
+    claim = {"edition": EDITION.as_json(), "ca_bundle": "", "has_data": False}
     seen = Observation(
         DESCRIPTION,
         EDITION,

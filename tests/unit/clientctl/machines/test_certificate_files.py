@@ -49,7 +49,7 @@ def test_a_damaged_list_does_not_replace_one_without_revocations(made, receive):
         assert receive(made / "n1") == (1, installed)
 
 
-def test_other_authorities_change_nothing(made, tmp_path, receive):
+def test_other_cas_change_nothing(made, tmp_path, receive):
     _, installed = receive(made / "n1")
     assert run(["setup", f"--dir={tmp_path}/other", *NODES]) == 0
     assert receive(tmp_path / "other/n1") == (1, installed)

@@ -38,14 +38,12 @@ def delivered(directory):
     editions.save(directory, edition(directory))
     return {
         "edition": edition(directory).as_json(),
-        "authorities": (directory / "n1/peer-ca.crt").read_text(),
+        "ca_bundle": (directory / "n1/peer-ca.crt").read_text(),
     }
 
 
 def conflict(directory, machine):
-    return editions.conflict_with(
-        machine, edition(directory), CertificateDirectory(directory).authorities_pem()
-    )
+    return editions.conflict_with(machine, edition(directory), CertificateDirectory(directory).ca_bundle())
 
 
 @pytest.mark.sample(first=2)
@@ -92,13 +90,13 @@ def test_a_directory_without_its_history_rejoins_by_its_content(made, text):
     assert edition(made).following([before]).id == before.id
 
 
-def test_other_authorities_are_foreign_until_the_machine_trusts_them(made, tmp_path):
+def test_other_cas_are_foreign_until_the_machine_trusts_them(made, tmp_path):
     change(other := tmp_path / "other", f"setup {' '.join(NODES)}")
     machine = delivered(made)
     of_earlier_release = machine | {"edition": ""}
     assert conflict(made, of_earlier_release) is None
     assert conflict(other, machine) is conflict(other, of_earlier_release) is Conflict.FOREIGN
-    machine["authorities"] += delivered(other)["authorities"]
+    machine["ca_bundle"] += delivered(other)["ca_bundle"]
     assert conflict(other, machine) is None
 
 

@@ -108,7 +108,7 @@ def test_a_retired_node_keeps_its_data_and_can_be_used_again(ask, etc, tmp_path)
 
 
 @pytest.mark.slow
-def test_the_list_of_a_replaced_authority_leaves_with_it(connection, made, etc, tmp_path):
+def test_the_list_of_a_replaced_ca_leaves_with_it(connection, made, etc, tmp_path):
     assert run(["setup", f"--dir={made}", "--remove=app"]) == 0
     (new := tmp_path / "new").mkdir()
     (new / "cluster.toml").write_text((made / "cluster.toml").read_text())

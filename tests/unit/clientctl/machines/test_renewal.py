@@ -13,7 +13,7 @@ from cryptography import x509
 
 from clientctl.main import run
 from clientctl.tools.certificates import issuing
-from clientctl.tools.certificates.authority import Period
+from clientctl.tools.certificates.ca import Period
 from raftd.options.declarations import PEER_TLS
 from raftd.shared.reasons import WarningKind
 from raftd.shared.tls import reloader
@@ -168,7 +168,7 @@ async def test_a_swapped_link_is_picked_up(
 
 
 @pytest.mark.parametrize(("days_gone", "warns"), [(1640, False), (1650, True)])
-def test_an_authority_warns_half_a_year_ahead(
+def test_a_ca_warns_half_a_year_ahead(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days_gone: int, warns: bool
 ) -> None:
     assert run(["certs", "init", "--dir", str(tmp_path), "--node", "n1=10.0.0.1"]) == 0
@@ -176,4 +176,4 @@ def test_an_authority_warns_half_a_year_ahead(
     later = reloader.datetime.now(reloader.UTC) + reloader.timedelta(days=days_gone)
     monkeypatch.setattr(reloader, "datetime", type("Clock", (), {"now": lambda zone: later}))
     assert in_use.warning.startswith("CA certificate") is warns
-    assert (WarningKind.AUTHORITY_EXPIRES in in_use.warnings.values()) is warns
+    assert (WarningKind.CA_EXPIRES in in_use.warnings.values()) is warns

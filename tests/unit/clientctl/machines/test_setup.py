@@ -42,7 +42,7 @@ def test_setup_accepts_the_example(tmp_path):
 
 
 @pytest.mark.parametrize("days", ["7", "9999"])
-def test_setup_states_the_lifetime_that_the_authorities_allow(tmp_path, capfd, days):
+def test_setup_states_the_lifetime_that_the_cas_allow(tmp_path, capfd, days):
     assert run(["setup", "--dir", str(tmp_path / "certs"), "--days", days, *NODES]) == 0
     issued = certificate(tmp_path / "certs/n1/server.crt")
     lifetime = issued.not_valid_after_utc - issued.not_valid_before_utc
@@ -382,7 +382,7 @@ def test_a_wrong_ssh_setting_changes_nothing(made, flag):
 
 @pytest.mark.parametrize("days", [365, 3650])
 def test_a_lifetime_holds_for_old_and_new_holders(made, capsys, days):
-    """No certificate outlasts its authority."""
+    """No certificate outlasts its CA."""
     assert run(["setup", f"--dir={made}", f"--lifetime={days}"]) == 0
     assert "or the cluster will stop" in capsys.readouterr().err
     assert run(["setup", f"--dir={made}", "--node=n4=10.0.0.14"]) == 0

@@ -7,7 +7,7 @@ import tarfile
 
 import pytest
 
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.preflight import unfitness
 from clientctl.tools.machines.observe.software import Kind, read_software

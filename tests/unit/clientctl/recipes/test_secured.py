@@ -9,7 +9,7 @@ from clientctl.requests import put_request
 from clientctl.user import AUTH
 from raftd.shared.pb import auth_pb2 as auth
 from tests.support.tls.client_ports import programs, serving
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 PERMISSION = auth.Permission(permType=auth.Permission.READWRITE, key=b"a/", range_end=b"a0")
@@ -83,7 +83,7 @@ USES = [
 @pytest.mark.slow
 async def test_a_prefix_is_permission_enough_and_a_refusal_is_not_waited_out(tmp_path, program):
     """A refusal that waited for the timeout would be no `InvalidRequest`."""
-    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made = EtcdCa(tmp_path, TOOLS["openssl"])
     for name in ("root", "ann", "ghost"):
         made.issue(name, {"CN": name})
     async with serving(program, made, ["--client-cert-auth"]) as port:

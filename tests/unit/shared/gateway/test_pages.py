@@ -165,13 +165,13 @@ async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.
 
 def test_a_client_with_both_versions_gets_http2() -> None:
     """Balancers offer both, and carry gRPC."""
-    from clientctl.tools.certificates.authority import Authority
+    from clientctl.tools.certificates.ca import CertificateAuthority
     from raftd.shared.tls import contexts
     from raftd.shared.tls.identity import Role
     from tests.support.tls.certificates import issue, period
 
-    authority = Authority.make("both", period())
-    credentials = issue(authority, Role.NODE, "n1").credentials(authority)
+    ca = CertificateAuthority.make("both", period())
+    credentials = issue(ca, Role.NODE, "n1").credentials(ca)
     both, one_alone = ["http/1.1", "h2"], ["http/1.1"]
     for offered, chosen in ((both, "h2"), (both[::-1], "h2"), (one_alone, "http/1.1")):
         client = contexts.client_context.__wrapped__(credentials)

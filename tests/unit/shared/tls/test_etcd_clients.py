@@ -27,7 +27,7 @@ from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.reloader import Certificates
 from tests.support.tls.certificates import SERVING
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa
 from tests.support.waiting import BOUND_S
 
 PUT, HASH = "/etcdserverpb.KV/Put", "/etcdserverpb.Maintenance/Hash"
@@ -37,12 +37,12 @@ ALICE = Identity("", Role.ETCD_CLIENT, "alice & bob", "alice & bob")
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> EtcdAuthority:
-    return EtcdAuthority(tmp_path, TOOLS["openssl"])
+def made(tmp_path: Path) -> EtcdCa:
+    return EtcdCa(tmp_path, TOOLS["openssl"])
 
 
 def certificates(
-    made: EtcdAuthority,
+    made: EtcdCa,
     *,
     asks: bool = True,
     uri: str = "",
@@ -60,12 +60,12 @@ def guard(used: Certificates, *, names_users: bool = True) -> Guard:
     return Guard("clients", used, roles, RefusalLog(), cluster="t", names_users=names_users)
 
 
-def shown(made: EtcdAuthority, common_name: str, *uris: str) -> bytes:
+def shown(made: EtcdCa, common_name: str, *uris: str) -> bytes:
     made.issue("caller", {"O": "system:masters", "CN": common_name}, uris=uris)
     return (made.directory / "caller.crt").read_bytes()
 
 
-def test_the_common_name_is_a_users_if_that_is_wanted(made: EtcdAuthority) -> None:
+def test_the_common_name_is_a_users_if_that_is_wanted(made: EtcdCa) -> None:
     alice = shown(made, "alice & bob")
     used = certificates(made)
     for method in (PUT, HASH):
@@ -75,7 +75,7 @@ def test_the_common_name_is_a_users_if_that_is_wanted(made: EtcdAuthority) -> No
         guard(used).admit(IDENTIFY, alice, ())
 
 
-def test_an_identity_keeps_its_permissions(made: EtcdAuthority) -> None:
+def test_an_identity_keeps_its_permissions(made: EtcdCa) -> None:
     port = guard(certificates(made))
     bob = shown(made, "root", "raftd://t/client/bob")
     assert port.admit(PUT, bob, ()) == Identity("t", Role.CLIENT, "bob", "root")
@@ -94,8 +94,8 @@ def test_an_identity_keeps_its_permissions(made: EtcdAuthority) -> None:
         assert refused.value.code == errors.UNAUTHENTICATED, uris
 
 
-def test_a_server_with_an_identity_wants_one_of_its_clients(made: EtcdAuthority) -> None:
-    """Any other client with a certificate from the same authority is refused."""
+def test_a_server_with_an_identity_wants_one_of_its_clients(made: EtcdCa) -> None:
+    """Any other client with a certificate from the same CA is refused."""
     port = guard(certificates(made, uri="raftd://t/node/n1"))
     with pytest.raises(Status, match="it has no identity"):
         port.admit(PUT, shown(made, "alice"), ())
@@ -115,18 +115,18 @@ def test_a_proxy_may_have_its_identity_in_its_common_name(made):
 
 @pytest.mark.parametrize("role", ["proxy", "admin", "client", "node"])
 def test_a_common_name_gives_no_access_to_a_server_with_an_identity(made, role):
-    """Its authority may restrict URIs, and let applicants choose their common names."""
+    """Its CA may restrict URIs, and let applicants choose their common names."""
     port = Guard("any", certificates(made, uri="raftd://t/node/n1"), Role, RefusalLog())
     with pytest.raises(Status, match="it has no identity"):
         port.admit(IDENTIFY if role == "node" else PUT, shown(made, f"raftd://t/{role}/n2"), ())
 
 
-def test_members_need_identities(made: EtcdAuthority) -> None:
+def test_members_need_identities(made: EtcdCa) -> None:
     with pytest.raises(CertificateRefused, match="it has no identity"):
         certificates(made, needs_identity=True)
 
 
-def test_proxies_name_such_clients(made: EtcdAuthority) -> None:
+def test_proxies_name_such_clients(made: EtcdCa) -> None:
     """Also to a node whose own certificate has an identity. Nobody else is believed."""
     proxy = shown(made, "root", "raftd://t/proxy/p1")
     named = [Identity("t", Role.CLIENT, "bob", "root"), Identity("t", Role.ADMIN, "eve"), ALICE]
@@ -146,7 +146,7 @@ def test_proxies_name_such_clients(made: EtcdAuthority) -> None:
     assert mallory == Identity("", Role.ETCD_CLIENT, "mallory", "mallory")
 
 
-def test_without_certificates_nobody_has_a_name(made: EtcdAuthority) -> None:
+def test_without_certificates_nobody_has_a_name(made: EtcdCa) -> None:
     port = guard(certificates(made, asks=False))
     claims = tuple((forwarded(ALICE) or {}).items())
     assert port.admit(HASH, b"", claims) == Identity("", Role.ETCD_CLIENT, "")
@@ -155,9 +155,7 @@ def test_without_certificates_nobody_has_a_name(made: EtcdAuthority) -> None:
 
 @pytest.mark.parametrize("asks", [True, False])
 @pytest.mark.parametrize("has_users", [True, False])
-def test_an_unknown_client_needs_a_certificate_or_a_user(
-    made: EtcdAuthority, asks: bool, has_users: bool
-) -> None:
+def test_an_unknown_client_needs_a_certificate_or_a_user(made: EtcdCa, asks: bool, has_users: bool) -> None:
     port = guard(certificates(made, asks=asks))
     port.has_users = lambda: has_users
     assert port.admits_address("127.0.0.1")
@@ -165,7 +163,7 @@ def test_an_unknown_client_needs_a_certificate_or_a_user(
 
 
 @pytest.mark.parametrize("asks", [True, False])
-def test_the_risk_is_in_the_log(made: EtcdAuthority, asks: bool) -> None:
+def test_the_risk_is_in_the_log(made: EtcdCa, asks: bool) -> None:
     with structlog.testing.capture_logs() as logs:
         guard(certificates(made, asks=asks)).warn_if_unrestricted()
         guard(certificates(made, uri="raftd://t/node/n1")).warn_if_unrestricted()
@@ -173,7 +171,7 @@ def test_the_risk_is_in_the_log(made: EtcdAuthority, asks: bool) -> None:
     assert line["clients"] == ("everyone with a certificate signed by --trusted-ca-file" if asks else "all")
 
 
-async def test_a_revoked_client_loses_what_it_has_open(made: EtcdAuthority) -> None:
+async def test_a_revoked_client_loses_what_it_has_open(made: EtcdCa) -> None:
     alice, revoked = shown(made, "alice"), made.directory / "revoked.crl"
     made.revoke(revoked)
     used = certificates(made, revoked=revoked)
@@ -187,7 +185,7 @@ async def test_a_revoked_client_loses_what_it_has_open(made: EtcdAuthority) -> N
     assert logs[0]["identity"] == "etcd-client:alice"
 
 
-async def test_a_renewal_does_not_change_who_may_call(made: EtcdAuthority) -> None:
+async def test_a_renewal_does_not_change_who_may_call(made: EtcdCa) -> None:
     used = certificates(made, uri="raftd://t/node/n1")
     before = used.material
     made.issue_server()
@@ -197,7 +195,7 @@ async def test_a_renewal_does_not_change_who_may_call(made: EtcdAuthority) -> No
     assert "has no identity any more" in logs[0]["reason"]
 
 
-async def test_a_renewed_certificate_is_used(made: EtcdAuthority) -> None:
+async def test_a_renewed_certificate_is_used(made: EtcdCa) -> None:
     used = certificates(made)
     before = used.material
     made.issue_server()
@@ -211,7 +209,7 @@ async def test_a_renewed_certificate_is_used(made: EtcdAuthority) -> None:
 
 
 @pytest.mark.parametrize("subject", [{"CN": "alice", "C": "USA"}, {"CN": "a" * 65}])
-def test_a_name_of_irregular_length_is_read_without_a_warning(made: EtcdAuthority, subject) -> None:
+def test_a_name_of_irregular_length_is_read_without_a_warning(made: EtcdCa, subject) -> None:
     """In another process, because pytest replaces the filters for warnings."""
     made.issue("client", subject)
     program = (

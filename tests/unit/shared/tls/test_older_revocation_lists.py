@@ -37,11 +37,11 @@ async def test_a_list_from_an_older_copy_ends_no_revocation(tmp_path, revoked_in
 
 
 @pytest.mark.parametrize(
-    ("authority", "issued_s", "is_kept"),
+    ("ca", "issued_s", "is_kept"),
     [(b"same", 4, True), (b"same", 5, True), (b"same", 6, False), (b"successor", 4, False)],
 )
-def test_other_authorities_may_drop_entries_in_a_later_list(authority, issued_s, is_kept):
+def test_other_cas_may_drop_entries_in_a_later_list(ca, issued_s, is_kept):
     serials = frozenset({(b"issuer", 1)})
-    former = Revocations(serials, by_authority={b"same": Revoked(serials, 5)})
-    empty = Revocations(by_authority={authority: Revoked(frozenset(), issued_s)})
+    former = Revocations(serials, by_ca={b"same": Revoked(serials, 5)})
+    empty = Revocations(by_ca={ca: Revoked(frozenset(), issued_s)})
     assert bool(empty.succeeding(former, may_shrink=True).serials) is is_kept

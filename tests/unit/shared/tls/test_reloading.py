@@ -10,15 +10,15 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from clientctl.tools.certificates.issuing import Authority
+from clientctl.tools.certificates.issuing import CertificateAuthority
 from raftd.shared.errors import Status
 from raftd.shared.tls import reloader
 from raftd.shared.tls.files import CertificateRefused
 from raftd.shared.tls.loader import Usage, load_caller
 from raftd.shared.tls.reloader import Certificates
 from tests.support.tls import client_ports
-from tests.support.tls.certificates import authority_pem, issue, list_pem, period, write_files
-from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority, Tool
+from tests.support.tls.certificates import ca_pem, issue, list_pem, period, write_files
+from tests.support.tls.etcd_certificates import TOOLS, EtcdCa, Tool
 from tests.support.tls.listener import Listener
 
 COMMENT = "# Zertifizierungsstelle Köln\n"
@@ -44,7 +44,7 @@ DAMAGE = {
     "UTF-16 appended to UTF-8": lambda pem: pem + pem.decode().encode("utf-16"),
     "commented out": lambda pem: b"# " + pem.replace(b"\n", b"\n# "),
 }
-each_file = pytest.mark.parametrize("file", ["certificate", "key", "authorities", "revoked"])
+each_file = pytest.mark.parametrize("file", ["certificate", "key", "ca_file", "revoked"])
 
 
 @pytest.fixture
@@ -67,11 +67,9 @@ async def test_files_as_people_save_them_work(listener, file, saved):
 
 
 @pytest.mark.parametrize("saved", AS_SAVED.values(), ids=AS_SAVED)
-async def test_an_appended_authority_is_trusted_by_servers_and_clients(listener, tmp_path, saved):
-    new, path = Authority.make("new", period()), listener.files.authorities
-    path.write_bytes(
-        path.read_bytes().strip() + b"\n" * (saved is not bytes.strip) + saved(authority_pem(new))
-    )
+async def test_an_appended_ca_is_trusted_by_servers_and_clients(listener, tmp_path, saved):
+    new, path = CertificateAuthority.make("new", period()), listener.files.ca_file
+    path.write_bytes(path.read_bytes().strip() + b"\n" * (saved is not bytes.strip) + saved(ca_pem(new)))
     await listener.certificates.reload()
     async with listener.running():
         assert await listener.put(issue(new)) == await listener.put(issue(listener.callers))
@@ -80,7 +78,7 @@ async def test_an_appended_authority_is_trusted_by_servers_and_clients(listener,
         file.write_bytes(saved(file.read_bytes()))
     credentials = load_caller(path, own.certificate, own.key)
     assert (credentials.chain, credentials.key) == (caller.chain_pem, caller.key_pem)
-    assert credentials.authorities == authority_pem(listener.callers) + authority_pem(new)
+    assert credentials.ca_bundle == ca_pem(listener.callers) + ca_pem(new)
 
 
 @each_file
@@ -120,7 +118,7 @@ async def test_no_revocation_list_is_skipped(listener, between):
     await assert_refused(listener, path, "block 2 has no BEGIN line")
 
 
-@pytest.mark.parametrize("file", ["certificate", "key", "authorities"])
+@pytest.mark.parametrize("file", ["certificate", "key", "ca_file"])
 async def test_a_refused_file_does_not_hold_up_a_revocation(listener, file):
     getattr(listener.files, file).write_bytes(b"damaged")
     revoked = issue(listener.callers)
@@ -142,11 +140,13 @@ def test_correcting_the_mode_of_a_key_counts_as_a_change(listener):
 
 def test_a_member_that_does_not_trust_its_own_certificate_says_so(tmp_path):
     files = write_files(
-        tmp_path, issue(Authority.make("ours", period())), authority_pem(Authority.make("other", period()))
+        tmp_path,
+        issue(CertificateAuthority.make("ours", period())),
+        ca_pem(CertificateAuthority.make("other", period())),
     )
     with structlog.testing.capture_logs() as log:
         start(files, list(Usage))
-    assert [f"cannot be verified with {files.authorities}" in line["event"] for line in log] == [True]
+    assert [f"cannot be verified with {files.ca_file}" in line["event"] for line in log] == [True]
 
 
 class WeakTool(Tool):
@@ -155,7 +155,7 @@ class WeakTool(Tool):
 
 
 async def test_a_key_that_only_openssl_refuses_changes_nothing(listener, tmp_path):
-    EtcdAuthority(tmp_path / "weak", WeakTool(True, TOOLS["openssl"].key_format)).issue(
+    EtcdCa(tmp_path / "weak", WeakTool(True, TOOLS["openssl"].key_format)).issue(
         "server", {}, uris=["raftd://c/node/n1"], purposes=()
     )
     listener.files.certificate.write_bytes((tmp_path / "weak/server.crt").read_bytes())
@@ -164,20 +164,20 @@ async def test_a_key_that_only_openssl_refuses_changes_nothing(listener, tmp_pat
 
 
 @pytest.mark.parametrize("usages", [[Usage.SERVING], [Usage.CALLING], list(Usage)])
-@pytest.mark.parametrize("replaced", ["certificate", "authorities"])
+@pytest.mark.parametrize("replaced", ["certificate", "ca_file"])
 async def test_files_that_no_longer_belong_together_need_a_restart(tmp_path, usages, replaced):
-    ours, other = Authority.make("ours", period()), Authority.make("other", period())
-    certificates = start(files := write_files(tmp_path, issue(ours), authority_pem(ours)), usages)
+    ours, other = CertificateAuthority.make("ours", period()), CertificateAuthority.make("other", period())
+    certificates = start(files := write_files(tmp_path, issue(ours), ca_pem(ours)), usages)
     before = certificates.material
     signer, trusted = (other, ours) if replaced == "certificate" else (ours, other)
-    write_files(tmp_path, issue(signer), authority_pem(trusted))
+    write_files(tmp_path, issue(signer), ca_pem(trusted))
     await certificates.reload()
     assert certificates.material is before
-    assert f"{files.certificate} could no longer be verified with {files.authorities}" in next(
+    assert f"{files.certificate} could no longer be verified with {files.ca_file}" in next(
         iter(certificates.warnings)
     )
     assert start(files, usages).material != before
-    write_files(tmp_path, issue(other), authority_pem(other))
+    write_files(tmp_path, issue(other), ca_pem(other))
     await certificates.reload()
     assert (certificates.material is before, certificates.warnings) == (False, {})
 
@@ -200,32 +200,32 @@ IRREGULAR = {
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory):
-    return EtcdAuthority(tmp_path_factory.mktemp("irregular"), TOOLS["kubeadm"])
+def ca(tmp_path_factory):
+    return EtcdCa(tmp_path_factory.mktemp("irregular"), TOOLS["kubeadm"])
 
 
 @client_ports.programs
 @pytest.mark.sample(first=2)
 @pytest.mark.parametrize(("regular", "irregular"), IRREGULAR.values(), ids=IRREGULAR)
 async def test_an_irregular_certificate_is_refused_and_the_server_serves_on(
-    tmp_path, authority, program, regular, irregular
+    tmp_path, ca, program, regular, irregular
 ):
-    authority.directory = tmp_path
-    authority.issue("app", {"CN": "app"})
-    authority.issue("odd", {"CN": "odd"})
+    ca.directory = tmp_path
+    ca.issue("app", {"CN": "app"})
+    ca.issue("odd", {"CN": "odd"})
     key = load_pem_private_key((tmp_path / "odd.key").read_bytes(), None)
-    builder = authority._builder(authority._subject({"CN": "*.shop.test"}), key)
+    builder = ca._builder(ca._subject({"CN": "*.shop.test"}), key)
     builder = builder.add_extension(x509.BasicConstraints(False, None), critical=True)
     builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("shop")]), critical=False)
-    made = builder.sign(authority._key, hashes.SHA256())
+    made = builder.sign(ca._key, hashes.SHA256())
     signed = made.tbs_certificate_bytes.replace(regular, irregular)
     assert signed != made.tbs_certificate_bytes
-    signature = authority._key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
+    signature = ca._key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
     der = made.public_bytes(Encoding.DER).replace(made.tbs_certificate_bytes, signed)
     (tmp_path / "odd.crt").write_text(ssl.DER_cert_to_PEM_cert(der.replace(made.signature, signature)))
-    async with client_ports.serving(program, authority) as port:
+    async with client_ports.serving(program, ca) as port:
         refused = await port.ask("odd", "/v3/kv/range", {"key": "aw=="})
         assert (refused.status, "the certificate: it is malformed" in refused.text) == (401, True)
         assert (await port.ask("app", "/v3/kv/range", {"key": "aw=="})).status == 200
     with pytest.raises(CertificateRefused, match=r"odd\.crt: certificate 1 is malformed"):
-        load_caller(authority.path, tmp_path / "odd.crt", tmp_path / "odd.key")
+        load_caller(ca.path, tmp_path / "odd.crt", tmp_path / "odd.key")

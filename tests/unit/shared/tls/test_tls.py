@@ -10,7 +10,7 @@ import pytest
 import structlog
 import trio
 
-from clientctl.tools.certificates.authority import Authority
+from clientctl.tools.certificates.ca import CertificateAuthority
 from raftd.serving.tls import access_control as guard
 from raftd.serving.tls.access_control import Guard
 from raftd.serving.tls.method_roles import ALLOWED_ROLES
@@ -49,7 +49,7 @@ from tests.support.tls.certificates import (
     CLUSTER,
     SERVING,
     Issued,
-    authority_pem,
+    ca_pem,
     issue,
     list_pem,
     period,
@@ -84,7 +84,7 @@ async def test_a_handler_knows_who_calls(listener: Listener) -> None:
 
 
 def untrusted(listener: Listener) -> dict[str, Issued | None]:
-    other = Authority.make("callers", period())
+    other = CertificateAuthority.make("callers", period())
     return {
         "none": None,
         "expired": issue(listener.callers, valid=period(-2, -1)),
@@ -245,7 +245,7 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
     }
     for reason, own in cases.items():
         # Bypass our own check of the certificates that we present, which would refuse these.
-        credentials = TlsCredentials(own.chain_pem, own.key_pem, authority_pem(listener.callers))
+        credentials = TlsCredentials(own.chain_pem, own.key_pem, ca_pem(listener.callers))
         listener.certificates.material = replace(listener.certificates.material, credentials=credentials)
         async with listener.running():
             refusal = await refusal_of(listener, caller)
@@ -259,7 +259,7 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
 async def test_a_certificate_for_another_host_fails_the_handshake(listener: Listener, host, kind) -> None:
     identity = Identity(CLUSTER, Role.NODE, "n1")
     own = Issued(*listener.servers.issue(identity, ["other.test"], (SERVING,), period()))
-    write_files(listener.files.key.parent, own, authority_pem(listener.callers))
+    write_files(listener.files.key.parent, own, ca_pem(listener.callers))
     await listener.certificates.reload()
     async with listener.running():
         listener.address = listener.address.replace("127.0.0.1", host)
@@ -271,21 +271,21 @@ async def test_a_certificate_for_another_host_fails_the_handshake(listener: List
 async def test_new_certificates_serve_new_connections_and_old_ones_continue(
     listener: Listener, tmp_path: Path
 ) -> None:
-    """Rotation of everything: authorities overlap for a while, as documented."""
+    """Rotation of everything: CAs overlap for a while, as documented."""
     alice = issue(listener.callers)
-    old_authorities = listener.credentials(alice)
+    old_credentials = listener.credentials(alice)
     async with listener.running():
-        async with connect(listener.address, credentials=old_authorities, isolated=True) as channel:
+        async with connect(listener.address, credentials=old_credentials, isolated=True) as channel:
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
-            listener.servers = Authority.make("servers", period())
+            listener.servers = CertificateAuthority.make("servers", period())
             own = issue(listener.servers, Role.NODE, "n1", purposes=(SERVING,))
             changed = listener.certificates.changed
-            write_files(tmp_path, own, authority_pem(listener.callers), list_pem(listener.callers))
+            write_files(tmp_path, own, ca_pem(listener.callers), list_pem(listener.callers))
             await listener.certificates.reload()
             assert changed.is_set()
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
         await listener.put(alice)
-        async with connect(listener.address, credentials=old_authorities, isolated=True) as channel:
+        async with connect(listener.address, credentials=old_credentials, isolated=True) as channel:
             with pytest.raises(Status):
                 await channel.unary(UNARY, PUT, timeout=BOUND_S)
 
@@ -302,19 +302,19 @@ async def test_bad_new_files_change_nothing(listener: Listener, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("removed", ["theirs", "another", "none"])
-async def test_the_connections_of_a_removed_authority_end(listener, removed):
-    authorities = {
-        "theirs": Authority.make("callers", period()),
-        "another": Authority.make("other", period()),
+async def test_the_connections_of_a_removed_ca_end(listener, removed):
+    cas = {
+        "theirs": CertificateAuthority.make("callers", period()),
+        "another": CertificateAuthority.make("other", period()),
     }
-    alice = issue(authorities["theirs"])
+    alice = issue(cas["theirs"])
 
     async def trust(*names):
-        trusted = listener.callers, *map(authorities.get, names)
-        listener.files.authorities.write_bytes(b"".join(map(authority_pem, trusted)))
+        trusted = listener.callers, *map(cas.get, names)
+        listener.files.ca_file.write_bytes(b"".join(map(ca_pem, trusted)))
         await listener.certificates.reload()
 
-    await trust(*authorities)
+    await trust(*cas)
     async with (
         listener.running(),
         connect(listener.address, credentials=listener.credentials(alice), isolated=True) as channel,
@@ -322,7 +322,7 @@ async def test_the_connections_of_a_removed_authority_end(listener, removed):
     ):
         await listener.host.started.wait()
         (call,) = listener.host.calls
-        await trust(*reversed([name for name in authorities if name != removed]))
+        await trust(*reversed([name for name in cas if name != removed]))
         if removed == "theirs":
             with trio.fail_after(BOUND_S), pytest.raises(Status, match="no longer be trusted"):
                 await stream.receive_all()
@@ -334,12 +334,12 @@ async def test_the_connections_of_a_removed_authority_end(listener, removed):
             assert call.ended_by is None
 
 
-def test_a_certificate_of_an_intermediate_needs_a_new_handshake_only_if_an_authority_is_removed():
-    root, other, intermediate = (Authority.make(name, period()) for name in "abc")
+def test_a_certificate_of_an_intermediate_needs_a_new_handshake_only_if_a_ca_is_removed():
+    root, other, intermediate = (CertificateAuthority.make(name, period()) for name in "abc")
     pem, one, both = (
         issue(intermediate).chain_pem,
-        authority_pem(root),
-        authority_pem(root) + authority_pem(other),
+        ca_pem(root),
+        ca_pem(root) + ca_pem(other),
     )
     assert is_still_trusted(pem, one, both)
     assert not is_still_trusted(pem, both, one)

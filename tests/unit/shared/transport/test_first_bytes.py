@@ -133,11 +133,11 @@ async def test_a_server_that_hangs_is_unavailable(monkeypatch):
 
 def test_alpn_is_offered():
     """Go's clients refuse a server without it."""
-    from clientctl.tools.certificates.authority import Authority
+    from clientctl.tools.certificates.ca import CertificateAuthority
     from raftd.shared.tls import contexts
 
-    authority = Authority.make("both", period())
-    credentials = issue(authority, Role.NODE, "n1").credentials(authority)
+    ca = CertificateAuthority.make("both", period())
+    credentials = issue(ca, Role.NODE, "n1").credentials(ca)
     client = contexts.client_context(credentials)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     one = client.wrap_bio(incoming, outgoing, server_hostname="localhost")

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import assert_checkpoints, assert_no_checkpoints
 
-from clientctl.tools.certificates.authority import Authority
+from clientctl.tools.certificates.ca import CertificateAuthority
 from raftd.serving.transport.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.tls.contexts import client_context, server_context
 from raftd.shared.transport.raw_sockets import KERNEL_UNSENT_BYTES, detach_socket, handshake
@@ -22,8 +22,8 @@ from tests.support.tls.certificates import issue, period
 @pytest.fixture
 async def ends():
     """The socket and the session of a server and of a client, after their handshake."""
-    authority = Authority.make("both", period())
-    credentials = issue(authority).credentials(authority)
+    ca = CertificateAuthority.make("both", period())
+    credentials = issue(ca).credentials(ca)
     near, far = socket.socketpair()
     sessions = TlsSession(server_context(credentials)), TlsSession(client_context(credentials), "127.0.0.1")
     with near, far:
@@ -74,8 +74,8 @@ async def test_a_forged_record_ends_the_connection_after_the_data_before_it(ends
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 async def test_data_that_arrives_with_the_handshake_is_read_and_so_is_the_closing_alert(version) -> None:
-    authority = Authority.make("both", period())
-    credentials = issue(authority).credentials(authority)
+    ca = CertificateAuthority.make("both", period())
+    credentials = issue(ca).credentials(ca)
     context = server_context.__wrapped__(credentials)
     context.maximum_version = version
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

@@ -42,15 +42,15 @@ class Period:
 
 
 @dataclass(frozen=True, slots=True)
-class Authority:
+class CertificateAuthority:
     """A CA certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
     @classmethod
-    def make(cls, name: str, period: Period) -> Authority:
-        """Create a self-signed authority."""
+    def make(cls, name: str, period: Period) -> CertificateAuthority:
+        """Create a self-signed CA."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _common_name(name)
         usage = {"key_cert_sign": True, "crl_sign": True}
@@ -70,30 +70,30 @@ class Authority:
         purposes: Sequence[x509.ObjectIdentifier],
         period: Period,
     ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-        """Issue a certificate and its key. The certificate expires no later than the authority. Its common
+        """Issue a certificate and its key. The certificate expires no later than the CA. Its common
         name is the identity's user, or else its name.
 
-        Raises CertificatesRefused if the authority has expired.
+        Raises CertificatesRefused if the CA has expired.
         """
         period = self._within_lifetime(period)
         key = ec.generate_private_key(ec.SECP256R1())
         issuer = self.certificate.subject
         builder = _builder(_common_name(identity.user or identity.name), issuer, key.public_key(), period)
         names = [x509.UniformResourceIdentifier(str(identity)), *map(general_name, hosts)]
-        authority_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
+        ca_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
         for extension, critical in (
             (x509.BasicConstraints(ca=False, path_length=None), True),
             (_key_usage(digital_signature=True), True),
             (x509.ExtendedKeyUsage(purposes), False),
             (x509.SubjectAlternativeName(names), False),
-            (authority_key, False),
+            (ca_key_id, False),
         ):
             builder = builder.add_extension(extension, critical)
         return builder.sign(self.key, hashes.SHA256()), key
 
     def extend(self, old: x509.Certificate, period: Period, serial: int, host: str = "") -> x509.Certificate:
         """Return a certificate like `old`, with the same key, for another period and also for `host`. Raises
-        CertificatesRefused if this authority did not issue `old`, or has expired."""
+        CertificatesRefused if this CA did not issue `old`, or has expired."""
         try:
             old.verify_directly_issued_by(self.certificate)
         except ValueError, TypeError, InvalidSignature:
@@ -121,7 +121,7 @@ class Authority:
     def revoke(self, serials: Iterable[int], now: datetime) -> x509.CertificateRevocationList:
         """Return a signed certificate revocation list.
 
-        It is valid for as long as the authority, because it is only replaced at the next revocation.
+        It is valid for as long as the CA, because it is only replaced at the next revocation.
         """
         builder = (
             x509.CertificateRevocationListBuilder()
