@@ -325,7 +325,7 @@ async def _measure(workload: Workload, processes: int, fill_keys: bool) -> tuple
     if workload.connections < (endpoints := len(workload.endpoints)):
         remedy = f"to use all of them, specify --connections {endpoints} and at least as many --clients"
         click.echo(f"Each connection uses one endpoint at a time; {remedy}.", err=True)
-    cluster = described((await take_reading(workload)).survey)
+    cluster = described((await take_reading(workload)).status)
     allowed = await writes_allowed(workload)
     if fill_keys:
         check_space(workload.key_space, allowed, "lower --key-space")

@@ -59,7 +59,7 @@ from bench.trials.trial import failover_run
 from clientctl.cli.options import Quantity, combined
 from clientctl.cli.output.paths import OutputPath
 from clientctl.files.output_file import names_standard_output
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 
 
 class _Options(LiveOptions):
@@ -240,7 +240,7 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         **heading("measure", recorded, None),
         "interrupted": True,
         "failure": "",
-        "cluster": described(Survey()),
+        "cluster": described(ClusterStatus()),
         "runs": [],
         "throughput": {},
         "half_load": {},

@@ -10,7 +10,7 @@ import trio
 from bench.generator.workload import Workload
 from bench.model.cluster import Cluster, Server
 from bench.model.measure import Machine
-from clientctl.tools.members.survey import Survey, survey
+from clientctl.tools.members.cluster_status import ClusterStatus, fetch_cluster_status
 from raftd.shared.pb.table_pb2 import ServerReport, ServerResources
 from raftd.shared.settings.resources import own_resources
 
@@ -20,19 +20,19 @@ GENERATOR: Final = "the load generator"
 class Reading(NamedTuple):
     """The servers' reports at one moment, and the CPU times of each server and the generator, by name."""
 
-    survey: Survey
+    status: ClusterStatus
     resources: dict[str, ServerResources]
 
 
 async def take_reading(workload: Workload) -> Reading:
     async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
-        found = await survey(client, waits_for_down_servers=False)
+        found = await fetch_cluster_status(client, waits_for_down_servers=False)
     own, times = await trio.to_thread.run_sync(own_resources), os.times()
     own.process_cpu_s += times.children_user + times.children_system
     return Reading(found, resources_in(found) | {GENERATOR: own})
 
 
-def _proxies(found: Survey) -> list[tuple[str, ServerReport]]:
+def _proxies(found: ClusterStatus) -> list[tuple[str, ServerReport]]:
     """Return each proxy's report with its name, or with its address if it has no name of its own."""
     names = Counter(report.name for report in found.proxies.values())
     return [
@@ -41,7 +41,7 @@ def _proxies(found: Survey) -> list[tuple[str, ServerReport]]:
     ]
 
 
-def _servers(found: Survey) -> Iterator[tuple[str, ServerReport]]:
+def _servers(found: ClusterStatus) -> Iterator[tuple[str, ServerReport]]:
     """Yield each server's name and report. The proxyd behind one NGINX are numbered."""
     yield from ((name, report) for name, report in found.servers() if report.table.member_id)
     for name, answering in _proxies(found):
@@ -50,7 +50,7 @@ def _servers(found: Survey) -> Iterator[tuple[str, ServerReport]]:
             yield f"{name} #{number}" if answering.siblings else name, report
 
 
-def resources_in(found: Survey) -> dict[str, ServerResources]:
+def resources_in(found: ClusterStatus) -> dict[str, ServerResources]:
     """Return the figures of each server, and of the NGINX in front of proxies, by name."""
     resources = {name: report.resources for name, report in _servers(found)}
     for name, report in _proxies(found):
@@ -61,7 +61,7 @@ def resources_in(found: Survey) -> dict[str, ServerResources]:
     return resources
 
 
-def described(found: Survey) -> Cluster:
+def described(found: ClusterStatus) -> Cluster:
     nodes = [report.node for report in found.nodes.values()]
     return {
         "members": [member.name for member in found.members],

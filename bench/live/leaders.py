@@ -13,7 +13,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
 from clientctl.connection.link import LEADER_TABLE, MAINTENANCE, Link
 from clientctl.errors import KeyValueError
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import StatusRequest
@@ -41,7 +41,7 @@ async def check_survives_failure(workload: Workload) -> None:
 
 async def leader_of_whole_cluster(client: Client) -> Leader | str:
     """Return the leader if all members that can be asked follow it, and otherwise what is missing."""
-    found = await survey(client)
+    found = await fetch_cluster_status(client)
     if (leader := found.leader) is not None:
         following = {
             member for member, report in found.nodes.items() if report.table.leader == leader.table.member_id

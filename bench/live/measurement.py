@@ -42,7 +42,7 @@ async def measure_cluster(
 
     async def all_steps() -> None:
         before = await take_reading(workload)
-        document["cluster"] = described(before.survey)
+        document["cluster"] = described(before.status)
         await Loads(workload, document, await writes_allowed(workload)).run()
         document["machines"] = machines(before, await take_reading(workload))
         if failovers:

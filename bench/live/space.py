@@ -8,7 +8,7 @@ from bench.generator.keys import key_at
 from bench.generator.workload import Workload
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 
 
 async def writes_allowed(workload: Workload) -> int:
@@ -32,7 +32,7 @@ def check_space(needed: int, allowed: int, remedy: str) -> None:
 
 async def _headroom_bytes(client: Client) -> int:
     """Return how much the data of the fullest member can grow."""
-    nodes = (await survey(client, waits_for_down_servers=False)).nodes.values()
+    nodes = (await fetch_cluster_status(client, waits_for_down_servers=False)).nodes.values()
     found = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
     if found:
         return min(found)

@@ -18,7 +18,7 @@ from bench.results.document import heading
 from bench.server_options import find_cluster
 from bench.trials.outages import report_trial
 from bench.trials.trial import Trial
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 
 
 def observed(flags: Options) -> Outcome:
@@ -48,14 +48,14 @@ def observed(flags: Options) -> Outcome:
         done[fault].append(trial)
         report_trial(fault, trial, trials)
 
-    head, cluster = heading("failover", recorded, None), described(Survey())
+    head, cluster = heading("failover", recorded, None), described(ClusterStatus())
 
     async def run() -> None:
         chosen = await choose_prefix(workload, flags["prefix"])
         chosen = await announce_and_probe(chosen, may_switch_protocol=not given("protocol"))
         recorded["protocol"] = chosen.protocol
         await check_survives_failure(chosen)
-        cluster.update(described((await take_reading(chosen)).survey))
+        cluster.update(described((await take_reading(chosen)).status))
         await in_workspace(chosen, partial(observe, chosen, operator, faults, trials, on_trial))
 
     failure = None

@@ -21,7 +21,7 @@ from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.systems import IS_WINDOWS
 lazy from clientctl.cli.output import replies
 lazy from clientctl.tools.certificates.ca import CertificatesRefused
-lazy from clientctl.tools.doctor.broken_paths import survey_with_paths
+lazy from clientctl.tools.doctor.broken_paths import fetch_status_with_paths
 lazy from clientctl.tools.doctor.cluster import Diagnosis, diagnose
 lazy from clientctl.tools.doctor.machines import (
     examine,
@@ -30,7 +30,7 @@ lazy from clientctl.tools.doctor.machines import (
     is_set_up_without_backup,
 )
 lazy from clientctl.tools.machines.system_python.host import Refused
-lazy from clientctl.tools.members.survey import Survey
+lazy from clientctl.tools.members.cluster_status import ClusterStatus
 lazy from raftd.shared.pb.table_pb2 import RevocationList
 lazy from raftd.shared.tls.loader import parse_certificate, version_of
 lazy from raftd.shared.tls.pem import plain_pem
@@ -61,7 +61,7 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     """
     if directory is None and not _names_cluster():
         directory = _default_directory()
-    found, settings = _survey(settings, directory)
+    found, settings = _fetch_status(settings, directory)
     diagnosis = _diagnose(found, directory, accepts_no_backup=no_backup)
     # Remedies are commands, which need the right flags and paths to work where the user is.
     place = place_of(settings) if directory is None else place_beside(directory)
@@ -88,15 +88,15 @@ def _default_directory() -> Path | None:
 # Collecting the facts
 
 
-def _survey(settings: Settings, directory: Path | None) -> tuple[Survey, Settings]:
+def _fetch_status(settings: Settings, directory: Path | None) -> tuple[ClusterStatus, Settings]:
     """Return all that is known about the cluster, and the settings with which it was reached."""
     if directory is not None and not IS_WINDOWS and (directory / "cluster.toml").exists():
-        found = _survey_over_ssh(directory)
+        found = _fetch_over_ssh(directory)
         settings = settings._replace(cert=str(directory / "root/client.crt"))
     else:
         settings_file = "" if directory is None else str(directory / _OPERATORS_SETTINGS)
         settings = settings_of(click.get_current_context(), settings_file)
-        found = _survey_directly(settings)
+        found = _fetch_directly(settings)
     # The servers cannot report these facts about the caller.
     if settings.cert:
         found.own_warning = _expiry_warning(settings.cert)
@@ -105,16 +105,16 @@ def _survey(settings: Settings, directory: Path | None) -> tuple[Survey, Setting
     return found, settings
 
 
-def _survey_over_ssh(directory: Path) -> Survey:
+def _fetch_over_ssh(directory: Path) -> ClusterStatus:
     try:
-        return examine(directory, survey_with_paths, say)
+        return examine(directory, fetch_status_with_paths, say)
     except (CertificatesRefused, Refused, OSError, ValueError) as error:
         raise click.UsageError(str(error)) from None
 
 
-def _survey_directly(settings: Settings) -> Survey:
+def _fetch_directly(settings: Settings) -> ClusterStatus:
     # Do not log in: that needs a quorum, and `doctor` must work without one.
-    found = with_client(settings._replace(user="", password=""), survey_with_paths)
+    found = with_client(settings._replace(user="", password=""), fetch_status_with_paths)
     if not IS_WINDOWS:
         found.machine_problems = list(examine_this_machine())
         if not _names_cluster():
@@ -138,7 +138,7 @@ def _expiry_warning(path: str) -> str:
     return expiry_warning(path, own.not_valid_before_utc, own.not_valid_after_utc, datetime.now(UTC))
 
 
-def _is_local(found: Survey) -> bool:
+def _is_local(found: ClusterStatus) -> bool:
     """True if the members serve only their own machine."""
     urls = [url for member in found.members for url in member.client_urls]
     return bool(urls) and all(is_loopback(host_of(url)) for url in urls)
@@ -147,7 +147,7 @@ def _is_local(found: Survey) -> bool:
 # Diagnosing
 
 
-def _diagnose(found: Survey, directory: Path | None, *, accepts_no_backup: bool) -> Diagnosis:
+def _diagnose(found: ClusterStatus, directory: Path | None, *, accepts_no_backup: bool) -> Diagnosis:
     """A missing backup is a problem, unless the user accepts that or has evidently not set one up."""
     if accepts_no_backup:
         return diagnose(found, expects_backup=False)
@@ -157,7 +157,7 @@ def _diagnose(found: Survey, directory: Path | None, *, accepts_no_backup: bool)
     return diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
 
 
-def _is_meant_to_have_no_backup(found: Survey, directory: Path | None) -> bool:
+def _is_meant_to_have_no_backup(found: ClusterStatus, directory: Path | None) -> bool:
     if any(report.HasField("backup_age_ms") for _, report in found.servers()):
         return False
     if directory is None and _is_local(found) and not os.path.exists(_BACKUP_SETTINGS):

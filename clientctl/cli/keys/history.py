@@ -19,7 +19,7 @@ from clientctl.config import HISTORY_CHANGES
 lazy from clientctl.cli.output import replies
 lazy from clientctl.client import Client
 lazy from clientctl.history import Change, History, history
-lazy from clientctl.tools.members.survey import revision_times
+lazy from clientctl.tools.members.cluster_status import revision_times
 
 _RANGE = combined(
     click.argument("key", callback=parse_bytes),

@@ -23,7 +23,7 @@ lazy from clientctl.tools.backup.catalog import Timeline
 lazy from clientctl.tools.backup.choice import choose_timeline, require_backup
 lazy from clientctl.tools.backup.repository import Repository
 lazy from clientctl.tools.backup.undelete import Past
-lazy from clientctl.tools.members.survey import revision_times
+lazy from clientctl.tools.members.cluster_status import revision_times
 lazy from clientctl.undelete import Deletion, Parts, Scope, Selection, deletions, take_back_part
 
 SHOWN_DELETIONS: Final = 20

@@ -15,7 +15,7 @@ from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
 lazy from clientctl.client import Client
 lazy from clientctl.recipes.lock_listing import HeldLock, HoldingKey, find_locks
-lazy from clientctl.tools.members.survey import revision_times
+lazy from clientctl.tools.members.cluster_status import revision_times
 
 SHOWN_VALUE_BYTES: Final = 80
 

@@ -8,7 +8,12 @@ import trio
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.administration import Administration
 from clientctl.errors import KeyValueError
-from clientctl.tools.members.survey import Survey, ask_again, is_handshake_failure, survey
+from clientctl.tools.members.cluster_status import (
+    ClusterStatus,
+    ask_again,
+    fetch_cluster_status,
+    is_handshake_failure,
+)
 from raftd.shared import errors
 from raftd.shared.pb import table_pb2
 from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, PROBE_S
@@ -22,9 +27,9 @@ _REMEDIES: Final[Mapping[int, str]] = {
 }
 
 
-async def survey_with_paths(client: Administration) -> Survey:
-    """Return a survey for which each server, and this machine, has probed its paths."""
-    found = await survey(client, probes_paths=True)
+async def fetch_status_with_paths(client: Administration) -> ClusterStatus:
+    """Return the cluster's status, after each server and this machine have probed their paths."""
+    found = await fetch_cluster_status(client, probes_paths=True)
     await ask_again(client, found)
 
     async def gets_through(endpoint: str, size: int) -> bool | None:
@@ -56,7 +61,7 @@ def health_condition_in(failure: KeyValueError) -> str:
     return errors.root_cause(failure.as_status()).details.get("ailment", "")
 
 
-def broken_paths(found: Survey) -> Iterator[Finding]:
+def broken_paths(found: ClusterStatus) -> Iterator[Finding]:
     """Yield the paths that fail although the server at their end is serving."""
     for endpoint in sorted(found.loses_large_messages):
         yield _finding("this machine", parse_endpoint(endpoint), table_pb2.LOSES_LARGE_MESSAGES)
@@ -71,7 +76,7 @@ def broken_paths(found: Survey) -> Iterator[Finding]:
                 yield _finding(name, target, path.fault)
 
 
-def has_broken_path(found: Survey, one: int, other: int) -> bool:
+def has_broken_path(found: ClusterStatus, one: int, other: int) -> bool:
     """True if one of two nodes has reported its path to the other."""
     return any(
         path.member_id == target

@@ -9,8 +9,8 @@ from clientctl.errors import KeyValueError
 from clientctl.tools.backup.times import format_time, now_ms
 from clientctl.tools.doctor.broken_paths import broken_paths, has_broken_path, health_condition_in
 from clientctl.tools.failures import reason_of
+from clientctl.tools.members.cluster_status import ClusterStatus, Problem
 from clientctl.tools.members.steps import MemberState
-from clientctl.tools.members.survey import Problem, Survey
 from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
 from raftd.shared.errors import root_cause
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
@@ -59,34 +59,34 @@ _RENEW_EXPIRED: Final = 'renew the certificates; see "certificate has expired" i
 _NO_NODE: Final = Problem("cluster", "no node is serving: all of them are down or waiting", START_ALL)
 
 
-def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
-    found = _diagnose(survey, expects_backup=expects_backup)
-    return found._replace(summary=found.summary + survey.machine_summary)
+def diagnose(status: ClusterStatus, *, expects_backup: bool = True) -> Diagnosis:
+    found = _diagnose(status, expects_backup=expects_backup)
+    return found._replace(summary=found.summary + status.machine_summary)
 
 
-def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
-    problems = [*survey.machine_problems, *_endpoints(survey)]
-    problems += map(Problem._make, broken_paths(survey))
-    if not survey.members and any(map(health_condition_in, survey.failures.values())):
+def _diagnose(status: ClusterStatus, *, expects_backup: bool) -> Diagnosis:
+    problems = [*status.machine_problems, *_endpoints(status)]
+    problems += map(Problem._make, broken_paths(status))
+    if not status.members and any(map(health_condition_in, status.failures.values())):
         summary = "The other members are serving in its place: give them as --endpoints to check the cluster."
         return Diagnosis(summary, -1, problems)
-    if not survey.members:
-        problems += [] if any(map(_is_expiry, survey.failures.values())) else [_NO_NODE]
+    if not status.members:
+        problems += [] if any(map(_is_expiry, status.failures.values())) else [_NO_NODE]
         return Diagnosis("The cluster's state is unknown.", -1, problems)
-    if mixed := list(_mixed_clusters(survey)):
+    if mixed := list(_mixed_clusters(status)):
         return Diagnosis("The cluster's state is unknown.", -1, [*problems, *mixed])
-    view, quorum = survey.view, judge_quorum(survey)
+    view, quorum = status.view, judge_quorum(status)
     healthy = [
         voter
         for voter in quorum.voting
-        if (voter, rpc_pb2.NOSPACE) not in survey.alarms() and not survey.health_condition_of(voter)
+        if (voter, rpc_pb2.NOSPACE) not in status.alarms() and not status.health_condition_of(voter)
     ]
-    problems += _quorum(survey, quorum)
-    for member in survey.members:
-        problems += _member(survey, member, view)
-    problems += _outsiders(survey)
-    problems += (*_contradictions(survey), *_declaration(survey, view), *_alarms(survey))
-    for name, report in survey.servers():
+    problems += _quorum(status, quorum)
+    for member in status.members:
+        problems += _member(status, member, view)
+    problems += _outsiders(status)
+    problems += (*_contradictions(status), *_declaration(status, view), *_alarms(status))
+    for name, report in status.servers():
         if report.HasField("node"):
             problems += (*_timing(name, report), *_space(name, report.node))
         elif not report.table.member_id and quorum.has_leader and not report.table.leader:
@@ -99,33 +99,33 @@ def _diagnose(survey: Survey, *, expects_backup: bool) -> Diagnosis:
         problems += _certificates(name, report)
         problems += _failing_tasks(name, report)
         problems += _event_loop(name, report)
-    problems += _silent_siblings(survey)
-    if survey.own_warning:
-        problems.append(Problem("this client", survey.own_warning, _RENEW))
-    problems += _revocation_lists(survey)
-    problems += _releases(survey)
-    problems += _backup(survey) if expects_backup else ()
+    problems += _silent_siblings(status)
+    if status.own_warning:
+        problems.append(Problem("this client", status.own_warning, _RENEW))
+    problems += _revocation_lists(status)
+    problems += _releases(status)
+    problems += _backup(status) if expects_backup else ()
     summary = f"{len(healthy)} of {len(quorum.voters)} voters are healthy: the cluster {quorum.verdict}."
-    summary += _reach(survey) + _plaintext(survey) + _versions(survey)
+    summary += _reach(status) + _plaintext(status) + _versions(status)
     return Diagnosis(summary, quorum.tolerated, problems)
 
 
-def _versions(survey: Survey) -> str:
+def _versions(status: ClusterStatus) -> str:
     names: defaultdict[str, list[str]] = defaultdict(list)
-    for name, report in survey.servers():
+    for name, report in status.servers():
         runtime = f" ({report.resources.runtime})" if report.resources.runtime else ""
         names[(version_in(report.release) or "unknown") + runtime].append(name)
     listed = "; ".join(f"{version} on {', '.join(servers)}" for version, servers in sorted(names.items()))
     return f" Version{'s' * (len(names) > 1)}: {listed}."
 
 
-def _latest_backup_report(survey: Survey) -> ServerReport:
-    reports = (it for _, it in survey.servers() if it.backup_oldest_ms or it.backup_space.is_paused)
+def _latest_backup_report(status: ClusterStatus) -> ServerReport:
+    reports = (it for _, it in status.servers() if it.backup_oldest_ms or it.backup_space.is_paused)
     return min(reports, key=lambda report: report.backup_report_age_ms, default=ServerReport())
 
 
-def _reach(survey: Survey) -> str:
-    report = _latest_backup_report(survey)
+def _reach(status: ClusterStatus) -> str:
+    report = _latest_backup_report(status)
     if not report.backup_oldest_ms:
         return ""
     text, space = f" The backup reaches back to {format_time(report.backup_oldest_ms)}.", report.backup_space
@@ -147,10 +147,10 @@ def _age_of(report: ServerReport) -> str:
     return format_duration(age_s - age_s % unit_s or 1)
 
 
-def _plaintext(survey: Survey) -> str:
+def _plaintext(status: ClusterStatus) -> str:
     """Return a sentence about --plaintext-networks, if it is used. That is a choice, and not a problem."""
     allowed = {
-        name: report.plaintext_networks for name, report in survey.servers() if report.plaintext_networks
+        name: report.plaintext_networks for name, report in status.servers() if report.plaintext_networks
     }
     networks = dict.fromkeys(network for listed in allowed.values() for network in listed)
     # Without the noun, a member with the default name would read "by default".
@@ -158,11 +158,11 @@ def _plaintext(survey: Survey) -> str:
     return f" Plaintext is allowed on {', '.join(networks)}, by {servers}." if allowed else ""
 
 
-def _endpoints(survey: Survey) -> Iterator[Problem]:
+def _endpoints(status: ClusterStatus) -> Iterator[Problem]:
     """Yield the endpoints that failed, except those that have other lines."""
-    urls = [url for member in survey.members for url in member.client_urls]
-    covered = {parse_endpoint(url) for url in (*urls, *survey.switched_off.values()) if url}
-    for endpoint, failure in sorted(survey.failures.items()):
+    urls = [url for member in status.members for url in member.client_urls]
+    covered = {parse_endpoint(url) for url in (*urls, *status.switched_off.values()) if url}
+    for endpoint, failure in sorted(status.failures.items()):
         if parse_endpoint(endpoint) in covered:
             continue
         if condition := health_condition_in(failure):
@@ -177,24 +177,24 @@ def _is_expiry(failure: KeyValueError) -> bool:
     return "expired" in root_cause(failure.as_status()).details
 
 
-def _silent_siblings(survey: Survey) -> Iterator[Problem]:
-    for endpoint, report in sorted(survey.proxies.items()):
+def _silent_siblings(status: ClusterStatus) -> Iterator[Problem]:
+    for endpoint, report in sorted(status.proxies.items()):
         for address in report.silent_siblings:
             remedy = "if this persists, restart that proxyd, and check its log and the machine's load"
             yield Problem(f"proxy {endpoint} ({address})", "is running, but does not answer", remedy)
 
 
-def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
+def _mixed_clusters(status: ClusterStatus) -> Iterator[Problem]:
     """Yield the servers that belong to another cluster than the nodes, if those agree, or else the groups."""
     names: defaultdict[int, list[str]] = defaultdict(list)
-    for name, report in survey.servers():
+    for name, report in status.servers():
         table = report.table
-        if table.cluster_id:  # the survey knows the members' names of one cluster only
+        if table.cluster_id:  # the status has the members' names of one cluster only
             own = (member.name for member in table.members if member.id == table.member_id)
             names[table.cluster_id].append(next(own, name))
-    of_nodes = {report.table.cluster_id for report in survey.nodes.values()} - {0}
+    of_nodes = {report.table.cluster_id for report in status.nodes.values()} - {0}
     # Nodes of another cluster are not asked for reports, unless they are among the endpoints.
-    are_nodes_foreign = bool(survey.foreign_urls) and not survey.nodes
+    are_nodes_foreign = bool(status.foreign_urls) and not status.nodes
     if are_nodes_foreign or (len(names) > 1 and len(of_nodes) == 1):
         remedy = (
             "if the nodes have the right data, run ",
@@ -211,12 +211,12 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
         yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_FOREIGN_SERVER)
 
 
-def _quorum(survey: Survey, quorum: Quorum) -> Iterator[Problem]:
+def _quorum(status: ClusterStatus, quorum: Quorum) -> Iterator[Problem]:
     voters, tolerated = len(quorum.voters), quorum.tolerated
-    if not survey.nodes:
+    if not status.nodes:
         yield _NO_NODE
     elif not quorum.has_leader:
-        remedy = how_to_get_a_leader(survey, quorum, survey.running)
+        remedy = how_to_get_a_leader(status, quorum, status.running)
         yield Problem("cluster", "has no leader, so it cannot accept writes", remedy)
     elif tolerated < (voters - 1) // 2:
         problem = f"can tolerate {max(0, tolerated)} more failures instead of {(voters - 1) // 2}"
@@ -233,46 +233,46 @@ def _quorum(survey: Survey, quorum: Quorum) -> Iterator[Problem]:
         )
 
 
-def _how_to_start(survey: Survey, name: str) -> str:
-    return "start it" if survey.is_run_by_hand else f"on {name}, run `sudo systemctl start raftd@{name}`"
+def _how_to_start(status: ClusterStatus, name: str) -> str:
+    return "start it" if status.is_run_by_hand else f"on {name}, run `sudo systemctl start raftd@{name}`"
 
 
-def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[Problem]:
-    name, report, leader = survey.name_of(member.id), survey.nodes.get(member.id), survey.leader
+def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Iterator[Problem]:
+    name, report, leader = status.name_of(member.id), status.nodes.get(member.id), status.leader
     behind = view.entries_behind.get(member.id)
-    if report is None and survey.is_foreign(name):
+    if report is None and status.is_foreign(name):
         return  # `_outsiders` has its line
-    if name in survey.switched_off:
+    if name in status.switched_off:
         return
     if not member.name:
         remedy: Remedy = (
-            _how_to_start(survey, name),
+            _how_to_start(status, name),
             "; or run ",
             Command("member remove", f"{member.id:x}"),
         )
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this persists, check its log")
-    elif survey.refuses_clients(member.id):
-        yield Problem(name, f"{survey.health_condition_of(member.id)}, so it is not serving clients", _CURE)
-    elif report is None and (foreign := survey.foreign_urls.intersection(member.client_urls)):
+    elif status.refuses_clients(member.id):
+        yield Problem(name, f"{status.health_condition_of(member.id)}, so it is not serving clients", _CURE)
+    elif report is None and (foreign := status.foreign_urls.intersection(member.client_urls)):
         problem = f"advertises {min(foreign)}, which reaches a different cluster from this machine"
         yield Problem(
             name, problem, "correct its --advertise-client-urls, or list all members in --endpoints"
         )
-    elif report is None and survey.is_running(member.id):
+    elif report is None and status.is_running(member.id):
         ports = ", ".join(map(parse_endpoint, member.client_urls))
         remedy = f"check the network path from this machine to its client port, {ports}, and its certificate"
         yield Problem(name, "is replicating, but does not answer clients", remedy)
     elif report is None:
-        yield _silent(survey, name)
-    elif survey.has_hung_disk(member.id):
+        yield _silent(status, name)
+    elif status.has_hung_disk(member.id):
         problem = f"has a hung disk: a sync has been running for {report.node.syncing_ms // 1000} s"
         yield Problem(name, problem, "check its disk; if it has failed, replace the machine")
-    elif survey.health_condition_of(member.id) and all(
-        member.id != alarmed for alarmed, _ in survey.alarms()
+    elif status.health_condition_of(member.id) and all(
+        member.id != alarmed for alarmed, _ in status.alarms()
     ):
-        yield Problem(name, survey.health_condition_of(member.id), _CURE)
+        yield Problem(name, status.health_condition_of(member.id), _CURE)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
     elif behind is not None and behind >= LAGGING_ENTRIES:
@@ -280,9 +280,9 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             name, f"is {behind} entries behind", "wait; if this persists, check its disk, CPU and network"
         )
     elif cut := [
-        survey.name_of(peer)
+        status.name_of(peer)
         for peer in report.node.disconnected
-        if _follows(survey, peer) and not has_broken_path(survey, member.id, peer)
+        if _follows(status, peer) and not has_broken_path(status, member.id, peer)
     ]:
         yield Problem(name, f"cannot reach {', '.join(cut)}", "check the network between their peer ports")
     if report is not None and report.node.unlisted:
@@ -293,27 +293,27 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(name, problem, 'list all members, or set initial-cluster-state = "existing"')
 
 
-def _silent(survey: Survey, name: str) -> Problem:
+def _silent(status: ClusterStatus, name: str) -> Problem:
     """Return the problem of a member that neither replicates nor answers clients."""
-    if any(map(_is_expiry, _failures_of(survey, name))):
+    if any(map(_is_expiry, _failures_of(status, name))):
         return Problem(name, "is running, but a certificate has expired", _RENEW_EXPIRED)
-    if not survey.nodes:
+    if not status.nodes:
         remedy = (
             f"on {name}, run `systemctl status raftd@{name}`, which shows what it is waiting for, if it is "
             "running"
         )
         return Problem(name, "does not answer, or is waiting for other nodes", remedy)
-    if survey.absent().get(name) != 0 and name in survey.running:
+    if status.absent().get(name) != 0 and name in status.running:
         return Problem(name, "is running, but does not answer", "check its ports and its log")
-    if survey.absent().get(name) != 0 and _is_dropped(survey, name):
+    if status.absent().get(name) != 0 and _is_dropped(status, name):
         remedy = "start its machine, or allow its ports in the security group or firewall"
         return Problem(name, "does not answer, and does not refuse connections either", remedy)
-    if survey.absent().get(name) != 0:
+    if status.absent().get(name) != 0:
         remedy = (
-            f'{_how_to_start(survey, name)}; if it does not stay up, see "Main process exited" in the runbook'
+            f'{_how_to_start(status, name)}; if it does not stay up, see "Main process exited" in the runbook'
         )
         return Problem(name, "does not answer", remedy)
-    if survey.leader is None:
+    if status.leader is None:
         return Problem(
             name,
             "has no data and is waiting to join",
@@ -327,43 +327,43 @@ def _silent(survey: Survey, name: str) -> Problem:
     )
 
 
-def _is_dropped(survey: Survey, name: str) -> bool:
+def _is_dropped(status: ClusterStatus, name: str) -> bool:
     """True if connections to the member's client port are lost, whereas a stopped node's would be refused."""
-    return any(failure.reason is Reason.CONNECTION_DROPPED for failure in _failures_of(survey, name))
+    return any(failure.reason is Reason.CONNECTION_DROPPED for failure in _failures_of(status, name))
 
 
-def _failures_of(survey: Survey, name: str) -> list[KeyValueError]:
+def _failures_of(status: ClusterStatus, name: str) -> list[KeyValueError]:
     urls = {
-        parse_endpoint(url) for member in survey.members if member.name == name for url in member.client_urls
+        parse_endpoint(url) for member in status.members if member.name == name for url in member.client_urls
     }
-    return [failure for url, failure in survey.failures.items() if parse_endpoint(url) in urls]
+    return [failure for url, failure in status.failures.items() if parse_endpoint(url) in urls]
 
 
-def _outsiders(survey: Survey) -> Iterator[Problem]:
+def _outsiders(status: ClusterStatus) -> Iterator[Problem]:
     """Yield the nodes that should be members, but belong to another cluster or wait to be added."""
-    members = {survey.name_of(member.id) for member in survey.members}
-    for name, cluster_id in sorted(survey.absent().items()):
-        if survey.is_foreign(name):
+    members = {status.name_of(member.id) for member in status.members}
+    for name, cluster_id in sorted(status.absent().items()):
+        if status.is_foreign(name):
             yield Problem(name, f"belongs to another cluster, {cluster_id:x}", _STOP_FOREIGN_SERVER)
         elif name not in members and not cluster_id:
             remedy = ("run ", DELIVER, ", or ", Command("member add", name, "--peer-urls", "URL"))
             yield Problem(name, "has no data and is waiting to join, but is not a member", remedy)
 
 
-def _contradictions(survey: Survey) -> Iterator[Problem]:
+def _contradictions(status: ClusterStatus) -> Iterator[Problem]:
     remedy = (
         'stop the member that is running twice, or from an older copy of its data; see "served apart" in '
         "the runbook"
     )
-    leaders = [report.table for member, report in survey.nodes.items() if report.table.leader == member]
+    leaders = [report.table for member, report in status.nodes.items() if report.table.leader == member]
     # A deposed leader that does not know it yet has an earlier term, and other voters.
     has_only_voter = any(
-        len(table.members) - len(survey.nodes[table.member_id].node.learners) == 1 for table in leaders
+        len(table.members) - len(status.nodes[table.member_id].node.learners) == 1 for table in leaders
     )
     if len(leaders) > 1 and (has_only_voter or len({table.term for table in leaders}) < len(leaders)):
-        names = " and ".join(sorted(survey.name_of(table.member_id) for table in leaders))
+        names = " and ".join(sorted(status.name_of(table.member_id) for table in leaders))
         yield Problem("cluster", f"is split: {names} each lead part of it, so writes may be lost", remedy)
-    for name, report in survey.servers():
+    for name, report in status.servers():
         for evidence in report.node.contradictions:
             yield Problem(
                 name,
@@ -372,8 +372,8 @@ def _contradictions(survey: Survey) -> Iterator[Problem]:
             )
 
 
-def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
-    members = [MemberState(member.id, member.name, tuple(member.peer_urls)) for member in survey.members]
+def _declaration(status: ClusterStatus, view: NodeReport) -> Iterator[Problem]:
+    members = [MemberState(member.id, member.name, tuple(member.peer_urls)) for member in status.members]
     present = {member.name_among(view.declared): member for member in members}
     differences = [f"{name} is not declared" for name in sorted(present) if name not in view.declared]
     for name, url in sorted(view.declared.items()):
@@ -391,15 +391,15 @@ def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
         yield Problem("cluster", problem, remedy)
 
 
-def _follows(survey: Survey, member_id: int) -> bool:
+def _follows(status: ClusterStatus, member_id: int) -> bool:
     """True if the member answers and is not the subject of a line about being cut off."""
-    report = survey.nodes.get(member_id)
-    return report is not None and bool(report.table.leader or survey.leader is None)
+    report = status.nodes.get(member_id)
+    return report is not None and bool(report.table.leader or status.leader is None)
 
 
-def _alarms(survey: Survey) -> Iterator[Problem]:
-    for member_id, alarm in survey.alarms():
-        name = survey.name_of(member_id) if member_id else "cluster"
+def _alarms(status: ClusterStatus) -> Iterator[Problem]:
+    for member_id, alarm in status.alarms():
+        name = status.name_of(member_id) if member_id else "cluster"
         if alarm == rpc_pb2.CORRUPT:
             remedy: Remedy = (
                 'wait for it to be repaired; if this persists, see "corrupt cluster" in the runbook'
@@ -470,15 +470,15 @@ def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
         yield Problem(name, warning, _CERTIFICATE_REMEDIES.get(kind, _RENEW))
 
 
-def _revocation_lists(survey: Survey) -> Iterator[Problem]:
+def _revocation_lists(status: ClusterStatus) -> Iterator[Problem]:
     """Yield the servers that have an older list of a CA than another server or the caller."""
     newest: dict[bytes, tuple[int, int]] = {}
     for other in (
-        *survey.own_lists,
-        *(version for _, report in survey.servers() for version in report.revocation_lists),
+        *status.own_lists,
+        *(version for _, report in status.servers() for version in report.revocation_lists),
     ):
         newest[other.issuer] = max(newest.get(other.issuer, (0, 0)), (other.issued_s, other.entries))
-    for name, report in survey.servers():
+    for name, report in status.servers():
         if any(
             (version.issued_s, version.entries) < newest[version.issuer]
             for version in report.revocation_lists
@@ -487,11 +487,11 @@ def _revocation_lists(survey: Survey) -> Iterator[Problem]:
             yield Problem(name, problem, ("run ", DELIVER, ", or copy the .crl files to it"))
 
 
-def _releases(survey: Survey) -> Iterator[Problem]:
+def _releases(status: ClusterStatus) -> Iterator[Problem]:
     names: defaultdict[str, list[str]] = defaultdict(list)
-    for name, report in survey.servers():
+    for name, report in status.servers():
         names[report.release or "an earlier one"].append(name)
-    if len(names) > 1 or not all(report.release for _, report in survey.servers()):
+    if len(names) > 1 or not all(report.release for _, report in status.servers()):
         listed = "; ".join(f"{release} on {', '.join(servers)}" for release, servers in sorted(names.items()))
         problem = (
             "runs different releases" if len(names) > 1 else "runs a release that cannot be fully checked"
@@ -503,8 +503,8 @@ def _releases(survey: Survey) -> Iterator[Problem]:
         )
 
 
-def _backup(survey: Survey) -> Iterator[Problem]:
-    reports = [report for _, report in survey.servers() if report.HasField("backup_age_ms")]
+def _backup(status: ClusterStatus) -> Iterator[Problem]:
+    reports = [report for _, report in status.servers() if report.HasField("backup_age_ms")]
     # A server that the uploader has left, such as a former leader, has not heard of a loss since.
     outdated_ms = (
         min((report.backup_report_age_ms for report in reports), default=0) + BACKUP_REPORT_LASTS_S * 1000
@@ -521,7 +521,7 @@ def _backup(survey: Survey) -> Iterator[Problem]:
         yield Problem("backup", "is lost or damaged, and has not been replaced yet", _READ_UPLOADERS_LOG)
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem("backup", f"is {min(ages_ms) // 60_000} minutes old", _READ_UPLOADERS_LOG)
-    yield from _backup_space(_latest_backup_report(survey))
+    yield from _backup_space(_latest_backup_report(status))
 
 
 def _backup_space(report: ServerReport) -> Iterator[Problem]:

@@ -34,7 +34,7 @@ from clientctl.tools.machines.system_python.claim import EDITION_FILE, LAST_SEEN
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
-from clientctl.tools.members.survey import Problem, Survey
+from clientctl.tools.members.cluster_status import ClusterStatus, Problem
 from clientctl.tools.remedies import DELIVER, SETUP, Command
 from raftd.shared.tls.identity import Role
 
@@ -44,9 +44,11 @@ _DELIVER: Final = ("run ", DELIVER)
 
 
 def examine(
-    directory: Path, survey: Callable[[Administration], Awaitable[Survey]], progress: Callable[[str], None]
-) -> Survey:
-    """Call `survey` for the cluster of a directory over SSH, with the problems of its machines. Raises
+    directory: Path,
+    fetch_status: Callable[[Administration], Awaitable[ClusterStatus]],
+    progress: Callable[[str], None],
+) -> ClusterStatus:
+    """Call `fetch_status` for the cluster of a directory over SSH, with the problems of its machines. Raises
     CertificatesRefused, Refused, OSError, or ValueError for an invalid key."""
     certificates, description = CertificateDirectory(directory), DescriptionFile(directory).description()
     folders = MachineFolders(certificates, description, description.certificate_days)
@@ -56,7 +58,7 @@ def examine(
         inspected = inspect(description, made, stands_in=False)
         claimed, _ = claims.read(description.machines, made)
         volumes = read_volumes(description, made, inspected)
-        found = trio.run(survey, operator_client(folders, made))
+        found = trio.run(fetch_status, operator_client(folders, made))
     found.switched_off = _switched_off(description, inspected, found)
     found.machine_summary = summary_of_releases(inspected.facts)
     problems = list(_of_unreachable(description, inspected, found))
@@ -94,7 +96,7 @@ def examine_this_machine() -> Iterator[Problem]:
         yield from _of_renewal("this machine", inspection.renewal())
 
 
-def examine_protection(found: Survey) -> Iterator[Problem]:
+def examine_protection(found: ClusterStatus) -> Iterator[Problem]:
     """Yield a problem if the cluster that this machine was delivered for has lost its authentication."""
     with suppress(OSError):
         recorded = LastSeen.of_texts([read_text(Path(LAST_SEEN_PATH)) or ""])
@@ -111,26 +113,26 @@ def is_set_up_without_backup(directory: Path | None) -> bool:
     return False
 
 
-def _of_protection(recorded: LastSeen, found: Survey) -> Iterator[Problem]:
+def _of_protection(recorded: LastSeen, found: ClusterStatus) -> Iterator[Problem]:
     if recorded.requires_auth and is_open(found):
         problem = "no longer has authentication enabled, so any certificate can read and write all keys"
         enable, accept = (Command("deliver", flag) for flag in ("--enable-auth", "--without-auth"))
         yield Problem("cluster", problem, ("run ", enable, ", or ", accept, " to accept that"))
 
 
-def _switched_off(description: Description, found: Inspection, survey: Survey) -> dict[str, str]:
-    """Return `Survey.switched_off`."""
-    running = {member.name for member in survey.members if survey.is_running(member.id)}
+def _switched_off(description: Description, found: Inspection, status: ClusterStatus) -> dict[str, str]:
+    """Return `ClusterStatus.switched_off`."""
+    running = {member.name for member in status.members if status.is_running(member.id)}
     endpoints = {node.name: client_url(node) for node in description.of(Role.NODE)}
     endpoints |= {proxy.name: proxy_url(proxy) for proxy in description.of(Role.PROXY)}
     return {
         name: endpoints.get(name, "")
         for name, reason in found.unreachable.items()
-        if SWITCH_ON in reason and name not in running and endpoints.get(name) not in survey.proxies
+        if SWITCH_ON in reason and name not in running and endpoints.get(name) not in status.proxies
     }
 
 
-def _of_unreachable(description: Description, found: Inspection, survey: Survey) -> Iterator[Problem]:
+def _of_unreachable(description: Description, found: Inspection, status: ClusterStatus) -> Iterator[Problem]:
     servers = {
         machine.name for machine in description.machines if machine.ssh and machine.role is not Role.CLIENT
     }
@@ -142,7 +144,7 @@ def _of_unreachable(description: Description, found: Inspection, survey: Survey)
         yield Problem("cluster", problem, "fix SSH access before you fix anything else")
     for name, reason in sorted(found.unreachable.items()):
         said, is_silent, remedy = reason.partition(f"; {SWITCH_ON}")
-        if name in survey.switched_off:
+        if name in status.switched_off:
             yield Problem(name, f"does not answer ({said})", SWITCH_ON + remedy)
         elif is_silent:
             yield Problem(name, f"is running, but cannot be checked over SSH ({said})", remedy)
@@ -215,7 +217,7 @@ def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
         if found["failure"]:
             yield Problem(name, f"{unit} has failed: {found['failure']}", "fix that, and start it")
         elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT, BACKUP_UNIT)):
-            # NGINX hides a proxy from the survey, and a backup takes minutes to look old.
+            # NGINX hides a proxy from the cluster status, and a backup takes minutes to look old.
             yield Problem(name, f"{unit} is not running", _DELIVER)
         if found["state"] and not found["is_enabled"]:
             yield Problem(name, f"{unit} is not enabled, so it will not start after a reboot", _DELIVER)

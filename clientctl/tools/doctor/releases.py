@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.observe.offers import Servers, running_on, unfinished_upgrade
 from clientctl.tools.machines.system_python.inspection import Facts
-from clientctl.tools.members.survey import Problem, Survey
+from clientctl.tools.members.cluster_status import ClusterStatus, Problem
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared.tls.identity import Role
 
@@ -21,7 +21,7 @@ def summary_of_releases(facts: Mapping[str, Facts]) -> str:
 
 
 def problems_of_releases(
-    description: Description, facts: Mapping[str, Facts], survey: Survey
+    description: Description, facts: Mapping[str, Facts], status: ClusterStatus
 ) -> Iterator[Problem]:
     found = (
         unfinished_upgrade(name, own["release"], own["units"], own["last_upgrade"])
@@ -31,7 +31,7 @@ def problems_of_releases(
     servers = Servers(description.machines, facts)
     installed = {name: [own["release"]] for name, own in servers.facts.items() if own["release"]}
     # The servers' reports tell releases apart only by their code, and not by their Python or libraries.
-    is_reported = len({report.release for _, report in survey.servers()}) > 1
+    is_reported = len({report.release for _, report in status.servers()}) > 1
     if len({release for (release,) in installed.values()}) > 1 and not (unfinished or is_reported):
         upgrade, rollback = (Command("deliver", flag) for flag in ("--upgrade", "--rollback"))
         remedy = ("run ", upgrade, " or ", rollback) if servers.last_upgrade else ("run ", upgrade)

@@ -47,9 +47,9 @@ from clientctl.tools.machines.system_python import claim, installer
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.machines.verify import verification
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from clientctl.tools.members.reconciliation import expel, observe, reconcile, until_healthy
 from clientctl.tools.members.steps import Action, Blocked, ClusterState, Step
-from clientctl.tools.members.survey import survey
 from clientctl.tools.users import changes as users
 from clientctl.tools.users.reconciliation import reconcile_users
 from raftd.shared.tls.identity import Role
@@ -234,7 +234,7 @@ class Delivery:
         """Tell the directory and the machines what the cluster is like now, if it serves."""
         if CLUSTER in self.outcomes.dropped:
             return
-        seen = LastSeen.of_survey(observation.survey_cluster(self._folders, self._logins))
+        seen = LastSeen.of_status(observation.fetch_status_over_ssh(self._folders, self._logins))
         if seen.requires_auth is None:
             return
         is_still_required = self._seen.last_seen.requires_auth and not self._options.accepts_open
@@ -558,7 +558,10 @@ class Delivery:
             machine for machine in machines if not machine.ssh and machine.role is not Role.CLIENT
         ]:
             with suppress(Blocked):  # the cluster's outcome has it already
-                found, versions = trio.run(survey, self._client()), self._folders.certificates.list_versions()
+                found, versions = (
+                    trio.run(fetch_cluster_status, self._client()),
+                    self._folders.certificates.list_versions(),
+                )
                 for server in servers:
                     for problem in verification.list_problems(server, found, versions):
                         self.outcomes.fail(server.name, problem)

@@ -23,6 +23,7 @@ from clientctl.connection.administration import Administration
 from clientctl.connection.advertised import advertised
 from clientctl.connection.link import CLUSTER
 from clientctl.errors import KeyValueError
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from clientctl.tools.members.steps import (
     Action,
     Blocked,
@@ -33,7 +34,6 @@ from clientctl.tools.members.steps import (
     next_removal,
     next_step,
 )
-from clientctl.tools.members.survey import survey
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.quorum import LAGGING_ENTRIES
@@ -55,7 +55,7 @@ class Superseded(Blocked):
 async def observe(client: Administration, others: Sequence[str] = ()) -> ClusterState:
     """Return the cluster's state as its leader knows it. `others` are asked if the endpoints lead to no
     leader. Raises Blocked."""
-    found = await survey(client, others)
+    found = await fetch_cluster_status(client, others)
     if found.foreign_urls or len({report.table.cluster_id for report in found.nodes.values()} - {0}) > 1:
         raise Blocked("the nodes belong to different clusters; run `clientctl doctor`")
     if (leader := found.leader) is None:
@@ -262,6 +262,6 @@ class _Applier:
 
 async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:
     """True if there is no leader to ask, and the other servers know of no undeclared node."""
-    found = await survey(client)
+    found = await fetch_cluster_status(client)
     names = {member.name for member in found.members if member.name}
     return found.leader is None and bool(names) and names <= declared.keys()

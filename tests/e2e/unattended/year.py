@@ -12,7 +12,7 @@ import trio
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from raftd.shared.limits import MIB
 from tests.e2e.unattended.machines import CERTIFICATE_S, DISK_BYTES, NODES, PROXIES, Site
 
@@ -104,7 +104,7 @@ class Year:
         """Return when the next write can leave no member too far behind."""
 
         async def have_caught_up() -> bool:
-            leader = (await survey(self._operator)).leader
+            leader = (await fetch_cluster_status(self._operator)).leader
             lags = list(leader.node.entries_behind.values()) if leader else []
             return len(lags) == len(NODES) - 1 and max(lags) <= LAG_WRITES
 
@@ -200,17 +200,17 @@ class Year:
         )
 
     async def _ids(self) -> dict[str, int]:
-        return {member.name: member.id for member in (await survey(self._operator)).members}
+        return {member.name: member.id for member in (await fetch_cluster_status(self._operator)).members}
 
     async def _leader(self) -> str:
-        found = await survey(self._operator)
+        found = await fetch_cluster_status(self._operator)
         return found.name_of(found.leader.table.member_id) if found.leader else ""
 
     async def _until_whole(self, without: int = 0) -> None:
         """Wait until the doctor finds all servers, and one failure to spare."""
 
         async def is_whole() -> bool:
-            found = await survey(self._operator)
+            found = await fetch_cluster_status(self._operator)
             has_all = len(found.nodes) == len(NODES) and len(found.proxies) == len(PROXIES)
             return has_all and without not in found.nodes and diagnose(found).tolerated_failures == 1
 
@@ -223,7 +223,9 @@ class Year:
                     if result := await attempt():
                         return result
                 await trio.sleep(0.3)
-        raise AssertionError(f"timed out waiting for {what}: {diagnose(await survey(self._operator))}")
+        raise AssertionError(
+            f"timed out waiting for {what}: {diagnose(await fetch_cluster_status(self._operator))}"
+        )
 
     def _say(self, line: str) -> None:
         seconds = trio.current_time() - self._began

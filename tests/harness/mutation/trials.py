@@ -41,7 +41,7 @@ class Trials:
             if type(found) is FunctionType:
                 self._functions.get(found.__code__.co_filename, []).append(found)
         gc.freeze()
-        self._took_s, self._reaching = _in_fork(self._survey)
+        self._took_s, self._reaching = _in_fork(self._fetch_status)
         print(f"{len(self._took_s)} of {len(self._items)} tests pass without a mutation", flush=True)
         for mutation in self._mutations:
             verdict = self._judge(mutation)
@@ -50,7 +50,7 @@ class Trials:
                 print(f"{verdict}: {mutation}", flush=True)
         return True
 
-    def _survey(self):
+    def _fetch_status(self):
         """Return the time of each test that passes, and the tests that reach each line."""
         os.environ["COVERAGE_CORE"] = "ctrace"  # the default of newer Pythons has no contexts
         tracing = coverage.Coverage(data_file=None, config_file=False, include=list(self._functions))

@@ -14,7 +14,7 @@ from clientctl.client import Client
 from clientctl.connection.link import dialling
 from clientctl.errors import NotDone, ReplyLost
 from clientctl.tools.doctor.broken_paths import health_condition_in
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from clientctl.user import User
 from raftd.config import LARGE_REPLY_BYTES
 from raftd.node.health import HealthCondition
@@ -179,7 +179,7 @@ async def test_doctor_learns_the_health_condition_of_a_member_that_is_out_of_rot
 
         async def names_its_condition():
             async with Client([sick.address], dial_timeout=0.01) as client:
-                failures = (await survey(client)).failures.values()
+                failures = (await fetch_cluster_status(client)).failures.values()
             return list(map(health_condition_in, failures)) == [HealthCondition.FULL_DISK.value]
 
         await until(names_its_condition)

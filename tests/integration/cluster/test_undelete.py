@@ -12,7 +12,7 @@ from clientctl.config import REVERT_KEYS_MAX, TXN_OPERATIONS
 from clientctl.errors import NotDone
 from clientctl.main import run
 from clientctl.requests import put_request
-from clientctl.tools.members.survey import revision_times
+from clientctl.tools.members.cluster_status import revision_times
 from clientctl.undelete import Parts, Scope, Selection, take_back_part
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX

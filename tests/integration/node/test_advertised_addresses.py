@@ -14,7 +14,7 @@ from clientctl.connection import link as links
 from clientctl.connection.advertised import advertised, dial_endpoint
 from clientctl.main import run
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from raftd.shared.discovery.server_check import WrongCluster
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
@@ -211,7 +211,9 @@ async def test_a_proxy_writes_through_the_follower_at_the_leaders_address(tmp_pa
 def test_doctor_blames_a_proxy_whose_nodes_have_become_another_cluster():
     url = "http://127.0.0.1:1"
     table = TableUpdate(cluster_id=1, members=[TableMember(id=2, name="n1", client_urls=[url])])
-    (found,) = diagnose(Survey(proxies={"p:1": ServerReport(table=table)}, foreign_urls={url})).problems
+    (found,) = diagnose(
+        ClusterStatus(proxies={"p:1": ServerReport(table=table)}, foreign_urls={url})
+    ).problems
     assert (found.subject, "restart 'proxyd*'" in str(found)) == ("proxy p:1", True)
 
 

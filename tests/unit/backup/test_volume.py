@@ -16,7 +16,7 @@ from clientctl.tools.backup.objects import SNAPSHOT, VERIFIED, Entry, TimelineId
 from clientctl.tools.backup.times import format_time
 from clientctl.tools.backup.volume import LIMIT_FILE
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from raftd.shared.limits import MIB
 from tests.support.backup.uploading import QUICK, Backup, problems, until_reported
 from tests.support.volumes import mounted
@@ -70,7 +70,7 @@ async def pass_snapshots(backup, client, count):
 
 async def diagnosis_with(client, text):
     with trio.fail_after(BOUND_S):
-        while text not in str(found := diagnose(await survey(client))):
+        while text not in str(found := diagnose(await fetch_cluster_status(client))):
             await trio.lowlevel.checkpoint()
     return found
 

@@ -23,7 +23,7 @@ from bench.results.regressions import _FIGURES, failures, reasons_not_to_compare
 from bench.statistics import summarize_ns
 from bench.trials.outages import failover_figures
 from bench.trials.trial import Trial
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from raftd.shared.pb.table_pb2 import ServerReport, ServerResources
 
 
@@ -50,7 +50,7 @@ def report(rates=(200, 5000, 4800), **changes):
         **heading("measure", flags, None),
         "runs": [step(1, 100, rate=100), *map(step, (1, 8, 64), rates, strict=False)],
         "faults": {"kill": failover_figures([trial])},
-        "cluster": described(Survey()),
+        "cluster": described(ClusterStatus()),
         "throughput": throughput(3000),
         "half_load": {},
         "min_rate": None,
@@ -141,7 +141,9 @@ def test_busy_machines_share_one_warning():
 
 def test_proxies_that_share_a_name_are_told_apart_by_address():
     names = {"a:1": "p1", "b:1": "proxy", "c:1": "proxy"}
-    cluster = described(Survey(proxies={address: ServerReport(name=it) for address, it in names.items()}))
+    cluster = described(
+        ClusterStatus(proxies={address: ServerReport(name=it) for address, it in names.items()})
+    )
     assert [it["name"] for it in cluster["servers"]] == ["p1", "proxy b:1", "proxy c:1"]
 
 
@@ -206,7 +208,7 @@ def test_the_time_line_marks_the_fault_and_the_election_between_the_writes():
     ],
 )
 def test_the_conditions_say_what_each_server_runs_on(resources, words):
-    cluster = described(Survey(proxies={"p:1": ServerReport(resources=resources)}))
+    cluster = described(ClusterStatus(proxies={"p:1": ServerReport(resources=resources)}))
     assert f"proxy p:1: {words}" in page(report(cluster=cluster))
 
 
@@ -228,7 +230,7 @@ def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
         times = {"machine_busy_s": 3 * seconds, "machine_total_s": 4 * seconds, "process_cpu_s": seconds}
         resources = ServerResources(machine="m", nginx_cpu_s=seconds, **times)
         siblings = [ServerReport(listen_address=other, resources=resources)]
-        found = Survey(
+        found = ClusterStatus(
             proxies={
                 "p": ServerReport(name="p1", listen_address=answering, resources=resources, siblings=siblings)
             }
@@ -238,7 +240,7 @@ def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
     before, after = reading(10, "a", "b"), reading(20, "b", "a")
     programs = ["p1 #1", "p1 #2", "NGINX at p1"]
     assert machines(before, after) == [{"programs": programs, "other_cpu_share": 0}]
-    assert "through NGINX" in page(report(cluster=described(before.survey) | {"members": ["n1"]}))
+    assert "through NGINX" in page(report(cluster=described(before.status) | {"members": ["n1"]}))
 
 
 def compared(folder, one, other, encoding="utf-8", flags=()):
@@ -284,7 +286,7 @@ def test_a_comparison_names_a_different_disk(tmp_path, change):
 @pytest.mark.parametrize(("one_ms", "other_ms"), [(0.02, 0.09), (2.0, 2.6)])
 def test_noise_is_no_difference(tmp_path, one_ms, other_ms):
     def run(ms):
-        cluster = described(Survey()) | {"sync_p99_ms": ms, "round_trip_ms": ms}
+        cluster = described(ClusterStatus()) | {"sync_p99_ms": ms, "round_trip_ms": ms}
         return report(disk={"directory": "/tmp", "fdatasync_p50_ms": ms}, cluster=cluster)
 
     assert "Same flags" in compared(tmp_path, run(one_ms), run(other_ms)).output
@@ -429,7 +431,7 @@ def test_what_a_run_chooses_at_random_is_no_difference(tmp_path):
             "prefix": f"{prefix}bench-{port:012}/",
             "token": port,
         }
-        cluster = described(Survey(proxies={f"h:{port}": ServerReport()}))
+        cluster = described(ClusterStatus(proxies={f"h:{port}": ServerReport()}))
         return report(flags=report()["flags"] | flags, cluster=cluster)
 
     assert "Same flags" in compared(tmp_path, run(1, "a/"), run(2, "a/")).output

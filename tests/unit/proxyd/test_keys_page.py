@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from clientctl import Client
-from clientctl.tools.members.survey import revision_times
+from clientctl.tools.members.cluster_status import revision_times
 from raftd.shared.pb import auth_pb2 as auth
 from tests.support.browser import a_browser
 from tests.support.methods import AUTH

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from clientctl import Client
-from clientctl.tools.doctor.broken_paths import survey_with_paths
+from clientctl.tools.doctor.broken_paths import fetch_status_with_paths
 from clientctl.tools.doctor.cluster import _silent_siblings
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from proxyd.siblings import spreading
 from proxyd.siblings.directory import Siblings
 from raftd.serving.transport.balancer import Balancer
@@ -59,7 +59,7 @@ async def test_top_adds_them_up_at_a_proxy_and_at_a_node(tmp_path, directory, mo
 
 
 @pytest.mark.slow
-async def test_a_survey_has_each_one_and_tells_the_hung_from_the_gone(tmp_path, directory):
+async def test_the_cluster_status_has_each_sibling_and_tells_the_hung_from_the_gone(tmp_path, directory):
     with socket.socket(socket.AF_UNIX) as hung, socket.socket(socket.AF_UNIX) as killed:
         killed.bind(f"{directory}/killed:1.sock")
         hung.bind(f"{directory}/hung:1.sock")
@@ -72,7 +72,7 @@ async def test_a_survey_has_each_one_and_tells_the_hung_from_the_gone(tmp_path, 
         ):
 
             async def with_sibling():
-                found = await survey(client)
+                found = await fetch_cluster_status(client)
                 return any(report.siblings for report in found.proxies.values()) and found
 
             found = await until(with_sibling)
@@ -89,7 +89,7 @@ async def test_doctor_gets_past_a_hung_one_and_does_not_blame_the_network(tmp_pa
             running_nginx([healthy, f"127.0.0.1:{hung.getsockname()[1]}"][::order]) as nginx,
         ):
             async with Client([nginx.address]) as client:
-                found = await survey_with_paths(client)
+                found = await fetch_status_with_paths(client)
     assert (list(found.proxies), found.failures, found.loses_large_messages) == ([nginx.address], {}, [])
 
 

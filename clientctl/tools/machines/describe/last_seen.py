@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from clientctl.tools.machines.raftd_python.retention import Settings
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 
 LAST_SEEN_FILE: Final = "last-seen.json"
 
@@ -33,7 +33,7 @@ class LastSeen(NamedTuple):
         return cls.combined(copies)
 
     @classmethod
-    def of_survey(cls, found: Survey) -> LastSeen:
+    def of_status(cls, found: ClusterStatus) -> LastSeen:
         """Without a leader, nodes may not know yet that authentication is on."""
         reports = [*filter(None, [found.leader]), *(report for _, report in found.servers())]
         tables = [report.table for report in reports if report.table.cluster_id]
@@ -57,7 +57,7 @@ class LastSeen(NamedTuple):
         return json.dumps(fields | {"backup": dict(self.backup)} if self.backup else fields)
 
 
-def is_open(found: Survey) -> bool:
+def is_open(found: ClusterStatus) -> bool:
     """True if the cluster is known to serve without authentication."""
     leader = found.leader
     return leader is not None and not any(report.table.policy for report in found.nodes.values())

@@ -30,7 +30,7 @@ from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.releases import Release
 from clientctl.tools.machines.system_python.renewer import digest_of
-from clientctl.tools.members.survey import Survey, survey
+from clientctl.tools.members.cluster_status import ClusterStatus, fetch_cluster_status
 from clientctl.tools.remedies import Command, Place
 from clientctl.tools.users.changes import Accounts
 from clientctl.tools.users.reconciliation import read_accounts
@@ -66,7 +66,7 @@ class Observation:
     previews: Mapping[str, remote.Reply] = field(default_factory=dict)
     """Of those that have raftd, and no other machine's identity."""
 
-    cluster: Survey = field(default_factory=Survey)
+    cluster: ClusterStatus = field(default_factory=ClusterStatus)
     volumes: Mapping[str, restorer.Volume] = field(default_factory=dict)
     """Of the nodes."""
     format_level: int = 0
@@ -139,7 +139,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
             previews[name] = remote.ask(logins.to(machine), Request.PREVIEW, identity, files)
 
     logins.each(preview, in_service.machines)
-    cluster = survey_cluster(folders, logins) if claimed or not unreachable else Survey()
+    cluster = fetch_status_over_ssh(folders, logins) if claimed or not unreachable else ClusterStatus()
     running = (LastSeen(backup=reply.retention.get(BACKUP, {})) for reply in previews.values())
     seen = Observation(
         folders.description,
@@ -165,7 +165,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         accounts=accounts_of(folders, logins) if cluster.leader else None,
         volumes=read_volumes(in_service, logins, found),
         last_seen=LastSeen.combined(
-            [LastSeen.of_survey(cluster), *running, folders.last_seen(claimed[name] for name in previews)]
+            [LastSeen.of_status(cluster), *running, folders.last_seen(claimed[name] for name in previews)]
         ),
     )
     has_new_machines = not all(facts["is_installed"] for facts in found.facts.values())
@@ -196,11 +196,11 @@ def format_level_for(
     return max(logins.each(read, nodes), default=0)
 
 
-def survey_cluster(folders: MachineFolders, logins: Logins) -> Survey:
+def fetch_status_over_ssh(folders: MachineFolders, logins: Logins) -> ClusterStatus:
     # An invalid key of the operator's must not hold up revocations. A later phase reports it.
     with suppress(ValueError):
-        return trio.run(survey, operator_client(folders, logins))
-    return Survey()
+        return trio.run(fetch_cluster_status, operator_client(folders, logins))
+    return ClusterStatus()
 
 
 def accounts_of(folders: MachineFolders, logins: Logins) -> Accounts | None:

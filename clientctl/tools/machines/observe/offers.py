@@ -12,7 +12,7 @@ from clientctl.tools.machines.observe.software import Software, read_software
 from clientctl.tools.machines.system_python.inspection import Facts, Unit
 from clientctl.tools.machines.system_python.releases import Release, Upgrade
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
-from clientctl.tools.members.survey import Problem
+from clientctl.tools.members.cluster_status import Problem
 from clientctl.tools.remedies import Command
 from raftd.shared.tls.identity import Role
 

@@ -16,7 +16,7 @@ from clientctl.tools.machines.system_python import inspection, renewer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.inspection import Attempt, Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
-from clientctl.tools.members.survey import Problem
+from clientctl.tools.members.cluster_status import Problem
 from clientctl.tools.remedies import SETUP, Command
 from raftd.shared.tls.identity import Role
 

@@ -11,7 +11,7 @@ from clientctl.tools.machines.observe.software import Kind
 from clientctl.tools.machines.observe.versions import OLDEST_VERSION, is_unsupported, regressions, version_of
 from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.releases import Release
-from clientctl.tools.members.survey import Problem
+from clientctl.tools.members.cluster_status import Problem
 from raftd.shared.tls.identity import Role
 
 

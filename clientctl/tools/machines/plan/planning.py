@@ -26,7 +26,7 @@ from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBE
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
-from clientctl.tools.members.survey import Problem
+from clientctl.tools.members.cluster_status import Problem
 from clientctl.tools.remedies import Place
 from clientctl.tools.users.changes import ROOT, Accounts, changes_for, deleted_by_hand
 from raftd.shared.tls.identity import Role

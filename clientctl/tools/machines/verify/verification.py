@@ -15,9 +15,9 @@ from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import inspection, uploader
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.members.cluster_status import ClusterStatus, fetch_cluster_status
 from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.steps import Blocked
-from clientctl.tools.members.survey import Survey, survey
 from raftd.shared.lineage import differ
 from raftd.shared.tls.identity import Role
 from raftd.shared.tls.loader import ListVersion
@@ -46,7 +46,7 @@ async def until_proxy_serves(
     the wait."""
     deadline = trio.current_time() + wait_s
     while True:
-        report = (await survey(client)).proxies.get(proxy_url(proxy))
+        report = (await fetch_cluster_status(client)).proxies.get(proxy_url(proxy))
         await trio.to_thread.run_sync(check)
         if (
             report
@@ -66,7 +66,7 @@ async def lost_proxies(
     proxies = {proxy_url(proxy): proxy for proxy in machines}
     deadline = trio.current_time() + wait_s
     while proxies:
-        found = await survey(client)
+        found = await fetch_cluster_status(client)
         if (leader := found.leader) is None:
             break
         lost = [
@@ -144,14 +144,14 @@ async def until_backup_is_reported(client: Administration, wait_s: float = BACKU
     takes a few seconds. A timeout is not a failure, since the backup itself has been verified."""
     deadline = trio.current_time() + wait_s
     while trio.current_time() < deadline:
-        reports = (report for _, report in (await survey(client)).servers())
+        reports = (report for _, report in (await fetch_cluster_status(client)).servers())
         ages_ms = (report.backup_age_ms for report in reports if report.HasField("backup_age_ms"))
         if min(ages_ms, default=math.inf) <= BACKUP_AGE_MAX_S * 1000:
             return
         await trio.sleep(POLL_S)
 
 
-def list_problems(server: Machine, found: Survey, versions: Sequence[ListVersion]) -> Iterator[str]:
+def list_problems(server: Machine, found: ClusterStatus, versions: Sequence[ListVersion]) -> Iterator[str]:
     """Yield how the revocation lists that a server reports differ from the directory's."""
     nodes = {found.name_of(member): report for member, report in found.nodes.items()}
     report = nodes.get(server.name) if server.role is Role.NODE else found.proxies.get(proxy_url(server))

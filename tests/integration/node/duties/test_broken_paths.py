@@ -5,7 +5,7 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from clientctl.tools.doctor.broken_paths import survey_with_paths
+from clientctl.tools.doctor.broken_paths import fetch_status_with_paths
 from clientctl.tools.doctor.cluster import diagnose
 from raftd.duties.health.check import HealthCheck
 from raftd.node.health import HealthCondition
@@ -49,7 +49,7 @@ async def test_doctor_names_a_broken_path(tmp_path, monkeypatch, passes_bytes, a
         monkeypatch.setattr(links, "_echo", lossy)
         monkeypatch.setattr(path_probe, "_accepts", accepts)
         async with Client([source.address]) as client:
-            found = await survey_with_paths(client)
+            found = await fetch_status_with_paths(client)
         (line,) = [
             it for it in diagnose(found, expects_backup=False).problems if "peer port of" in it.problem
         ]

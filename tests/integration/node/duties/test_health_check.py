@@ -8,7 +8,7 @@ import trio
 from clientctl.client import Client
 from clientctl.connection.link import LEADER_TABLE
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
@@ -38,7 +38,7 @@ async def answers(address):
 
 async def tells_only_its_condition(member):
     async with Client([member.address]) as client:
-        problems = diagnose(await survey(client), expects_backup=False).problems
+        problems = diagnose(await fetch_cluster_status(client), expects_backup=False).problems
     return [it.problem.startswith("has a disk that is full") for it in problems] == [True]
 
 
@@ -61,11 +61,11 @@ async def test_a_sick_leader_leaves_the_rotation_until_it_has_recovered(tmp_path
         assert shown["raftd_nospace"] == shown["raftd_member_standing_aside"] == 1
         await until(
             lambda: tells_only_its_condition(sick)
-        )  # a busy machine may outlast one survey's timeouts
+        )  # a busy machine may outlast the timeouts of one round
         move = rpc_pb2.MoveLeaderRequest(targetID=sick.node.raft.node_id)
         assert (await refused(leader, MAINTENANCE["MoveLeader"], move))[:2] == errors.BAD_LEADER_TRANSFEREE
         async with Client([leader.address]) as client:
-            diagnosis = diagnose(await survey(client), expects_backup=False)
+            diagnosis = diagnose(await fetch_cluster_status(client), expects_backup=False)
         assert diagnosis.summary.startswith("2 of 3 voters are healthy")
         problems = {it.subject: it.problem for it in diagnosis.problems}
         assert problems[sick.configuration.name].startswith("has a disk that is full")

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from clientctl.client import Client
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from clientctl.tools.remedies import Place
 from raftd.backup.__main__ import main as restore_offline
 from raftd.peers.bootstrap import BootstrapHandshake
@@ -42,7 +42,7 @@ async def until_diagnosed(member, line):
     async with Client([member.address]) as client:
         with trio.fail_after(BOUND_S):
             while True:
-                problems = diagnose(await survey(client), expects_backup=False).problems
+                problems = diagnose(await fetch_cluster_status(client), expects_backup=False).problems
                 lines = [
                     f"{each.subject}: {each.problem}. {Place().format(each.remedy)}" for each in problems
                 ]

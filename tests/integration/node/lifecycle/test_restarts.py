@@ -12,7 +12,7 @@ from clientctl.errors import NotDone
 from clientctl.leases import renew_once
 from clientctl.main import run
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.cluster_status import fetch_cluster_status
 from clientctl.user import AUTH
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
@@ -240,7 +240,7 @@ async def test_the_survivor_is_chosen_by_its_log_and_not_by_its_tables(tmp_path,
             await crash(newest, *others)
         await start(members, behind, newest)
         async with Client([behind.address, newest.address]) as client:
-            problems = diagnose(await survey(client)).problems
+            problems = diagnose(await fetch_cluster_status(client)).problems
         assert "the survivor is n2, which has the newest log" in problems[0].remedy
 
 

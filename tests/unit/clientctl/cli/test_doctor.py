@@ -12,8 +12,8 @@ from structlog.testing import capture_logs
 from clientctl.client import Client
 from clientctl.errors import NotDone
 from clientctl.tools.doctor.cluster import diagnose
+from clientctl.tools.members.cluster_status import ClusterStatus, fetch_cluster_status
 from clientctl.tools.members.reconciliation import observe, reconcile
-from clientctl.tools.members.survey import Survey, survey
 from clientctl.tools.remedies import Place
 from raftd.core.messages import Heartbeat
 from raftd.monitoring.report import growth_per_day
@@ -27,9 +27,9 @@ from tests.support.nodes.serving import proxy_of, serving
 from tests.support.waiting import BOUND_S, until
 
 
-def healthy() -> Survey:
+def healthy() -> ClusterStatus:
     members = [TableMember(id=it, name=f"n{it}", client_urls=[f"https://n{it}:2379"]) for it in (1, 2, 3)]
-    found = Survey()
+    found = ClusterStatus()
     for number in (0, 1, 2, 3):
         table = TableUpdate(cluster_id=7, member_id=number, leader=1, term=2, members=members)
         node = NodeReport(used_bytes=100 * MIB, headroom_bytes=1000 * MIB) if number else None
@@ -129,7 +129,7 @@ async def test_a_node_reports_its_declaration_its_disk_and_what_raft_rules_out(t
             leader.node.receive(other.node.raft.node_id, [Heartbeat(raft.term, 0, 0)])
             await until(lambda: any(it["event"] == CONTRADICTION_EVENT for it in logs))
         monkeypatch.setattr(Store, "commit_began_s", property(lambda _: time.monotonic() - 15))
-        found = await survey(client)
+        found = await fetch_cluster_status(client)
         assert found.has_hung_disk(raft.node_id)
         assert not any(it.is_healthy for it in (await observe(client)).members)
         node = found.nodes[raft.node_id].node
@@ -140,27 +140,27 @@ async def test_a_trio_that_switches_off_the_fast_event_loop_is_a_problem(tmp_pat
     async with serving(tmp_path, 1) as members, Client([(await members.leader()).address]) as client:
         for version, count in (("0.35.0", 0), ("0.999.0", 1)):
             monkeypatch.setattr(trio, "__version__", version)
-            problems = diagnose(await survey(client)).problems
+            problems = diagnose(await fetch_cluster_status(client)).problems
             assert sum(problem.problem.endswith(f"Trio {version}") for problem in problems) == count
 
 
-def report(**fields: object) -> Callable[[Survey], None]:
+def report(**fields: object) -> Callable[[ClusterStatus], None]:
     return lambda it: it.nodes[2].node.MergeFrom(NodeReport(**fields))
 
 
-def down(found: Survey) -> None:
+def down(found: ClusterStatus) -> None:
     del found.nodes[2], found.nodes[1].node.entries_behind[2]
     found.failures["n2:2379"] = NotDone(UNAVAILABLE, "refused")
     found.nodes[1].node.disconnected.append(2)
 
 
-def cut_off(found: Survey) -> None:
+def cut_off(found: ClusterStatus) -> None:
     del found.nodes[1].node.entries_behind[2]
     found.nodes[2].table.leader = 0
     found.nodes[3].node.disconnected.append(2)
 
 
-def old_backup(found: Survey, age_ms: int = 3_600_000) -> None:
+def old_backup(found: ClusterStatus, age_ms: int = 3_600_000) -> None:
     for _, server in found.servers():
         server.backup_age_ms = age_ms
 
@@ -173,7 +173,7 @@ def test_a_good_report_at_a_former_leader_does_not_hide_a_lost_backup(report_age
     assert ("backup" in [it.subject for it in diagnose(found).problems]) == is_reported
 
 
-def revocation_lists(found: Survey, *issued_s: int) -> None:
+def revocation_lists(found: ClusterStatus, *issued_s: int) -> None:
     """The proxy has the list of another CA, and that is older."""
     for node, second in zip(found.nodes.values(), issued_s, strict=True):
         node.revocation_lists.add(issuer=b"ours", issued_s=second)
@@ -275,16 +275,16 @@ async def test_servers_report_through_a_proxy_and_without_a_quorum(tmp_path: Pat
         async with Client([proxy]) as client, Client([leader.address]) as direct:
             await client.put("key", "value")
             await until(lambda: all(it.match_index for it in leader.node.raft.status().followers))
-            assert "backup" in [it.subject for it in diagnose(await survey(client)).problems]
+            assert "backup" in [it.subject for it in diagnose(await fetch_cluster_status(client)).problems]
             await client.report_backup_age(proxy, 5)
             for asked in (client, direct):
-                diagnosis = diagnose(await survey(asked))
+                diagnosis = diagnose(await fetch_cluster_status(asked))
                 assert diagnosis.tolerated_failures == 1
                 assert "backup" not in [it.subject for it in diagnosis.problems]
             for follower in followers:
                 await follower.stop()
             await until(lambda: leader.node.soft_state.leader is None)
-            diagnosis = diagnose(await survey(client), expects_backup=False)
+            diagnosis = diagnose(await fetch_cluster_status(client), expects_backup=False)
     assert diagnosis.tolerated_failures == -1
     assert {it.subject for it in diagnosis.problems} >= {
         "cluster",

@@ -41,7 +41,7 @@ def endpoints(working, monkeypatch):
         "raftd.shared.transport.client.channel.CONNECT_S_MAX",
         "clientctl.cli.fast_start.connection.FAST_START_CALL_S",
         "clientctl.connection.leader_check.LEADER_SEARCH_S",
-        "clientctl.tools.members.survey.REPORT_TIMEOUT_S",
+        "clientctl.tools.members.cluster_status.REPORT_TIMEOUT_S",
         "bench.generator.endpoint_check.PROBE_TIMEOUT_S",
     ):
         monkeypatch.setattr(limit, HOUR_S)
@@ -96,7 +96,7 @@ async def test_bench(endpoints, protocol):
     )
     with trio.fail_after(BOUND_S):
         assert len(await check_endpoints(workload)) == 2
-        assert (await take_reading(workload)).survey.nodes
+        assert (await take_reading(workload)).status.nodes
         async with open_connections(workload) as connections:
             for connection in connections:
                 await connection.put(b"k", b"v")

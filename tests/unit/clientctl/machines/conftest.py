@@ -12,7 +12,7 @@ from clientctl.tools.machines.observe.preflight import Inspection
 from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 
 NODES = ("--node", "n1=10.0.0.1", "--node", "n2=n2.example.org,10.0.0.2", "--node", "n3=[fd00::3]")
 
@@ -36,7 +36,7 @@ ROOT=${0%/bin/ssh}/$2 PATH=${0%/ssh}:$PATH exec sh -c "$3"
 
 
 async def nobody_answers(_client):
-    return Survey()
+    return ClusterStatus()
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def directories(tmp_path, monkeypatch):
         (tmp_path / "bin" / name).chmod(0o755)
     monkeypatch.setenv("RAFTD_SSH", str(tmp_path / "bin/ssh"))
     monkeypatch.setattr(remote, "PYTHON", str(tmp_path / "bin/receiver"))
-    monkeypatch.setattr(observation, "survey", nobody_answers)
+    monkeypatch.setattr(observation, "fetch_cluster_status", nobody_answers)
     monkeypatch.setattr(observation, "inspect", lambda *_, **__: Inspection())
     monkeypatch.setattr(renewal, "withdraw", lambda *_: None)
 

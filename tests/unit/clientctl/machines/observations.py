@@ -13,7 +13,7 @@ from clientctl.tools.machines.observe.software import Kind, Software
 from clientctl.tools.machines.plan.planning import Options, plan_delivery
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.identity import Role
 
@@ -65,9 +65,9 @@ def wipe(seen, name):
         unit["release"] = ""
 
 
-def survey(names, *, by_node=True):
+def cluster_status(names, *, by_node=True):
     """The first member leads."""
-    found, report = Survey(), ServerReport()
+    found, report = ClusterStatus(), ServerReport()
     for number, name in enumerate(names, 1):
         report.table.members.add(id=number, name=name, peer_urls=[f"https://{name}:2380"])
     report.table.member_id = report.table.leader = int(by_node)
@@ -86,7 +86,7 @@ def observed(state=MEMBER, **changes):
         inspection=Inspection(facts),
         claims={name: claim | {"identity": f"{name} of test"} for name in MACHINES},
         previews={name: Reply(node=state if name in NODES else EMPTY) for name in MACHINES},
-        cluster=survey(NODES) if state == MEMBER else Survey(),
+        cluster=cluster_status(NODES) if state == MEMBER else ClusterStatus(),
     )
     return replace(seen, **changes)
 

@@ -9,7 +9,7 @@ from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.restore import observation, planning
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import has_data, write_text
-from tests.unit.clientctl.machines.observations import NODES, observed, plan, survey
+from tests.unit.clientctl.machines.observations import NODES, cluster_status, observed, plan
 
 SNAPSHOT = observation.Snapshot("revision 7", 7, 1000, str)
 FILES = ("data.mdb", "log.mdb")
@@ -53,7 +53,7 @@ class Nodes:
 
     def seen(self, dead=()):
         volumes = {name: restorer.volume(name) for name in NODES if name not in dead}
-        seen = observed(volumes=volumes, cluster=survey(self.members))
+        seen = observed(volumes=volumes, cluster=cluster_status(self.members))
         seen.inspection.unreachable |= dict.fromkeys(dead, "timed out")
         for name in NODES:
             seen.claims[name]["has_data"] = has_data(self.root / "var/lib/raftd" / name)

@@ -29,7 +29,7 @@ from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.identity import Role
 from raftd.store import Store
 from tests.support.programs import TESTS
-from tests.unit.clientctl.machines.observations import NODES, observed, plan, survey
+from tests.unit.clientctl.machines.observations import NODES, cluster_status, observed, plan
 
 OURS, ORIGIN, OTHER = 0xA, 0xB, 0xC
 OWN_KEYS = (Permission(Access.READWRITE, b"app/", b"app0"),)
@@ -113,7 +113,7 @@ def test_any_readable_record_of_authentication_counts():
 
 
 def test_a_proxy_of_the_replaced_cluster_does_not_decide_who_the_members_are():
-    found = survey(NODES)
+    found = cluster_status(NODES)
     found.add("proxy", [ServerReport(table={"cluster_id": 7, "term": 9, "members": [{"name": "former"}]})])
     assert [member.name for member in found.members] == NODES
 

@@ -37,17 +37,17 @@ def test_the_backup_must_be_current_and_newer_than_the_cluster():
             check({"age_s": age_s}, said="disk full", wait_s=0, cluster_age_s=cluster_age_s)
 
 
-@pytest.mark.parametrize(("ages_ms", "surveys"), [([None, 10**12, 4000], 3), ([0], 1), ([None], 5)])
+@pytest.mark.parametrize(("ages_ms", "requests"), [([None, 10**12, 4000], 3), ([0], 1), ([None], 5)])
 async def test_a_delivery_ends_once_doctor_would_find_the_backup(
-    autojump_clock, monkeypatch, ages_ms, surveys
+    autojump_clock, monkeypatch, ages_ms, requests
 ):
     """The last report is repeated. Servers that never report do not hold the delivery up for long."""
     asked = []
 
-    async def survey(client):
+    async def fetch_cluster_status(client):
         asked.append(ages_ms[min(len(asked), len(ages_ms) - 1)])
         return SimpleNamespace(servers=lambda: [("p1", ServerReport(backup_age_ms=asked[-1]))])
 
-    monkeypatch.setattr(verification, "survey", survey)
+    monkeypatch.setattr(verification, "fetch_cluster_status", fetch_cluster_status)
     await verification.until_backup_is_reported(None, 4.5 * verification.POLL_S)
-    assert len(asked) == surveys
+    assert len(asked) == requests

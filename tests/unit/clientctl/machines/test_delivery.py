@@ -14,8 +14,8 @@ from clientctl.tools.machines.describe.last_seen import LastSeen
 from clientctl.tools.machines.observe import attempts, software
 from clientctl.tools.machines.raftd_python import receiver
 from clientctl.tools.machines.system_python.host import write_text
+from clientctl.tools.members.cluster_status import ClusterStatus
 from clientctl.tools.members.steps import Blocked
-from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.loader import version_of
 from tests.unit.clientctl.machines.conftest import certificate
@@ -122,14 +122,14 @@ def test_a_server_without_ssh_fails_while_it_has_another_list(made, deliver, mon
         return version_of(listed, certificate(made / name / "client-ca.crt"))
 
     def line_with(reported):
-        async def survey(client):
-            report, found = ServerReport(revocation_lists=[reported._asdict()]), Survey()
+        async def fetch_cluster_status(client):
+            report, found = ServerReport(revocation_lists=[reported._asdict()]), ClusterStatus()
             report.table.members.add(id=1, name="n1")
             report.table.member_id = int(name == "n1")
             found.add(next(it for it in client.endpoints if host in it), [report])
             return found
 
-        monkeypatch.setattr(delivery, "survey", survey)
+        monkeypatch.setattr(delivery, "fetch_cluster_status", fetch_cluster_status)
         status, said = deliver()
         assert status == (3 if "FAILED" in said[name] else 0)
         return said[name]
@@ -259,7 +259,7 @@ def test_a_new_directory_advises_authentication_only_where_it_is_off(
 @pytest.mark.parametrize("was_off", [False, True])
 @pytest.mark.slow
 def test_a_backups_retention_outlasts_its_machine(made, deliver, monkeypatch, capsys, was_off):
-    monkeypatch.setattr(LastSeen, "of_survey", lambda _: LastSeen(False))
+    monkeypatch.setattr(LastSeen, "of_status", lambda _: LastSeen(False))
     with (made / "p1/backup.env").open("a") as file:
         file.write("BACKUP_FLAGS=--keep 30d\n")
     assert run(["setup", f"--dir={made}"]) == deliver()[0] == 0

@@ -14,7 +14,7 @@ from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.doctor.machines import _of_renewal, _of_units, examine
 from clientctl.tools.machines.ssh.command import explain
 from clientctl.tools.machines.system_python import inspection, releases
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared import errors
 from raftd.shared.pb.table_pb2 import ServerReport
@@ -22,19 +22,19 @@ from raftd.shared.tls.handshake_errors import details_of
 
 
 def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
-    async def survey(_):
-        return Survey()
+    async def fetch_cluster_status(_):
+        return ClusterStatus()
 
     monkeypatch.setenv("RAFTD_SSH", "false")
-    first, *others = examine(made, survey, print).machine_problems
+    first, *others = examine(made, fetch_cluster_status, print).machine_problems
     assert "only appear to be down" in str(first)
     assert "cannot be checked over SSH" in str(others[0])
 
 
 @pytest.mark.parametrize("is_replicating", [False, True])
 def test_a_machine_that_is_off_gets_one_line(made, monkeypatch, is_replicating):
-    async def survey(_):
-        found, report = Survey(), ServerReport(release="1")
+    async def fetch_cluster_status(_):
+        found, report = ClusterStatus(), ServerReport(release="1")
         for number, name in enumerate(("n2", "n1"), 1):
             report.table.members.add(id=number, name=name, client_urls=[f"https://10.0.0.{3 - number}:2379"])
         report.table.member_id = report.table.leader = 1
@@ -44,7 +44,7 @@ def test_a_machine_that_is_off_gets_one_line(made, monkeypatch, is_replicating):
         return found
 
     monkeypatch.setenv("RAFTD_SSH", "sh -c 'echo ssh: Connection timed out >&2; exit 255'")
-    problems = diagnose(examine(made, survey, print)).problems
+    problems = diagnose(examine(made, fetch_cluster_status, print)).problems
     off = [it.subject for it in problems if str(it.remedy).startswith("switch it on")]
     assert ("n1" in off, "p1" in off, "app" in off) == (not is_replicating, True, True)
     assert not [it for it in problems if "systemctl start raftd@" in str(it) or "5379" in it.subject]
@@ -105,13 +105,13 @@ def test_the_only_remedy_for_expired_certificates_is_their_renewal():
     failure = NotDone(errors.UNAVAILABLE, "TLS handshake failed: certificate has expired")
     (error := ssl.SSLCertVerificationError()).verify_code = 10
     failure.details = details_of(error)
-    (problem,) = diagnose(Survey(failures={"https://n1:2379": failure})).problems
+    (problem,) = diagnose(ClusterStatus(failures={"https://n1:2379": failure})).problems
     assert problem.remedy.startswith("renew")
 
 
 def test_a_check_that_timed_out_is_no_write():
     failure = OutcomeUnknown(errors.DEADLINE_EXCEEDED, "context deadline exceeded")
-    problem, _ = diagnose(Survey(failures={"https://n1:2379": failure})).problems
+    problem, _ = diagnose(ClusterStatus(failures={"https://n1:2379": failure})).problems
     assert problem.problem == "does not answer (context deadline exceeded)"
 
 
@@ -150,6 +150,6 @@ def test_only_the_packages_own_site_is_reported(tmp_path, monkeypatch, site, ser
 
 
 @pytest.mark.parametrize("unit", ["raftd-backup", "raftd-nginx", "proxyd@5401"])
-def test_a_stopped_service_that_no_survey_shows_is_reported(unit):
+def test_a_stopped_service_that_no_report_shows_is_reported(unit):
     (problem,) = _of_units("p1", {unit: {"state": "inactive", "is_enabled": True, "failure": ""}})
     assert problem.problem == f"{unit} is not running"

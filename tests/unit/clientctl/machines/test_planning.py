@@ -14,7 +14,7 @@ from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from clientctl.tools.users.changes import Accounts
 from raftd.shared.tls.identity import Role
 from tests.unit.clientctl.machines.observations import (
@@ -24,9 +24,9 @@ from tests.unit.clientctl.machines.observations import (
     NEWER,
     NODES,
     OLD,
+    cluster_status,
     observed,
     plan,
-    survey,
     wipe,
 )
 
@@ -74,13 +74,13 @@ def test_a_directory_founds_a_second_cluster_only_on_request():
 
 
 def test_a_cluster_that_only_a_proxy_remembers_is_not_bootstrapped_again():
-    seen = observed(EMPTY, is_bootstrapped=False, cluster=survey(NODES, by_node=False))
+    seen = observed(EMPTY, is_bootstrapped=False, cluster=cluster_status(NODES, by_node=False))
     assert not bootstraps(seen)
     assert bootstraps(seen, bootstraps_again=True)
 
 
 def test_no_cluster_is_bootstrapped_beside_one_that_runs_elsewhere():
-    assert not bootstraps(observed(EMPTY, cluster=survey(["elsewhere"])), bootstraps_again=True)
+    assert not bootstraps(observed(EMPTY, cluster=cluster_status(["elsewhere"])), bootstraps_again=True)
 
 
 def test_no_cluster_is_bootstrapped_while_a_node_waits_to_join_or_cannot_be_asked():
@@ -93,7 +93,9 @@ def test_no_cluster_is_bootstrapped_while_a_node_waits_to_join_or_cannot_be_aske
 
 @pytest.mark.parametrize("witness", ["preview", "volume", "report"])
 def test_empty_nodes_join_a_listed_one_with_data(witness):
-    seen = observed(EMPTY, previews={}, cluster=survey(["n2"]) if witness == "report" else Survey())
+    seen = observed(
+        EMPTY, previews={}, cluster=cluster_status(["n2"]) if witness == "report" else ClusterStatus()
+    )
     seen.claims["n2"]["has_data"] = witness == "volume"
     if witness == "preview":
         seen.previews["n2"] = Reply(node=MEMBER)
@@ -127,7 +129,9 @@ def test_whatever_is_for_good_is_marked():
     assert stopped.startswith("app: stop it")
     assert for_good(observed(revoked_holders=["alice", "long-gone"])) == ["(cluster): revoke alice"]
     assert for_good(observed(), replaced=["n2"]) == ["n2: remove its member, and move its data aside"]
-    assert for_good(observed(cluster=survey(NODES[:2]))) == ["n3: move its data aside, and join the cluster"]
+    assert for_good(observed(cluster=cluster_status(NODES[:2]))) == [
+        "n3: move its data aside, and join the cluster"
+    ]
     (seen := observed()).previews["p1"] = Reply(node=EMPTY, surplus=["raftd-backup"])
     assert for_good(seen) == ["p1: stop raftd-backup"]
 
@@ -164,8 +168,8 @@ def test_what_stands_in_the_way_of_nginx_is_said_beforehand():
 
 
 def test_nodes_of_different_clusters_are_refused_at_once():
-    seen = observed(cluster=survey(NODES[:2]))
-    seen.cluster.nodes[3] = returned = survey(NODES).leader
+    seen = observed(cluster=cluster_status(NODES[:2]))
+    seen.cluster.nodes[3] = returned = cluster_status(NODES).leader
     seen.cluster.leader.table.cluster_id, returned.table.cluster_id, returned.table.member_id = 1, 2, 3
     assert "`clientctl deliver --replace n3`" in dict(plan(seen).problems)[CLUSTER]
     assert not plan(seen).names_in(Phase.CHANGE_MEMBERS)
@@ -173,8 +177,8 @@ def test_nodes_of_different_clusters_are_refused_at_once():
 
 
 def test_neither_of_two_equal_clusters_is_called_the_foreign_one():
-    seen = observed(cluster=survey(["n1"]))
-    seen.cluster.nodes[2] = returned = survey(["n2"]).leader
+    seen = observed(cluster=cluster_status(["n1"]))
+    seen.cluster.nodes[2] = returned = cluster_status(["n2"]).leader
     returned.table.members[0].id = returned.table.member_id = returned.table.leader = 2
     seen.cluster.leader.table.cluster_id, returned.table.cluster_id = 1, 2
     problem = dict(plan(seen).problems)[CLUSTER]

@@ -13,7 +13,7 @@ from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import MEMBER
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import releases
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from tests.support.programs import TESTS
 from tests.unit.clientctl.machines.observations import (
     DESCRIPTION,
@@ -22,10 +22,10 @@ from tests.unit.clientctl.machines.observations import (
     NEWER,
     NODES,
     OLD,
+    cluster_status,
     observed,
     plan,
     stored,
-    survey,
     wipe,
 )
 
@@ -68,7 +68,7 @@ def lines(made, phase=Phase.INSTALL_SOFTWARE):
 
 
 def diagnosis(seen):
-    found = problems_of_releases(DESCRIPTION, seen.inspection.facts, Survey())
+    found = problems_of_releases(DESCRIPTION, seen.inspection.facts, ClusterStatus())
     return {problem.subject: problem.problem for problem in found}
 
 
@@ -131,7 +131,7 @@ def test_a_rollback_switches_each_machine_and_restarts_what_ran_the_new_release(
 
 def test_a_rollback_leaves_other_changes_pending(deliver):
     """n3 has data but is no member, n2 has a new setting, and the uploader has yet to be set up."""
-    seen = switch(observed(cluster=survey(["n1", "n2"])), NEW, restarts=[])
+    seen = switch(observed(cluster=cluster_status(["n1", "n2"])), NEW, restarts=[])
     seen.previews["n2"] = Reply(node=MEMBER, files=["n2.toml"], stale=["raftd@n2"])
     seen.previews["n3"] = Reply(node=MEMBER, stopped=["raftd@n3"])
     seen.previews["p1"] = seen.previews["p1"]._replace(stopped=["raftd-backup"])
@@ -156,7 +156,7 @@ def test_an_upgrade_by_other_means_is_not_rolled_back(deliver, upgraded, record)
     seen = switch(observed(), NEW, upgraded, restarts=[], record=record)
     made = deliver(seen, ROLLBACK)
     assert ("nothing to roll back to" in made.refusal, made.problems) == (True, [])
-    remedies = [str(it) for it in problems_of_releases(DESCRIPTION, seen.inspection.facts, Survey())]
+    remedies = [str(it) for it in problems_of_releases(DESCRIPTION, seen.inspection.facts, ClusterStatus())]
     assert {("rolling-restart.sh" in text, "--rollback" in text) for text in remedies} == {(True, False)}
 
 

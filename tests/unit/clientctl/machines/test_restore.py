@@ -21,7 +21,7 @@ from clientctl.tools.machines.raftd_python.settings_files import environment_of
 from clientctl.tools.machines.restore import observation, planning
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from clientctl.tools.remedies import Place
 from raftd.backup.__main__ import main as fill_directory
 from raftd.lifecycle import offline_snapshot
@@ -95,7 +95,7 @@ def test_a_restore_starts_over_without_a_node_unless_its_cluster_may_serve(nodes
         may_serve = have_switched(seen, ["n1", "n2"])
         with pytest.raises(InvalidSetup, match="already running") if may_serve else nullcontext():
             nodes.plan(seen, "")
-        assert nodes.plan(replace(seen, cluster=Survey()), "")[0]["nodes"] == ["n1", "n2"]
+        assert nodes.plan(replace(seen, cluster=ClusterStatus()), "")[0]["nodes"] == ["n1", "n2"]
 
 
 def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
@@ -109,9 +109,9 @@ def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
 def test_a_command_that_starts_over_says_so(nodes, command):
     nodes.restore("", "written")
     nodes.restore(command, "first", finishes=False)
-    seen = replace(nodes.seen(), cluster=Survey())
+    seen = replace(nodes.seen(), cluster=ClusterStatus())
     assert not nodes.plan(seen, command)[1].warnings
-    seen = replace(nodes.seen(dead=["n3"]), cluster=Survey())
+    seen = replace(nodes.seen(dead=["n3"]), cluster=ClusterStatus())
     assert "this starts over" in str(nodes.plan(seen, command)[1].warnings)
 
 
@@ -214,7 +214,7 @@ def test_the_plan_names_the_loss_and_needs_space(nodes):
 
 
 def test_another_server_reads_only_a_bucket():
-    seen = observed(cluster=Survey())
+    seen = observed(cluster=ClusterStatus())
     del seen.claims["p1"]
     with pytest.raises(InvalidSetup, match="p1 has the backup"):
         observation.readers_of_backup(seen)
@@ -285,7 +285,7 @@ def test_the_restores_of_an_earlier_release_are_finished_and_undone(nodes, is_fi
     def seen():
         found = contents.of_directories(list(map(str, nodes.root.glob("var/lib/raftd/*"))))
         data = {path.removeprefix(str(nodes.root)): it for path, it in found.items()}
-        made = observed(volumes={"n1": restorer.volume("n1")}, data=data, cluster=Survey())
+        made = observed(volumes={"n1": restorer.volume("n1")}, data=data, cluster=ClusterStatus())
         made.claims["n1"]["has_data"] = True
         return replace(made, description=replace(made.description, machines=made.description.machines[:1]))
 

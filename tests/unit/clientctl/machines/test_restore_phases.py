@@ -18,8 +18,8 @@ from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.members.cluster_status import ClusterStatus
 from clientctl.tools.members.steps import Blocked
-from clientctl.tools.members.survey import Survey
 from tests.unit.clientctl.machines.observations import DESCRIPTION, EDITION, MACHINES, NODES
 from tests.unit.clientctl.machines.restoring import FILES, SNAPSHOT, Nodes, install
 
@@ -95,7 +95,7 @@ def apply(nodes, monkeypatch, failing=None, seen=None, command=""):
     folders.changes = folders.retiring = folders.revoked = list
     for module, stand_ins in {
         delivery: {
-            "observation": Mock(observe=lambda *_: seen, survey_cluster=lambda *_: Survey()),
+            "observation": Mock(observe=lambda *_: seen, fetch_status_over_ssh=lambda *_: ClusterStatus()),
             "remote": Mock(ask=logins.ask, Reply=Reply),
             "verification": Mock(
                 lost_proxies=AsyncMock(return_value=[]),

@@ -22,7 +22,7 @@ from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.restore.planning import earlier_copies, needs_snapshot
 from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import restorer
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from raftd.shared.pb.table_pb2 import ServerReport
 from tests.unit.clientctl.machines.observations import NODES, plan
 from tests.unit.clientctl.machines.restoring import FILES, SNAPSHOT, Crash, Nodes, install
@@ -102,7 +102,7 @@ class Cluster(Nodes):
         return not (title := self.serving()) or not {title, title.rpartition("|")[0]}.isdisjoint(titles)
 
     def seen(self):
-        serving, found, leader = self.serving(), Survey(), 0
+        serving, found, leader = self.serving(), ClusterStatus(), 0
         for name, title in self.running().items():
             if (lineage := self.lineages[title]).is_bootstrapped:
                 ids = {member: 10 * lineage.id + NODES.index(member) for member in NODES}

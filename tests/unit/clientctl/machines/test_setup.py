@@ -18,7 +18,7 @@ from clientctl.arguments.flags_and_toml import read_config_file
 from clientctl.main import run
 from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.machines.ssh.logins import Logins
-from clientctl.tools.members.survey import Survey
+from clientctl.tools.members.cluster_status import ClusterStatus
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared import errors
@@ -343,10 +343,10 @@ def test_the_folder_of_a_revoked_holder_may_be_deleted(made, capsys, command):
 
 def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, monkeypatch):
     async def nobody_answers(client, others=()):
-        return Survey()
+        return ClusterStatus()
 
     for module in ("machines.observe.observation", "machines.delivery", "members.reconciliation"):
-        monkeypatch.setattr(f"clientctl.tools.{module}.survey", nobody_answers)
+        monkeypatch.setattr(f"clientctl.tools.{module}.fetch_cluster_status", nobody_answers)
     certs = tmp_path / "certs"
     assert run(["certs", "init", f"--dir={certs}", *NODES]) == 0
     assert setup(certs, "--remove=n3") == 0

@@ -29,7 +29,7 @@ class Problem(NamedTuple):
 
 
 @dataclass
-class Survey(Reports):
+class ClusterStatus(Reports):
     """What the servers have answered, and the `failures` by endpoint."""
 
     failures: dict[str, KeyValueError] = field(default_factory=dict)
@@ -95,18 +95,18 @@ class Survey(Reports):
                 yield f"proxy {endpoint}{which}", report
 
 
-async def survey(
+async def fetch_cluster_status(
     client: Administration,
     others: Sequence[str] = (),
     revisions: Sequence[int] = (),
     *,
     probes_paths: bool = False,
     waits_for_down_servers: bool = True,
-) -> Survey:
+) -> ClusterStatus:
     """Ask the endpoints, and then the members on which none of them has reported. If that finds no leader,
     ask at the `others` addresses too. The nodes report the times of `revisions`. Without
     `waits_for_down_servers`, it does not wait for a server that is down, and records no failure for it."""
-    found = Survey(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
+    found = ClusterStatus(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
     await _ask_all(client, client.endpoints, found, waits_for_down_servers)
     unheard = found.unheard_urls()
     await _ask_all(client, unheard, found, waits_for_down_servers)
@@ -122,7 +122,7 @@ def is_handshake_failure(failure: KeyValueError) -> bool:
     return errors.root_cause(failure.as_status()).reason is Reason.CONNECTION_FAILED
 
 
-async def ask_again(client: Administration, found: Survey) -> None:
+async def ask_again(client: Administration, found: ClusterStatus) -> None:
     """Ask the endpoints once more that may have led to a hung proxyd, so that a sibling can name it."""
     failures = found.failures
     silent = [
@@ -138,14 +138,19 @@ async def ask_again(client: Administration, found: Survey) -> None:
 async def revision_times(client: Administration, revisions: Sequence[int]) -> dict[int, int]:
     """Return when a node first saw each revision, in seconds since 1970, as far as any remembers."""
     times_s: dict[int, int] = {}
-    for report in (await survey(client, revisions=revisions, waits_for_down_servers=False)).nodes.values():
+    for report in (
+        await fetch_cluster_status(client, revisions=revisions, waits_for_down_servers=False)
+    ).nodes.values():
         for revision, time_s in report.node.revision_times_s.items():
             times_s[revision] = min(time_s, times_s.get(revision, time_s))
     return times_s
 
 
 async def _ask_all(
-    client: Administration, endpoints: Sequence[str], found: Survey, waits_for_down_servers: bool = True
+    client: Administration,
+    endpoints: Sequence[str],
+    found: ClusterStatus,
+    waits_for_down_servers: bool = True,
 ) -> None:
     async def ask(endpoint: str) -> None:
         if waits_for_down_servers or not await client.race.is_down(endpoint):
@@ -156,7 +161,7 @@ async def _ask_all(
             nursery.start_soon(ask, endpoint)
 
 
-async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
+async def _ask(client: Administration, endpoint: str, found: ClusterStatus) -> None:
     try:
         method = LEADER_TABLE["Report"]
         reply = await client.call_once(method, found.request, endpoint=endpoint, timeout=REPORT_TIMEOUT_S)
