@@ -16,7 +16,7 @@ lazy from clientctl.tools.machines.describe.preparation import MachineFolders
 lazy from clientctl.tools.machines.errors import InvalidSetup
 lazy from clientctl.tools.machines.plan.outcomes import Outcomes
 lazy from clientctl.tools.machines.plan.steps import Plan
-lazy from clientctl.tools.machines.system_python.claim import EDITION_FILE
+lazy from clientctl.tools.machines.system_python.claim import MANIFEST_FILE
 
 DIRECTORIES: Final = ("certs", "/etc/raftd/certs")
 """Where a cluster's directory is looked for: on a laptop, and on a machine that administers the cluster."""
@@ -79,7 +79,7 @@ def refuse_both(*, enable_auth: bool, without_auth: bool) -> None:
 def folders_of(certificates: CertificateDirectory) -> MachineFolders:
     """Raises CertificatesRefused or OSError."""
     file = DescriptionFile(certificates.directory)
-    if not file.exists and os.path.exists(EDITION_FILE):
+    if not file.exists and os.path.exists(MANIFEST_FILE):
         raise InvalidSetup(
             f"{file.path} does not exist; give --dir, or run this on the computer "
             "where you ran `clientctl setup`"

@@ -48,7 +48,7 @@ CA_DAYS: Final = 5 * 365
 
 DESCRIPTION_FILE: Final = "cluster.toml"
 REGISTER_FILE: Final = "register.json"
-EDITION_FILE: Final = "edition.json"
+MANIFEST_FILE: Final = "edition.json"
 OPERATOR: Final = "root"
 """The user name in operators' certificates. This user exists, with all permissions, whenever authentication
 is enabled. It is also the name of the holder whose key stays on the machine that has the CA keys."""
@@ -170,7 +170,7 @@ class CertificateDirectory:
         self._hide_from_git(self._load()["holders"])
 
     def _hide_from_git(self, holders: Iterable[str]) -> None:
-        path, own = self.directory / ".gitignore", ["authorities", REGISTER_FILE, EDITION_FILE, *holders]
+        path, own = self.directory / ".gitignore", ["authorities", REGISTER_FILE, MANIFEST_FILE, *holders]
         if not file_exists(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *own}:
             write_output(path, b"# This directory has private keys.\n*\n", 0o644)
         text = (
@@ -582,7 +582,7 @@ def check_holders(holders: Sequence[Holder]) -> None:
             raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a unique name")
         if (
             not holder.name.isprintable()
-            or holder.name in ("", "authorities", REGISTER_FILE, DESCRIPTION_FILE, EDITION_FILE)
+            or holder.name in ("", "authorities", REGISTER_FILE, DESCRIPTION_FILE, MANIFEST_FILE)
             or holder.name.startswith(".")
             or "/" in holder.name
         ):

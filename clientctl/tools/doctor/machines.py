@@ -17,8 +17,8 @@ from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.doctor.releases import problems_of_releases, summary_of_releases
 from clientctl.tools.machines.describe.configuration import client_url, proxy_url
 from clientctl.tools.machines.describe.description import Description, DescriptionFile
-from clientctl.tools.machines.describe.editions import BACKUP, Edition, explain_conflicts
 from clientctl.tools.machines.describe.last_seen import LastSeen, is_open
+from clientctl.tools.machines.describe.manifests import BACKUP, Manifest, explain_conflicts
 from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.observe import claims
 from clientctl.tools.machines.observe.observation import Observation, read_volumes
@@ -30,7 +30,7 @@ from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.ssh.command import SWITCH_ON
 from clientctl.tools.machines.ssh.logins import logins
 from clientctl.tools.machines.system_python import inspection, releases, renewer
-from clientctl.tools.machines.system_python.claim import EDITION_FILE, LAST_SEEN_PATH
+from clientctl.tools.machines.system_python.claim import LAST_SEEN_PATH, MANIFEST_FILE
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
@@ -65,11 +65,11 @@ def examine(
     problems += _of_machines(description, certificates, inspected)
     problems += problems_of_releases(description, inspected.facts, found)
     problems += _of_protection(folders.last_seen(claimed.values()), found)
-    if unfinished := Observation(description, Edition(), volumes=volumes).unfinished_restore:
+    if unfinished := Observation(description, Manifest(), volumes=volumes).unfinished_restore:
         command = Command("restore", *shlex.split(unfinished["command"]))
         advice = ("unless it is still running, finish it with ", command, " before you fix anything else")
         problems.insert(0, Problem("cluster", "has an unfinished restore", advice))
-    if conflict := explain_conflicts(claimed, folders.edition(), certificates.ca_bundle()):
+    if conflict := explain_conflicts(claimed, folders.manifest(), certificates.ca_bundle()):
         remedy = "get the directory that was used for the last delivery before you fix anything else"
         problems.insert(0, Problem(THIS_COMPUTER, conflict, remedy))
     found.machine_problems = problems
@@ -108,8 +108,8 @@ def is_set_up_without_backup(directory: Path | None) -> bool:
     with suppress(OSError, CertificatesRefused):  # then it is unknown
         if directory is not None:
             return not DescriptionFile(directory).description().backup
-        edition = Edition.parse(read_text(Path(EDITION_FILE)) or "")
-        return bool(edition.id) and BACKUP not in edition.described
+        manifest = Manifest.parse(read_text(Path(MANIFEST_FILE)) or "")
+        return bool(manifest.id) and BACKUP not in manifest.described
     return False
 
 

@@ -17,7 +17,7 @@ from clientctl.connection.administration import Administration
 from clientctl.tools.machines.apply import renewal
 from clientctl.tools.machines.apply.fallback import Fallback
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, Installation, remove_remains
-from clientctl.tools.machines.describe import editions
+from clientctl.tools.machines.describe import manifests
 from clientctl.tools.machines.describe.configuration import peer_url
 from clientctl.tools.machines.describe.last_seen import LastSeen
 from clientctl.tools.machines.describe.preparation import MachineFolders
@@ -197,10 +197,10 @@ class Delivery:
 
     def _remember(self) -> None:
         """Record in the directory what the machines have told, and whether to compile."""
-        if self._folders.edition() != self._seen.edition:
+        if self._folders.manifest() != self._seen.manifest:
             raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
-        delivered = (editions.Edition.parse(claim["edition"]) for claim in self._seen.claims.values())
-        editions.save(self._directory, self._seen.edition.following(delivered))
+        delivered = (manifests.Manifest.parse(claim["manifest"]) for claim in self._seen.claims.values())
+        manifests.save(self._directory, self._seen.manifest.following(delivered))
         seen = self._seen.last_seen
         if self.plan.names_in(Phase.BOOTSTRAP):  # so that the next delivery finishes an interrupted one alike
             seen = seen._replace(requires_auth=bool(self.plan.names_in(Phase.CHANGE_USERS)))
@@ -267,13 +267,13 @@ class Delivery:
         )
 
     def _install_folders(self, machines: Sequence[Machine]) -> None:
-        editions.save(self._directory, edition := self._folders.edition())
-        record = replace(edition, author=claims.signature(self._directory)).as_json()
+        manifests.save(self._directory, manifest := self._folders.manifest())
+        record = replace(manifest, author=claims.signature(self._directory)).as_json()
         request = Request.TAKE_OVER if self.plan.names_in(Phase.TAKE_OVER) else Request.INSTALL
 
         def install(machine: Machine) -> None:
             # First, so that even half an installation is safe from older directories.
-            self._logins.to(machine).call(claim.record, edition=record)
+            self._logins.to(machine).call(claim.record, manifest=record)
             self._send(request, machine)
 
         self._each(install, machines)

@@ -9,9 +9,9 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from clientctl.files.output_file import write_output
-from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
+from clientctl.tools.certificates.issuing import MANIFEST_FILE, REGISTER_FILE, Holder
 from clientctl.tools.machines.describe.description import HOST_KEYS_FILE, DescriptionFile, ssh_destination
-from clientctl.tools.machines.describe.editions import Edition
+from clientctl.tools.machines.describe.manifests import Manifest
 from clientctl.tools.machines.describe.renewal_files import OTHER_HOLDERS
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine
@@ -74,10 +74,10 @@ def _fetch_cas(source: Machine, made: Logins, draft: Path, say: Callable[[str], 
     made.open([source])
     try:
         files = made.to(source).call(claim.read_files, directory=str(renewer.DIRECTORY), patterns=_OF_RENEWAL)
-        edition = Edition.parse(made.to(source).call(claim.read, name="")["edition"])
+        manifest = Manifest.parse(made.to(source).call(claim.read, name="")["manifest"])
     except Refused as refused:
         raise InvalidSetup(f"{source.name}: {refused}") from None
-    where = edition.settings.get("renew-on")
+    where = manifest.settings.get("renew-on")
     if REGISTER_FILE not in files or not where:
         remedy = f"they are on {where}" if where else "only the --renew-on machine does"
         raise InvalidSetup(f"{source.name} does not have the CA keys and cluster.toml; {remedy}")
@@ -86,13 +86,13 @@ def _fetch_cas(source: Machine, made: Logins, draft: Path, say: Callable[[str], 
     except ValueError:
         raise InvalidSetup(f"{renewer.DIRECTORY / REGISTER_FILE} on {source.name} is damaged") from None
     register["holders"] |= register.pop(OTHER_HOLDERS, {})
-    files |= {REGISTER_FILE: json.dumps(register), EDITION_FILE: edition.as_json(), BOOTSTRAPPED_FILE: ""}
+    files |= {REGISTER_FILE: json.dumps(register), MANIFEST_FILE: manifest.as_json(), BOOTSTRAPPED_FILE: ""}
     for name, text in files.items():
         if Path(name).name == renewer.HOST_KEYS:
             _write(draft, str(Path(name).with_name(HOST_KEYS_FILE)), re.sub(r"(?m)^\S+ ", "", text))
         else:
             _write(draft, name, text)
-    file = _described(edition, DescriptionFile(draft, register["cluster"]))
+    file = _described(manifest, DescriptionFile(draft, register["cluster"]))
     if unknown := [
         holder.name for holder in file.description().holders if holder.name not in register["holders"]
     ]:
@@ -113,13 +113,13 @@ def _runs_plain_python(source: Machine, made: Logins) -> bool:
     return release is not None and release["kept"] != releases.PACKAGE and not release["is_compiled"]
 
 
-def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:
-    """Fill in a description from an edition."""
-    for name, listed in edition.holders.items():
+def _described(manifest: Manifest, file: DescriptionFile) -> DescriptionFile:
+    """Fill in a description from a manifest."""
+    for name, listed in manifest.holders.items():
         file.add(
             Holder(name, Role(listed["role"]), tuple(listed["hosts"])), None if listed["has_ssh"] else ""
         )
-    for key, value in edition.settings.items():
+    for key, value in manifest.settings.items():
         file.set(key, value)
     return file
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, remove_remains
-from clientctl.tools.machines.describe.editions import explain_conflicts
+from clientctl.tools.machines.describe.manifests import explain_conflicts
 from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe import claims
@@ -108,7 +108,7 @@ class Teardown:
                 self._take_inventory(machine, claimed.get(machine.name))
             except Refused as refused:
                 failures[machine.name] = str(refused)
-        conflict = explain_conflicts(claimed, folders.edition(), folders.certificates.ca_bundle())
+        conflict = explain_conflicts(claimed, folders.manifest(), folders.certificates.ca_bundle())
         self.plan = plan_teardown(self._inventories, failures, conflict, deletes)
         self.outcomes = self.plan.begin([machine.name for machine in self._machines])
 
@@ -155,7 +155,7 @@ class Teardown:
                 "it has no SSH address; remove the package there, or run `sudo deploy/install.sh "
                 "--uninstall` in a checkout"
             )
-        if claim is None or not (claim["ca_bundle"] or claim["edition"]):
+        if claim is None or not (claim["ca_bundle"] or claim["manifest"]):
             return
         if claim["identity"] not in ("", self._description.identity_of(machine)):
             raise Refused(f"this machine is {claim['identity']}; correct the address")

@@ -38,7 +38,7 @@ from clientctl.tools.certificates.issuing import (
     CertificateDirectory,
     Holder,
 )
-from clientctl.tools.machines.describe import editions
+from clientctl.tools.machines.describe import manifests
 from clientctl.tools.machines.describe.configuration import (
     ADDRESS_SETTINGS,
     operator_settings,
@@ -111,12 +111,12 @@ class MachineFolders:
             change.make()
         if self.is_bootstrapped:
             self.mark_bootstrapped()
-        editions.save(self._directory, self.edition())
+        manifests.save(self._directory, self.manifest())
         return changes
 
-    def edition(self) -> editions.Edition:
+    def manifest(self) -> manifests.Manifest:
         """Return what the directory describes now, and its history."""
-        return editions.of_directory(self.certificates, self.description)
+        return manifests.of_directory(self.certificates, self.description)
 
     @property
     def is_bootstrapped(self) -> bool:
@@ -257,7 +257,7 @@ class MachineFolders:
     def _files(self) -> Iterator[Change]:
         description = self.in_service()
         own = self._directory.resolve() / OPERATOR
-        last = editions.saved(self._directory)
+        last = manifests.saved(self._directory)
         wanted: dict[Path, str | None] = {}
         settings = {self._directory / OPERATOR / "clientctl.toml": operator_settings(description, str(own))}
         for machine in description.machines:
@@ -296,7 +296,7 @@ class MachineFolders:
                 if name in names or removal.warning:  # a revoked machine's folder otherwise stays as it is
                     yield removal
 
-    def _warnings(self, path: Path, content: str, last: editions.Edition) -> Iterator[str]:
+    def _warnings(self, path: Path, content: str, last: manifests.Manifest) -> Iterator[str]:
         """Say which of the operator's lines a file will lack once it has this content."""
         name, machines = path.parent.name, [machine.name for machine in self.description.machines]
         if path.name == BACKUP_FILE:
@@ -311,29 +311,29 @@ class MachineFolders:
             yield _overwritten(path, content, with_value(_read(path) or "", ("endpoints",), written))
         elif person := next((it for it in self.description.people if it.name == name), None):
             yield _overwritten(path, content, as_toml(person_settings(self._in_service_at(last), person)))
-        elif path.suffix == ".toml" and name in machines and editions.is_edited(path, last):
+        elif path.suffix == ".toml" and name in machines and manifests.is_edited(path, last):
             earlier = self._in_service_at(last)
             files = next((settings_of(it, earlier) for it in earlier.machines if it.name == name), {})
             yield _overwritten(path, content, as_toml(files.get(path.name, {})))
 
-    def _in_service_at(self, edition: editions.Edition) -> Description:
-        """Return the description with the machines that `in_service` had in this edition."""
+    def _in_service_at(self, manifest: manifests.Manifest) -> Description:
+        """Return the description with the machines that `in_service` had in this manifest."""
         certificates = self.certificates
         machines = [
             Machine(name, Role(listed["role"]), tuple(listed["hosts"]), "")
-            for name, listed in edition.holders.items()
+            for name, listed in manifest.holders.items()
             if listed["hosts"]
         ]
         retiring = [
             self._machine(holder)
             for holder in (*certificates.holders(), *certificates.holders(revoked=True))
             if holder.role is Role.NODE
-            and holder.name not in edition.holders
-            and edition.has_keys_of(holder.name)
+            and holder.name not in manifest.holders
+            and manifest.has_keys_of(holder.name)
         ]
         return _with_retiring(replace(self.description, machines=machines), retiring)
 
-    def _backup_settings(self, last: editions.Edition) -> str:
+    def _backup_settings(self, last: manifests.Manifest) -> str:
         """Return the text of backup.env. The operator's lines follow the backup to another machine."""
         description = self.description
         names = (description.backup_on, str(last.settings.get("backup-on", description.backup_on)))
@@ -345,7 +345,7 @@ class MachineFolders:
         return with_variable(text, MAX_SIZE_VARIABLE, description.backup_max_size)
 
     def _removal_of_backup(
-        self, path: Path, wanted: Mapping[Path, str | None], last: editions.Edition
+        self, path: Path, wanted: Mapping[Path, str | None], last: manifests.Manifest
     ) -> Change:
         """Remove a backup.env that no service reads, or set it aside if the operator has lines in it."""
         text, place = _read(path) or "", self._directory / self.description.backup_on / BACKUP_FILE
@@ -404,7 +404,7 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
 
 def _overwritten(path: Path, content: str, written: str) -> str:
     """Say which of the operator's settings the content replaces, and where to change them instead. `written`
-    has the settings that the last edition gave the file."""
+    has the settings that the last manifest gave the file."""
     text = _read(path) or ""
     typed = differences(path.name, written, text)
     keys = [key for key in differences(path.name, content, text) if key in typed]

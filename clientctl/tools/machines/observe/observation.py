@@ -8,8 +8,8 @@ import trio
 
 from clientctl.errors import KeyValueError
 from clientctl.tools.machines.describe.description import Description
-from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.last_seen import LastSeen
+from clientctl.tools.machines.describe.manifests import Manifest
 from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.describe.renewal_files import files_to_renew
 from clientctl.tools.machines.machine import Machine
@@ -43,7 +43,7 @@ class Observation:
 
     # The directory
     description: Description
-    edition: Edition
+    manifest: Manifest
     ca_bundle: str = ""
     """In PEM."""
     is_bootstrapped: bool = False
@@ -143,7 +143,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
     running = (LastSeen(backup=reply.retention.get(BACKUP, {})) for reply in previews.values())
     seen = Observation(
         folders.description,
-        folders.edition(),
+        folders.manifest(),
         ca_bundle=certificates.ca_bundle(),
         is_bootstrapped=folders.is_bootstrapped,
         retiring=folders.retiring(),

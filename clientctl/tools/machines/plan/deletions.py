@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from clientctl.tools.backup.config import Policy, parse_max_size
-from clientctl.tools.machines.describe.editions import Edition
+from clientctl.tools.machines.describe.manifests import Manifest
 from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.raftd_python.retention import BACKUP, DEFAULT_LIMIT, HISTORY, URL, Settings
 from raftd.shared.settings.units import format_duration, format_size, parse_duration, parse_size
@@ -56,7 +56,7 @@ def _of_stopped_backup(seen: Observation, name: str, coming: Settings) -> list[S
         default = {key: value for key, value in coming.items() if key == DEFAULT_LIMIT}
         return [{**recorded, **default}] if recorded.get(URL) == coming.get(URL) else []
     # Earlier releases have recorded only the limit of cluster.toml, and only while the backup ran.
-    delivered = (Edition.parse(claim["edition"]).settings for claim in seen.claims.values())
+    delivered = (Manifest.parse(claim["manifest"]).settings for claim in seen.claims.values())
     return [
         {**coming, "max-size": str(settings.get("backup-max-size", ""))}
         for settings in delivered

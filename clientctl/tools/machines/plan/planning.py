@@ -6,8 +6,8 @@ from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
 from clientctl.tools.machines.describe.configuration import PROXY_PORT, peer_url
-from clientctl.tools.machines.describe.editions import Edition, explain_conflicts
 from clientctl.tools.machines.describe.last_seen import is_open
+from clientctl.tools.machines.describe.manifests import Manifest, explain_conflicts
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.observe.offers import Choice, unfinished_upgrade
@@ -145,14 +145,14 @@ class _Planner:
         self._gets_software = self._rollout.targets
         self._recovers = any(preview.lists for preview in seen.previews.values())
         self._leaving = [machine for machine in seen.revoked if machine.ssh and machine.role is not Role.NODE]
-        self._edition = seen.edition.following(
-            Edition.parse(claim["edition"]) for claim in seen.claims.values()
+        self._manifest = seen.manifest.following(
+            Manifest.parse(claim["manifest"]) for claim in seen.claims.values()
         )
 
     def plan(self) -> Plan:
         seen = self._seen
         self._find_problems()
-        conflict = explain_conflicts(seen.claims, seen.edition, seen.ca_bundle)
+        conflict = explain_conflicts(seen.claims, seen.manifest, seen.ca_bundle)
         if refusal := self._refusal(conflict):
             return Plan(problems=self._problems, refusal=refusal)
         for name in seen.revoked_elsewhere:
@@ -441,11 +441,11 @@ class _Planner:
 
     def _newly_revoked(self) -> list[str]:
         """Return the holders that `setup` has revoked, and that a machine still takes for valid."""
-        delivered = [Edition.parse(claim["edition"]) for claim in self._seen.claims.values()]
+        delivered = [Manifest.parse(claim["manifest"]) for claim in self._seen.claims.values()]
         return [
             name
             for name in self._seen.revoked_holders
-            if any(name in edition.described for edition in delivered)
+            if any(name in manifest.described for manifest in delivered)
         ]
 
     def _arrivals(self) -> Iterator[Step]:
@@ -477,7 +477,7 @@ class _Planner:
             yield Step(Phase.INSTALL_FOLDERS, name, f"write {', '.join(preview.files)}")
         elif machine in self._gets_software:
             yield Step(Phase.INSTALL_FOLDERS, name, "adapt its settings to that release")
-        elif Edition.parse(claim["edition"]).id != self._edition.id:
+        elif Manifest.parse(claim["manifest"]).id != self._manifest.id:
             yield Step(Phase.INSTALL_FOLDERS, name, "record the description")
         if self._seen.is_bootstrapped or self._cluster_exists():
             for text in deletions(self._seen, name):

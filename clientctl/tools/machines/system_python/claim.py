@@ -12,7 +12,7 @@ from typing import Final, TypedDict
 from clientctl.tools.machines.system_python.host import has_data, read_text, write_text
 from clientctl.tools.machines.system_python.session import hang_up_after, hung_up, progress, root
 
-EDITION_FILE: Final = "/etc/raftd/delivered/edition.json"
+MANIFEST_FILE: Final = "/etc/raftd/delivered/edition.json"
 LAST_SEEN_PATH: Final = "/etc/raftd/delivered/last-seen.json"
 LOCK_FILE: Final = "/run/raftd-delivery.lock"
 LOCK_POLL_S: Final = 0.2
@@ -24,8 +24,8 @@ class Claim(TypedDict):
 
     identity: str
     """NAME of CLUSTER."""
-    edition: str
-    """The text of `EDITION_FILE`."""
+    manifest: str
+    """The text of `MANIFEST_FILE`."""
     ca_bundle: str
     """All that it trusts, in PEM."""
     has_data: bool
@@ -39,7 +39,7 @@ def read(name: str) -> Claim:
     ca_files = (configuration / f"tls/{kind}-ca.crt" for kind in ("client", "peer", "server"))
     return Claim(
         identity=read_text(configuration / "delivered/identity") or "",
-        edition=read_text(Path(root() + EDITION_FILE)) or "",
+        manifest=read_text(Path(root() + MANIFEST_FILE)) or "",
         ca_bundle="".join(read_text(path) or "" for path in ca_files),
         has_data=has_data(Path(f"{root()}/var/lib/raftd/{name}")),
         last_seen=read_text(Path(root() + LAST_SEEN_PATH)) or "",
@@ -53,8 +53,8 @@ def read_files(directory: str, patterns: list[str]) -> dict[str, str]:
     return {str(path.relative_to(top)): read_text(path) or "" for path in paths}
 
 
-def record(edition: str) -> None:
-    write_text(Path(root() + EDITION_FILE), edition)
+def record(manifest: str) -> None:
+    write_text(Path(root() + MANIFEST_FILE), manifest)
 
 
 def record_last_seen(text: str) -> None:

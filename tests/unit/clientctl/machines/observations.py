@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from clientctl.tools.machines.describe.description import Description
-from clientctl.tools.machines.describe.editions import Edition
+from clientctl.tools.machines.describe.manifests import Manifest
 from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.observe.offers import Offer
@@ -21,7 +21,7 @@ NODES = ["n1", "n2", "n3"]
 ROLES = {**dict.fromkeys(NODES, Role.NODE), "p1": Role.PROXY, "app": Role.CLIENT}
 MACHINES = {name: Machine(name, role, (name,), name) for name, role in ROLES.items()}
 DESCRIPTION = Description("test", list(MACHINES.values()), [], "/backup", "p1")
-EDITION = Edition("ours", {"alice": "a person"}).following([])
+MANIFEST = Manifest("ours", {"alice": "a person"}).following([])
 OLD = {"name": "1.1.0-old", "python": "3.15.1", "openssl": "3.5.9", "format_level": 10}
 NEW = OLD | {"name": "1.2.0-new"}
 FACTS = {
@@ -78,10 +78,10 @@ def cluster_status(names, *, by_node=True):
 def observed(state=MEMBER, **changes):
     """A running cluster that is up to date, with these changes."""
     facts = {name: facts_of(it) for name, it in MACHINES.items()}
-    claim = {"edition": EDITION.as_json(), "ca_bundle": "", "has_data": False}
+    claim = {"manifest": MANIFEST.as_json(), "ca_bundle": "", "has_data": False}
     seen = Observation(
         DESCRIPTION,
-        EDITION,
+        MANIFEST,
         is_bootstrapped=True,
         inspection=Inspection(facts),
         claims={name: claim | {"identity": f"{name} of test"} for name in MACHINES},

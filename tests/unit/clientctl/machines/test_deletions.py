@@ -8,7 +8,7 @@ from clientctl.tools.machines.describe.last_seen import LastSeen
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, MEMBER, Receiver
 from clientctl.tools.machines.raftd_python.retention import retention_in
 from clientctl.tools.machines.ssh.remote import Reply
-from tests.unit.clientctl.machines.observations import EDITION, observed, plan
+from tests.unit.clientctl.machines.observations import MANIFEST, observed, plan
 
 URL = "BACKUP_URL=/backup\n"
 LIMIT, FLAGS, HISTORY = "BACKUP_MAX_SIZE=", "BACKUP_FLAGS=", "auto-compaction-retention = "
@@ -165,7 +165,7 @@ def test_a_backup_that_runs_nowhere_is_compared_with_its_record(old, new, marks)
 def test_without_a_record_the_delivered_description_tells_the_limit(url, machine, limit, is_marked):
     seen = observed(retention={"p1": retention_in({"backup.env": f"{URL}{LIMIT}{limit}"})})
     settings = {"backup": url, "backup-on": machine, "backup-max-size": "20GB"}
-    seen.claims["n1"]["edition"] = replace(EDITION, settings=settings).as_json()
+    seen.claims["n1"]["manifest"] = replace(MANIFEST, settings=settings).as_json()
     assert marked(seen) == ["p1: change the backup's size limit from 20GB to 20MB"] * is_marked
 
 

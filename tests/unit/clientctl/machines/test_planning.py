@@ -7,8 +7,8 @@ import pytest
 
 from clientctl.tools.certificates.issuing import Holder
 from clientctl.tools.machines import teardown
-from clientctl.tools.machines.describe.editions import Edition
 from clientctl.tools.machines.describe.last_seen import LastSeen
+from clientctl.tools.machines.describe.manifests import Manifest
 from clientctl.tools.machines.observe.offers import Choice
 from clientctl.tools.machines.plan.outcomes import CLUSTER
 from clientctl.tools.machines.plan.planning import Phase
@@ -19,8 +19,8 @@ from clientctl.tools.users.changes import Accounts
 from raftd.shared.tls.identity import Role
 from tests.unit.clientctl.machines.observations import (
     DESCRIPTION,
-    EDITION,
     MACHINES,
+    MANIFEST,
     NEWER,
     NODES,
     OLD,
@@ -138,7 +138,7 @@ def test_whatever_is_for_good_is_marked():
 
 def test_one_machine_of_another_directory_stops_all_until_it_is_taken_over():
     seen = observed()
-    seen.claims["app"]["edition"] = Edition("ours", {"bob": "a person"}).following([EDITION]).as_json()
+    seen.claims["app"]["manifest"] = Manifest("ours", {"bob": "a person"}).following([MANIFEST]).as_json()
     assert (plan(seen).steps, "--take-over" in plan(seen).refusal) == ((), True)
     (step,) = for_good(seen, takes_over=True)
     assert "bob is a person there, and absent here" in step

@@ -15,7 +15,7 @@ def test_the_inventory_has_all_records_of_the_cluster_and_its_backup(tmp_path, m
         monkeypatch.setattr(removal, name, tmp_path)
     monkeypatch.setattr(removal.Systemd, "services", lambda *_: [])
     records = [
-        tmp_path / "delivered" / Path(path).name for path in (claim.EDITION_FILE, claim.LAST_SEEN_PATH)
+        tmp_path / "delivered" / Path(path).name for path in (claim.MANIFEST_FILE, claim.LAST_SEEN_PATH)
     ]
     backup = [tmp_path / "backup" / name for name in (MARKS, "capacity", LIMIT_FILE)]
     settings = [tmp_path / name for name in (CLIENT_FILE, PROXY_FILE, TARGETS_FILE)]

@@ -20,7 +20,7 @@ from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.cluster_status import ClusterStatus
 from clientctl.tools.members.steps import Blocked
-from tests.unit.clientctl.machines.observations import DESCRIPTION, EDITION, MACHINES, NODES
+from tests.unit.clientctl.machines.observations import DESCRIPTION, MACHINES, MANIFEST, NODES
 from tests.unit.clientctl.machines.restoring import FILES, SNAPSHOT, Nodes, install
 
 FILL = """
@@ -90,7 +90,7 @@ def apply(nodes, monkeypatch, failing=None, seen=None, command=""):
     seen, logins = seen or nodes.seen(), LocalLogins(failing)
     (file := nodes.root / "snapshot").write_text("restored")
     snapshot = SNAPSHOT._replace(size_bytes=8, read_chunk=partial(restorer.read_chunk, file))
-    folders = Mock(description=DESCRIPTION, in_service=lambda: DESCRIPTION, edition=lambda: EDITION)
+    folders = Mock(description=DESCRIPTION, in_service=lambda: DESCRIPTION, manifest=lambda: MANIFEST)
     folders.certificates.directory = nodes.root
     folders.changes = folders.retiring = folders.revoked = list
     for module, stand_ins in {

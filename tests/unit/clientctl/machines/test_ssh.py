@@ -178,8 +178,8 @@ def test_what_is_sent_to_the_systems_python_runs_on_3_9(directories, tmp_path):
         assert made.call(inspection.facts, units=[])["memory_mib"]
         assert made.call(inspection.listen, host="127.0.0.1", ports=[0]) == []
         assert made.call(claim.lock, holder="a test", wait_s=0) == ""
-        made.call(claim.record, edition="{}")
-        assert made.call(claim.read, name="n1")["edition"] == "{}"
+        made.call(claim.record, manifest="{}")
+        assert made.call(claim.read, name="n1")["manifest"] == "{}"
         assert "python3" in made.call(removal.leftovers, backup="")[-1]
 
 

@@ -8,10 +8,10 @@ from contextlib import closing
 import pytest
 
 from clientctl.main import run
-from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
-from clientctl.tools.machines.describe import editions
+from clientctl.tools.certificates.issuing import MANIFEST_FILE, CertificateDirectory
+from clientctl.tools.machines.describe import manifests
 from clientctl.tools.machines.describe.description import DescriptionFile
-from clientctl.tools.machines.describe.editions import Conflict
+from clientctl.tools.machines.describe.manifests import Conflict
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import claim
@@ -29,21 +29,21 @@ def change(directory, command):
     assert run([*command.split(), f"--dir={directory}"]) == 0
 
 
-def edition(directory):
-    return editions.of_directory(CertificateDirectory(directory), DescriptionFile(directory).description())
+def manifest(directory):
+    return manifests.of_directory(CertificateDirectory(directory), DescriptionFile(directory).description())
 
 
 def delivered(directory):
     """Return the claim of a machine that has been given this directory."""
-    editions.save(directory, edition(directory))
+    manifests.save(directory, manifest(directory))
     return {
-        "edition": edition(directory).as_json(),
+        "manifest": manifest(directory).as_json(),
         "ca_bundle": (directory / "n1/peer-ca.crt").read_text(),
     }
 
 
 def conflict(directory, machine):
-    return editions.conflict_with(machine, edition(directory), CertificateDirectory(directory).ca_bundle())
+    return manifests.conflict_with(machine, manifest(directory), CertificateDirectory(directory).ca_bundle())
 
 
 @pytest.mark.sample(first=2)
@@ -77,23 +77,23 @@ def test_an_edited_setting_counts_but_a_login_or_an_encoding_does_not(made, copy
 def test_the_directory_that_was_overruled_is_older(made, copy):
     change(made, "setup --admin=alice")
     overruled = delivered(made)
-    editions.save(copy, edition(copy).following([edition(made)]))
+    manifests.save(copy, manifest(copy).following([manifest(made)]))
     assert (conflict(copy, overruled), conflict(made, delivered(copy))) == (None, Conflict.OLDER)
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"history": 1}'])
 def test_a_directory_without_its_history_rejoins_by_its_content(made, text):
     change(made, "setup --admin=alice")
-    before, machine = edition(made), delivered(made)
-    (made / EDITION_FILE).write_text(text)
+    before, machine = manifest(made), delivered(made)
+    (made / MANIFEST_FILE).write_text(text)
     assert conflict(made, machine) is None
-    assert edition(made).following([before]).id == before.id
+    assert manifest(made).following([before]).id == before.id
 
 
 def test_other_cas_are_foreign_until_the_machine_trusts_them(made, tmp_path):
     change(other := tmp_path / "other", f"setup {' '.join(NODES)}")
     machine = delivered(made)
-    of_earlier_release = machine | {"edition": ""}
+    of_earlier_release = machine | {"manifest": ""}
     assert conflict(made, of_earlier_release) is None
     assert conflict(other, machine) is conflict(other, of_earlier_release) is Conflict.FOREIGN
     machine["ca_bundle"] += delivered(other)["ca_bundle"]
@@ -127,8 +127,8 @@ def test_a_silent_holder_loses_its_lock_and_then_changes_nothing(connection, tmp
         assert second.call(claim.lock, holder="second", wait_s=BOUND_S) == ""
         awake.set()
         with pytest.raises(Refused, match="the lock expired"):
-            connection.call(claim.record, edition="late")
-        assert second.call(claim.read, name="n1")["edition"] == ""
+            connection.call(claim.record, manifest="late")
+        assert second.call(claim.read, name="n1")["manifest"] == ""
 
 
 def test_the_record_of_an_earlier_release_gives_the_same_fields_as_ours(made):
@@ -138,6 +138,6 @@ def test_the_record_of_an_earlier_release_gives_the_same_fields_as_ours(made):
     assert run(["setup", f"--dir={made}", *flags]) == 0
     record = json.loads((made / "edition.json").read_text())
     holders, settings = record.pop("holders"), record.pop("settings")
-    older = editions.Edition.parse(json.dumps(record))
+    older = manifests.Manifest.parse(json.dumps(record))
     assert (older.holders, older.settings, len(holders), len(settings)) == (holders, settings, 7, 6)
-    assert older == editions.Edition.parse((made / "edition.json").read_text())
+    assert older == manifests.Manifest.parse((made / "edition.json").read_text())

@@ -1,8 +1,9 @@
 """Decides whether a directory may update a machine, much as git checks that a push is a fast-forward.
 
-An *edition* is one state of a cluster's directory. The directory keeps the ids of its earlier editions, and
-each machine keeps the edition that was last delivered to it. Delivering from a directory whose history does
-not include that edition would undo someone's changes. `clientctl/FORMATS.md` describes the records.
+A *manifest* (the file `edition.json`) describes one state of a cluster's directory. The directory keeps the
+ids of its earlier manifests, and each machine keeps the manifest that was last delivered to it. Delivering
+from a directory whose history does not include that manifest would undo someone's changes.
+`clientctl/FORMATS.md` describes the records.
 """
 
 import hashlib
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from clientctl.files.output_file import write_output
-from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
+from clientctl.tools.certificates.issuing import MANIFEST_FILE, CertificateDirectory
 from clientctl.tools.certificates.revocation_lists import are_foreign
 from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.raftd_python.folder import read_folder
@@ -24,10 +25,10 @@ from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import read_text
 
 HISTORY_MAX: Final = 1000
-"""A machine that has missed more editions than this is treated as diverged."""
+"""A machine that has missed more manifests than this is treated as diverged."""
 BACKUP: Final = "the backup"
 RENEWAL: Final = "the renewal"
-"""Keys of `Edition.described`."""
+"""Keys of `Manifest.described`."""
 
 
 class Listed(TypedDict):
@@ -39,7 +40,7 @@ class Listed(TypedDict):
 
 
 @dataclass(frozen=True)
-class Edition:
+class Manifest:
     authorities: str = ""
     """The fingerprint of the CAs. The name is that of the stored field."""
     described: Mapping[str, str] = field(default_factory=dict)
@@ -56,8 +57,8 @@ class Edition:
     """By their keys in cluster.toml."""
 
     @classmethod
-    def parse(cls, text: str) -> Edition:
-        """A missing or damaged record gives an edition without `id`."""
+    def parse(cls, text: str) -> Manifest:
+        """A missing or damaged record gives a manifest without `id`."""
         with suppress(ValueError, TypeError, KeyError):
             record = json.loads(text)
             content = str(record["authorities"]), dict(record["described"]), dict(record["digests"])
@@ -79,10 +80,10 @@ class Edition:
         """True if this holder was valid, as a retiring node is although it is not among the `holders`."""
         return _keys_label(name) in self.digests
 
-    def has_content_of(self, other: Edition) -> bool:
+    def has_content_of(self, other: Manifest) -> bool:
         return replace(other, history=self.history, author=self.author) == self
 
-    def following(self, others: Iterable[Edition]) -> Edition:
+    def following(self, others: Iterable[Manifest]) -> Manifest:
         """Return this content with a history that includes the `others`."""
         unknown = {other.id: other for other in others if other.id and other.id not in self.history}
         if self.id and not unknown:
@@ -103,12 +104,12 @@ class Conflict(Enum):
 
 
 def _keys_label(holder: str) -> str:
-    """Return the label of the holder's keys in `Edition.digests`. It is stored, so it must not change."""
+    """Return the label of the holder's keys in `Manifest.digests`. It is stored, so it must not change."""
     return f"the keys of {holder}"
 
 
-def of_directory(certificates: CertificateDirectory, description: Description) -> Edition:
-    """Return the directory's present edition. Raises CertificatesRefused or OSError."""
+def of_directory(certificates: CertificateDirectory, description: Description) -> Manifest:
+    """Return the directory's present manifest. Raises CertificatesRefused or OSError."""
     described = {person.name: f"a person ({person.role})" for person in description.people}
     digests = {_keys_label(name): _digest(serials) for name, serials in certificates.serials().items()}
     digests["the revocations"] = _digest(certificates.revoked_serials())
@@ -126,30 +127,30 @@ def of_directory(certificates: CertificateDirectory, description: Description) -
         "the NGINX": description.nginx and f"in front of {description.nginx} proxyd",
     }
     described |= {name: str(value) for name, value in settings.items() if value}
-    edition = Edition(certificates.fingerprint(), described, digests)
-    edition = replace(edition, holders=_holders_of(description), settings=_settings_of(description))
-    return edition.following([saved(certificates.directory)])
+    manifest = Manifest(certificates.fingerprint(), described, digests)
+    manifest = replace(manifest, holders=_holders_of(description), settings=_settings_of(description))
+    return manifest.following([saved(certificates.directory)])
 
 
-def saved(directory: Path) -> Edition:
-    """Return the directory's edition as of the last `setup` or `deliver`."""
-    return Edition.parse(read_text(directory / EDITION_FILE) or "")
+def saved(directory: Path) -> Manifest:
+    """Return the directory's manifest as of the last `setup` or `deliver`."""
+    return Manifest.parse(read_text(directory / MANIFEST_FILE) or "")
 
 
-def is_edited(path: Path, edition: Edition) -> bool:
-    """True if a machine's file of settings differs from the one in this edition."""
-    files, known = read_folder(path.parent), edition.digests.get(f"{path.parent.name}/{path.name}")
+def is_edited(path: Path, manifest: Manifest) -> bool:
+    """True if a machine's file of settings differs from the one in this manifest."""
+    files, known = read_folder(path.parent), manifest.digests.get(f"{path.parent.name}/{path.name}")
     return path.name not in files or _digest_of_file(files, path.name) != known
 
 
-def save(directory: Path, edition: Edition) -> None:
-    if read_text(directory / EDITION_FILE) != edition.as_json():
-        write_output(directory / EDITION_FILE, edition.as_json().encode(), 0o644)
+def save(directory: Path, manifest: Manifest) -> None:
+    if read_text(directory / MANIFEST_FILE) != manifest.as_json():
+        write_output(directory / MANIFEST_FILE, manifest.as_json().encode(), 0o644)
 
 
-def conflict_with(claim: Claim, own: Edition, ca_bundle: str) -> Conflict | None:
-    """Return why a directory with this edition and these CAs must not change a machine."""
-    theirs = Edition.parse(claim["edition"])
+def conflict_with(claim: Claim, own: Manifest, ca_bundle: str) -> Conflict | None:
+    """Return why a directory with this manifest and these CAs must not change a machine."""
+    theirs = Manifest.parse(claim["manifest"])
     if are_foreign(claim["ca_bundle"], ca_bundle):
         return Conflict.FOREIGN
     if not theirs.id or theirs.id in own.history or own.has_content_of(theirs):
@@ -160,7 +161,7 @@ def conflict_with(claim: Claim, own: Edition, ca_bundle: str) -> Conflict | None
     return Conflict.OLDER if own.id in theirs.history else Conflict.DIVERGED
 
 
-def explain_conflicts(claims: Mapping[str, Claim], own: Edition, ca_bundle: str) -> str:
+def explain_conflicts(claims: Mapping[str, Claim], own: Manifest, ca_bundle: str) -> str:
     """Say in one line how the directory conflicts with these machines; nothing if it does not."""
     found = {name: kind for name, claim in claims.items() if (kind := conflict_with(claim, own, ca_bundle))}
     if not found:
@@ -168,7 +169,8 @@ def explain_conflicts(claims: Mapping[str, Claim], own: Edition, ca_bundle: str)
     kind = next(kind for kind in Conflict if kind in found.values())
     names = [name for name in found if found[name] is kind]
     theirs = max(
-        (Edition.parse(claims[name]["edition"]) for name in names), key=lambda edition: len(edition.history)
+        (Manifest.parse(claims[name]["manifest"]) for name in names),
+        key=lambda manifest: len(manifest.history),
     )
     text = f"{kind.value} {', '.join(names)}"
     if not theirs.id:
