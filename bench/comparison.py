@@ -394,7 +394,7 @@ async def _puts_beside(task: Task, cluster: ClusterUnderTest) -> AsyncIterator[N
     request = rpc_pb2.PutRequest(key=b"heartbeat", value=bytes(task.value_bytes))
 
     async def put_once(link: Link) -> None:
-        with suppress(Status):  # the measured calls meet the same trouble, and report it
+        with suppress(Status):  # the measured calls meet the same problem, and report it
             await link.unary(KV["Put"], request, timeout=config.OPERATION_TIMEOUT_S)
 
     async def keep_putting(link: Link) -> None:

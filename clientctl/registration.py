@@ -18,7 +18,7 @@ from clientctl.handles.program_code import log
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.held_keys import HeldKey
-from clientctl.recipes.outages import is_loss, is_temporary
+from clientctl.recipes.outages import is_loss, is_transient
 from clientctl.requests import Data, compare, delete_request, put_request, range_request, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -216,4 +216,4 @@ class Registration:
 
 def _is_rejection(error: KeyValueError) -> bool:
     """True if repeating the write cannot help, even with a new lease."""
-    return isinstance(error, InvalidRequest) and not (is_temporary(error) or is_loss(error))
+    return isinstance(error, InvalidRequest) and not (is_transient(error) or is_loss(error))

@@ -34,9 +34,9 @@ class IsEtcd(NoServer):
 
 @dataclass(frozen=True, slots=True)
 class _Probe:
-    """The result of probing one endpoint. `trouble` is empty if it is usable."""
+    """The result of probing one endpoint. `problem` is empty if it is usable."""
 
-    trouble: str
+    problem: str
     is_fatal: bool = False
     """True if the run must not start, even if other endpoints are usable."""
     is_etcd: bool = False
@@ -56,12 +56,12 @@ async def check_endpoints(workload: Workload) -> list[str]:
             nursery.start_soon(ask, endpoint)
     for probe in probes.values():
         if probe.is_fatal:
-            raise (IsEtcd if probe.is_etcd else NoServer)(probe.trouble)
-    troubles = [probe.trouble for probe in probes.values() if probe.trouble]
-    if len(troubles) == len(probes):
+            raise (IsEtcd if probe.is_etcd else NoServer)(probe.problem)
+    problems = [probe.problem for probe in probes.values() if probe.problem]
+    if len(problems) == len(probes):
         is_denied = any(probe.is_denied for probe in probes.values())
-        raise (Denied if is_denied else NoServer)("; ".join(troubles))
-    return troubles
+        raise (Denied if is_denied else NoServer)("; ".join(problems))
+    return problems
 
 
 async def _probe(endpoint: str, workload: Workload) -> _Probe:
@@ -87,12 +87,12 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
 
 
 def _refusal(endpoint: str, status: Status) -> _Probe:
-    trouble = f"{endpoint} cannot serve: {status.text}"
+    problem = f"{endpoint} cannot serve: {status.text}"
     if errors.PERMISSION_DENIED_ERROR.matches(status):
         return _Probe(
-            f"{trouble}; choose a --prefix that this user may write to, or a different --user", is_denied=True
+            f"{problem}; choose a --prefix that this user may write to, or a different --user", is_denied=True
         )
-    return _Probe(f"{trouble}; specify --user NAME" if errors.USER_EMPTY.matches(status) else trouble)
+    return _Probe(f"{problem}; specify --user NAME" if errors.USER_EMPTY.matches(status) else problem)
 
 
 async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) -> _Probe:

@@ -45,7 +45,7 @@ async def own_prefix(workload: Workload) -> str | None:
                 return None
             permissions = await permissions_of(client, await user_name(workload.user, certificate))
         except KeyValueError, OSError, ValueError:
-            return None  # the run meets the same trouble, and reports it
+            return None  # the run meets the same problem, and reports it
     for permission in permissions or ():
         is_prefix = 0 < len(permission.key) <= config.PREFIX_BYTES_MAX and permission.range_end == prefix_end(
             permission.key
@@ -79,16 +79,16 @@ async def announce_and_probe(workload: Workload, *, may_switch_protocol: bool = 
     security = "with TLS" if workload.tls else "in plaintext"
     click.echo(f"Loading {', '.join(workload.endpoints)} {security}{user}, under {workload.prefix}", err=True)
     try:
-        troubles = await check_endpoints(workload)
+        problems = await check_endpoints(workload)
     except IsEtcd:
         if not may_switch_protocol:
             raise
         workload = replace(workload, protocol="etcd")
-        troubles = await check_endpoints(workload)
+        problems = await check_endpoints(workload)
     except NoServer as refusal:
         raise await _explain_refusal(refusal, workload) from None
-    for trouble in troubles:
-        click.echo(f"Warning: {trouble}", err=True)
+    for problem in problems:
+        click.echo(f"Warning: {problem}", err=True)
     return workload
 
 

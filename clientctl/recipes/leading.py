@@ -10,7 +10,7 @@ import trio
 from clientctl.config import FAILURE_LOGGED_S
 from clientctl.errors import KeyValueError
 from clientctl.handles.failures import Attempts, FailureLog
-from clientctl.recipes.outages import is_loss, is_temporary
+from clientctl.recipes.outages import is_loss, is_transient
 from clientctl.requests import Data, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 
@@ -70,4 +70,4 @@ def _interrupt_before(error: BaseException | None) -> BaseException | None:
 def _is_explained(error: BaseException | None) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_explained, error.exceptions))
-    return isinstance(error, KeyValueError) and (is_loss(error) or is_temporary(error))
+    return isinstance(error, KeyValueError) and (is_loss(error) or is_transient(error))

@@ -28,18 +28,18 @@ def is_outage(error: KeyValueError) -> bool:
     return error.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED) and not isinstance(error, WaitTimeout)
 
 
-def is_temporary(error: KeyValueError) -> bool:
+def is_transient(error: KeyValueError) -> bool:
     """True if an operation may succeed once the cluster has recovered from an outage or a lack of space."""
     return isinstance(error, NoSpace) or is_outage(error)
 
 
-def timeout_error(trouble: KeyValueError) -> NotDone:
-    """Return the error for a wait whose timeout has passed during a temporary trouble. A lack of space is not
+def timeout_error(error: KeyValueError) -> NotDone:
+    """Return the error for a wait whose timeout has passed during a transient error. A lack of space is not
     reported as a timeout, or a full queue would look empty, and a free lock taken."""
-    if isinstance(trouble, NoSpace):
-        return NoSpace(trouble.code, trouble.text)
+    if isinstance(error, NoSpace):
+        return NoSpace(error.code, error.text)
     timeout = errors.Status(errors.DEADLINE_EXCEEDED, "timed out waiting for the cluster")
-    return WaitTimeout.from_status(timeout.because(trouble.as_status()))
+    return WaitTimeout.from_status(timeout.because(error.as_status()))
 
 
 def is_too_large(refusal: NotDone) -> bool:
@@ -81,8 +81,8 @@ class Retries:
 
 
 class Outages:
-    """Repeats the steps of a wait through a temporary trouble, while `is_worth_waiting` returns True, and
-    reports the trouble to `failures`."""
+    """Repeats the steps of a wait through transient errors, while `is_worth_waiting` returns True, and
+    reports those errors to `failures`."""
 
     def __init__(
         self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits, failures: FailureLog
@@ -115,22 +115,22 @@ class Outages:
         self,
         operate: Callable[[], Awaitable[Value]],
         deadline: float = math.inf,
-        on_trouble: Callable[[KeyValueError], None] = lambda error: None,
+        on_transient_error: Callable[[KeyValueError], None] = lambda error: None,
     ) -> Value:
-        """Repeat an idempotent operation until it is served, and tell `on_trouble` of each failure. Raises
-        the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
+        """Repeat an idempotent operation until it is served, and tell `on_transient_error` of each failure.
+        Raises the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
         with self.retries() as retries:
             while True:
                 try:
                     return await operate()
                 except KeyValueError as error:
-                    if not (is_temporary(error) and self._is_worth_waiting()):
+                    if not (is_transient(error) and self._is_worth_waiting()):
                         if isinstance(error, OutcomeUnknown):  # whatever it has left ends with its lease
                             raise NotDone.from_status(error.as_status()) from error
                         raise
                     if trio.current_time() + self._pause_s >= deadline:
                         raise timeout_error(error) from error
-                    on_trouble(error)
+                    on_transient_error(error)
                     retries.failed(error)
                 await trio.sleep(self._pause_s)
 

@@ -21,7 +21,7 @@ const ALARMS = {
 };
 
 let status = null;
-let trouble = "";  // why the proxy's last answer is missing
+let pollError = "";  // why the proxy's last answer is missing
 
 function patch(element, ...children) {  // as replaceChildren, but what is the same stays, and so does a selection in it
   while (element.childNodes.length > children.length) element.lastChild.remove();
@@ -42,7 +42,7 @@ function withoutQuorum({ voters, answering, needed, remedy, verdict, is_electing
 }
 
 function judgement() {
-  if (trouble) return ["bad", "The proxy is not responding", trouble];
+  if (pollError) return ["bad", "The proxy is not responding", pollError];
   const { members, leader, alarms, reason, quorum } = status;
   const ill = members.filter((member) => member.state !== "healthy" && member.state !== "joining");
   const joining = members.filter((member) => member.state === "joining").map((member) => member.name);
@@ -109,14 +109,14 @@ function showFacts() {
 }
 
 function showState() {
-  if (!status && !trouble) return;
+  if (!status && !pollError) return;
   const [look, state, why] = judgement();
   $("state").className = look;
   setText($("state"), state);
   setText($("why"), why);
   $("why").hidden = !why;
   document.title = `${state} – raftd`;
-  $("data").classList.toggle("old", Boolean(trouble));
+  $("data").classList.toggle("old", Boolean(pollError));
   if (status) setText($("age"), `Data from ${status.time}, ${ago(performance.now() - samples.at(-1).at)} old`);
 }
 
@@ -176,9 +176,9 @@ async function poll() {
     if (!response.ok) throw failure(`Its address returns HTTP ${response.status}. This page keeps polling.`, { isAnswer: true });
     status = await response.json();
     status.time = new Date().toLocaleTimeString();
-    trouble = "";
+    pollError = "";
   } catch (error) {
-    trouble = error.isAnswer ? error.message : "It has stopped, or cannot be reached from here. This page keeps polling.";
+    pollError = error.isAnswer ? error.message : "It has stopped, or cannot be reached from here. This page keeps polling.";
     return;
   }
   samples.push(sampleOf(status, performance.now()));

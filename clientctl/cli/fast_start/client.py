@@ -38,7 +38,7 @@ lazy from raftd.shared.transport.client.connection import status_of_trailers
 _FINISHED = sentinel("_FINISHED")
 
 
-class _Trouble(Exception):
+class _TransientError(Exception):
     """The full client must make this call."""
 
 
@@ -69,7 +69,8 @@ class FastStartClient(ClusterCalls, StoreCalls):
         return self.full
 
     async def for_each[Item](self, read: Callable[[Item], Awaitable[None]], items: Sequence[Item]) -> None:
-        """Call `read` with each item: in turn, but concurrently once there is trouble. It may be repeated."""
+        """Call `read` with each item: in turn, but concurrently after a transient error. It may be
+        repeated."""
         left = list(items)
         while left and self.full is None:
             steps = read(left[0]).__await__()
@@ -108,7 +109,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
             with suppress(NotDone):
                 if (table := self._table(endpoints)) is None or table.leader:
                     return self._call_to_its_end(endpoints, method, request)
-            raise _Trouble
+            raise _TransientError
 
         return await self._try_or_hand_over(
             attempt, lambda full: full.call_once(method, request, endpoint=endpoint, timeout=timeout)
@@ -148,9 +149,9 @@ class FastStartClient(ClusterCalls, StoreCalls):
                 try:
                     reply.ParseFromString(write.execute(self._connection(self.endpoints)))
                     return reply
-                except OSError, _Trouble:
+                except OSError, _TransientError:
                     self.session_in_doubt = write.session_in_doubt
-            raise _Trouble
+            raise _TransientError
 
         return await self._try_or_hand_over(attempt, lambda full: full._write(kind, request, reply, timeout))
 
@@ -164,7 +165,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
         def attempt() -> Reply:
             answer = self._try(self.endpoints, links.method_of(request), request)
             if answer.header.revision < min_revision:
-                raise _Trouble
+                raise _TransientError
             return cast(Reply, answer)
 
         return await self._try_or_hand_over(
@@ -180,7 +181,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
     async def _try_or_hand_over[Value](
         self, attempt: Callable[[], Value], otherwise: Callable[[Client], Awaitable[Value]]
     ) -> Value:
-        with suppress(_Trouble):
+        with suppress(_TransientError):
             return attempt()
         return await otherwise(await self.hand_over())
 
@@ -193,14 +194,14 @@ class FastStartClient(ClusterCalls, StoreCalls):
     def _try(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Message, *answers: int
     ) -> Any:
-        """Make a call that is safe to repeat. Raises `NotDone` for the status codes `answers`, and `_Trouble`
-        for any other failure."""
+        """Make a call that is safe to repeat. Raises `NotDone` for the status codes `answers`, and
+        `_TransientError` for any other failure."""
         try:
             return self._connection(endpoints).call(method, request, _metadata(endpoints, request))
         except OSError as error:
             if isinstance(error, CallFailed) and error.ended.code in answers:
                 raise not_done(error.ended.code, error.ended.text) from None
-            raise _Trouble from None
+            raise _TransientError from None
 
     def _call_to_its_end(self, endpoints: Sequence[str], method: MethodDescriptor, request: Message) -> Any:
         """Make a call that is not safe to repeat. Raises `NotDone` or `OutcomeUnknown`."""
@@ -216,10 +217,10 @@ class FastStartClient(ClusterCalls, StoreCalls):
             raise OutcomeUnknown(errors.UNAVAILABLE, "the connection was lost") from None
 
     def _connection(self, endpoints: Sequence[str]) -> BlockingConnection:
-        """Return a connection, as the settings' user. Raises `_Trouble`."""
+        """Return a connection, as the settings' user. Raises `_TransientError`."""
         # Only the full client checks where an advertised URL leads.
         if self.full is not None or any(isinstance(endpoint, AdvertisedUrl) for endpoint in endpoints):
-            raise _Trouble
+            raise _TransientError
         if (key := tuple(endpoints)) not in self._connections:
             password = password_of(self._settings)
             try:
@@ -232,7 +233,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
                 self.is_first_endpoint_stalled = (
                     isinstance(error, TimeoutError) and key[0] == self.endpoints[0]
                 )
-                raise _Trouble from None
+                raise _TransientError from None
         return self._connections[key]
 
     def _sign_in(self, connection: BlockingConnection, password: str) -> str:

@@ -13,7 +13,7 @@ from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.outages import is_loss, is_outage, is_temporary, is_too_large
+from clientctl.recipes.outages import is_loss, is_outage, is_too_large, is_transient
 from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys, Outcome, StoredJob
 from clientctl.recipes.queue.positions import FAILED_DUE_MS
 from clientctl.requests import Operation, txn_request
@@ -27,19 +27,19 @@ that an attempt writes anyway. A larger job waits in its place, because each mov
 
 
 class JobClaims:
-    """`on_trouble` is called whenever a step of `claim` has failed and will be retried."""
+    """`on_transient_error` is called whenever a step of `claim` has failed and will be retried."""
 
     def __init__(
         self,
         client: RecipeClient,
         keys: JobKeys,
         limits: LeaseLimits,
-        on_trouble: Callable[[KeyValueError], None],
+        on_transient_error: Callable[[KeyValueError], None],
     ) -> None:
         self._client = client
         self._keys = keys
         self._limits = limits
-        self._on_trouble = on_trouble
+        self._on_transient_error = on_transient_error
 
     async def claim(self, free: FreeJob, lease: Lease) -> Claim | None:
         """Claim a job, and read it. Return None if a rival was first. Raises `InvalidRequest`."""
@@ -52,10 +52,10 @@ class JobClaims:
                     try:
                         reply = await self._client.execute_txn(request)
                     except KeyValueError as error:
-                        if not (is_temporary(error) or is_uncertain) or is_loss(error):
+                        if not (is_transient(error) or is_uncertain) or is_loss(error):
                             raise
                         is_uncertain |= isinstance(error, OutcomeUnknown)
-                        self._on_trouble(error)
+                        self._on_transient_error(error)
                         retries.failed(error)
                         await trio.sleep(self._limits.renewal_pause_min_s)
                     else:

@@ -78,7 +78,7 @@ class JobDispatcher:
     def __init__(
         self, client: RecipeClient, keys: JobKeys, ttl: int, limits: LeaseLimits, nursery: trio.Nursery
     ) -> None:
-        self.claims = JobClaims(client, keys, limits, self._on_trouble)
+        self.claims = JobClaims(client, keys, limits, self._on_transient_error)
         self.cluster_id = 0
         self._client = client
         self._keys = keys
@@ -93,7 +93,7 @@ class JobDispatcher:
         self._is_running = False
         self._used_at = -math.inf
         self._sleeping = trio.CancelScope()
-        self._trouble: KeyValueError | None = None
+        self._transient_error: KeyValueError | None = None
         """Why the last call has failed, until another succeeds."""
         self._spread = 0.0
         """How many more of the oldest free jobs than it needs this client chooses from."""
@@ -265,7 +265,7 @@ class JobDispatcher:
         try:
             with lease.guard():
                 claim = await self.claims.claim(job, lease)
-            is_conflict, self._trouble = claim is None, None
+            is_conflict, self._transient_error = claim is None, None
             self._adapt_spread(is_conflict=is_conflict)
         except (KeyValueError, trio.ClosedResourceError) as error:
             claim = None  # if it was made, its lease is lost
@@ -333,21 +333,21 @@ class JobDispatcher:
         return True
 
     async def _outlast[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
-        value = await self._client.outages.outlast(operate, on_trouble=self._on_trouble)
-        self._trouble = None
+        value = await self._client.outages.outlast(operate, on_transient_error=self._on_transient_error)
+        self._transient_error = None
         return value
 
-    def _on_trouble(self, error: KeyValueError) -> None:
+    def _on_transient_error(self, error: KeyValueError) -> None:
         """End the waits that cannot succeed in time, because a call has failed and is retried later."""
-        self._trouble = error
+        self._transient_error = error
         retried_at = trio.current_time() + self._limits.renewal_pause_min_s
         for waiter in list(self._waiters):
             if waiter.arrived_at + waiter.timeout_s <= retried_at:
                 self._answer(waiter, self._timeout_of(waiter))
 
     def _timeout_of(self, waiter: _Waiter) -> NotDone:
-        if self._trouble is not None:
-            return timeout_error(self._trouble)
+        if self._transient_error is not None:
+            return timeout_error(self._transient_error)
         return WaitTimeout.of(f"a job in {quoted(self._keys.name)}", waiter.timeout_s)
 
     def _fail_all(self, error: Exception) -> None:

@@ -79,6 +79,6 @@ class Calls:
         return await self.make_for(batch, partial(self.client.execute_txn, request))
 
 
-def _fail_if_full(trouble: KeyValueError) -> None:
-    if isinstance(trouble, NoSpace):
-        raise trouble
+def _fail_if_full(error: KeyValueError) -> None:
+    if isinstance(error, NoSpace):
+        raise error
