@@ -269,7 +269,7 @@ class _Follower:
     async def start(self, nursery: trio.Nursery, fallback: Snapshot | None) -> None:
         """Load the prefix, or take the `fallback` if no server answers. Then follow it in `nursery`."""
         if fallback is None:
-            await self._client.outages.outlast(self._load)
+            await self._client.outages.retry_transient(self._load)
         else:
             try:
                 await self._load()

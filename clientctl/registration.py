@@ -117,7 +117,7 @@ class Registration:
     async def _run(self, task_status: trio.TaskStatus[None]) -> None:
         try:
             with self._running, suppress(trio.ClosedResourceError):
-                first_lease = await self._client.outages.outlast(self._take_key)
+                first_lease = await self._client.outages.retry_transient(self._take_key)
                 try:
                     async with first_lease:
                         task_status.started()

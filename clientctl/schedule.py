@@ -142,7 +142,7 @@ class Schedule(Reader[Tick]):
     async def _next_claim(self) -> _Claim:
         """Wait until a tick is due."""
         if not self._has_connected:  # a wrong endpoint must not go unnoticed
-            await self._client.outages.outlast(partial(self._client.get, self._key))
+            await self._client.outages.retry_transient(partial(self._client.get, self._key))
             self._has_connected = True
         while True:
             last = await self._client.outages.retry(self._read_or_reset)

@@ -111,7 +111,7 @@ class Outages:
                     retries.failed(error)
                 await trio.sleep(self._pause_s)
 
-    async def outlast[Value](
+    async def retry_transient[Value](
         self,
         operate: Callable[[], Awaitable[Value]],
         deadline: float = math.inf,

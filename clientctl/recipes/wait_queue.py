@@ -212,7 +212,7 @@ class KeyQueue:
             joining = partial(lock_recipe.entry, self._name, value=value)
             return await stack.enter_async_context(self._client.lease_with_txn(ttl, joining))
 
-        return await self._client.outages.outlast(attempt, deadline)
+        return await self._client.outages.retry_transient(attempt, deadline)
 
     async def _check_held(self, entry: QueueEntry, held: Compare) -> None:
         """Raise `LeaseLost` if the key has been deleted, which may have been since its last check. If no
@@ -247,7 +247,7 @@ class KeyQueue:
         return await self._client.execute_range(lock_recipe.first(self._name))
 
     async def _transact(self, request: TxnRequest, deadline: float) -> TxnResponse:
-        return await self._client.outages.outlast(lambda: self._client.execute_txn(request), deadline)
+        return await self._client.outages.retry_transient(lambda: self._client.execute_txn(request), deadline)
 
     async def _enter(
         self, entry: QueueEntry, value: bytes, deadline: float, reply: TxnResponse | None

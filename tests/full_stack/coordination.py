@@ -155,7 +155,7 @@ class CoordinatingClient(RecipeClient):
                 await self.queue_jobs(1)
                 await self.work(1, 0)
                 await trio.sleep(RETRY_S)
-            await self.connection.outages.outlast(lambda: queue.put("last"))
+            await self.connection.outages.retry_transient(lambda: queue.put("last"))
 
     def _queue(self, name: bytes):
         job_dispatcher.now = lambda: datetime.fromtimestamp(1e9 + self.story.now, UTC)

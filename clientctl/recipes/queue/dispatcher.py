@@ -170,7 +170,9 @@ class JobDispatcher:
 
     async def _serve_under_one_lease(self) -> None:
         async with AsyncExitStack() as stack:
-            lease = await self._outlast(lambda: stack.enter_async_context(self._client.lease(self._ttl)))
+            lease = await self._retry_transient(
+                lambda: stack.enter_async_context(self._client.lease(self._ttl))
+            )
             # Only the loss of the lease may end this block while jobs are in hand.
             while self._is_in_use:
                 if self._waiters:
@@ -186,7 +188,7 @@ class JobDispatcher:
     async def _follow(self, lease: Lease) -> None:
         """Load the queue, and serve the workers. Return if none is left, or one needs a newer load."""
         self._loads += 1
-        await self._outlast(partial(self._load, lease))
+        await self._retry_transient(partial(self._load, lease))
         watch = self._client.watch_request(self._keys.changes(self._index.revision + 1))
         try:
             while self._is_in_use:
@@ -196,7 +198,9 @@ class JobDispatcher:
                 needed = len(self._waiters) + int(self._spread)
                 index.trim(needed)
                 if read := index.next_read(needed):
-                    await self._outlast(partial(reads.read_page, self._client, self._keys, index, *read))
+                    await self._retry_transient(
+                        partial(reads.read_page, self._client, self._keys, index, *read)
+                    )
                     continue
                 checked_at = trio.current_time()
                 self._start_claims(lease)
@@ -332,8 +336,10 @@ class JobDispatcher:
                 self._answer(waiter, self._timeout_of(waiter))
         return True
 
-    async def _outlast[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
-        value = await self._client.outages.outlast(operate, on_transient_error=self._on_transient_error)
+    async def _retry_transient[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
+        value = await self._client.outages.retry_transient(
+            operate, on_transient_error=self._on_transient_error
+        )
         self._transient_error = None
         return value
 

@@ -32,7 +32,7 @@ class Refused(Exception):
 
 
 class Calls:
-    """The methods raise the client's errors. Once the cluster has answered, they outlast an outage."""
+    """The methods raise the client's errors. Once the cluster has answered, they retry during an outage."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
@@ -52,7 +52,9 @@ class Calls:
                 on_unknown()
                 raise
 
-        reply = await self._outages.outlast(attempt, trio.current_time() + IMPORT_RETRY_S, _fail_if_full)
+        reply = await self._outages.retry_transient(
+            attempt, trio.current_time() + IMPORT_RETRY_S, _fail_if_full
+        )
         self._has_answered = True
         return reply
 
