@@ -11,7 +11,7 @@ from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.observe.offers import Choice
 from clientctl.tools.machines.observe.software import BYTES_MAX, Kind
-from clientctl.tools.machines.plan.installation import Rollout, Supply
+from clientctl.tools.machines.plan.installation import ReleaseSource, Rollout
 from clientctl.tools.machines.plan.outcomes import Outcomes
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import installer, transfer
@@ -53,12 +53,12 @@ class Installation:
         self._progress(f"installing {self._release} on {', '.join(machine.name for machine in machines)}")
         has_copy = self._logins.each(self._has_working_copy, machines)
         switching = [machine for machine, has in zip(machines, has_copy, strict=True) if has]
-        groups: defaultdict[Supply | None, list[Machine]] = defaultdict(list)
+        groups: defaultdict[ReleaseSource | None, list[Machine]] = defaultdict(list)
         for machine in machines:
             if machine not in switching and machine.name not in self._outcomes.dropped:
-                groups[self._rollout.supply_for(machine.name)].append(machine)
-        for supply, alike in groups.items():
-            self._send_to(alike, supply)
+                groups[self._rollout.source_for(machine.name)].append(machine)
+        for source, alike in groups.items():
+            self._send_to(alike, source)
         self._logins.each(self._switch, switching)
 
     def _has_working_copy(self, machine: Machine) -> bool:
@@ -73,38 +73,38 @@ class Installation:
             self._call(machine, installer.switch, name=self._release, upgrade=self._offer.upgrade)
             self._outcomes.note(machine.name, f"switched to release {self._release}")
 
-    def _send_to(self, machines: Sequence[Machine], supply: Supply | None) -> None:
+    def _send_to(self, machines: Sequence[Machine], source: ReleaseSource | None) -> None:
         try:
-            if supply is None:
+            if source is None:
                 raise Refused(f"its copy of {self._release} does not run; give that release with --software")
-            files, title = self._obtain(supply)
+            files, title = self._obtain(source)
         except Refused as refused:
             for machine in machines:
                 self._outcomes.drop(machine.name, str(refused))
         else:
             self._logins.each(partial(self._install, files=files, title=title), machines)
 
-    def _obtain(self, supply: Supply) -> tuple[dict[str, bytes], str]:
+    def _obtain(self, source: ReleaseSource) -> tuple[dict[str, bytes], str]:
         """Return the files to send, and what to call them in the report. Raises Refused."""
         is_pure = self._is_pure
-        if supply.servers:
-            server, content = self._fetch_from_any(supply)
+        if source.servers:
+            server, content = self._fetch_from_any(source)
             title = f"release {self._release} from {server}"
             is_pure = not self._seen.inspection.facts[server]["releases"][self._release]["is_compiled"]
         else:
             assert self._offer.software is not None
             content, title = self._offer.software.content, self._offer.software.path.name
-        if supply.kind is not Kind.CHECKOUT:
-            return {supply.kind: content}, title
-        archive = build(content, self._release, supply.processor, self._progress, is_pure=is_pure)
+        if source.kind is not Kind.CHECKOUT:
+            return {source.kind: content}, title
+        archive = build(content, self._release, source.processor, self._progress, is_pure=is_pure)
         title = "raftd (plain Python)" if is_pure else "raftd (compiled)"
         return {Kind.CHECKOUT: content, Kind.ARCHIVE: archive}, title
 
-    def _fetch_from_any(self, supply: Supply) -> tuple[str, bytes]:
+    def _fetch_from_any(self, source: ReleaseSource) -> tuple[str, bytes]:
         """Return the first server that hands out the file, and that file. Raises Refused."""
-        read = transfer.read_archive if supply.kind is Kind.ARCHIVE else transfer.read_kept
+        read = transfer.read_archive if source.kind is Kind.ARCHIVE else transfer.read_kept
         machines, reasons = {machine.name: machine for machine in self._seen.in_service}, []
-        for server in supply.servers:
+        for server in source.servers:
             try:
                 return server, self._fetch(machines[server], read)
             except Refused as refused:

@@ -15,7 +15,7 @@ from clientctl.tools.members.cluster_status import Problem
 from raftd.shared.tls.identity import Role
 
 
-class Supply(NamedTuple):
+class ReleaseSource(NamedTuple):
     """The file that a machine is sent. A checkout is built first."""
 
     kind: Kind
@@ -57,12 +57,12 @@ class Rollout:
         # dpkg must know which release is installed, so the machine needs that release's package.
         return stored["kept"] == Kind.PACKAGE if facts["is_packaged"] else not self._is_package
 
-    def supply_for(self, name: str) -> Supply | None:
+    def source_for(self, name: str) -> ReleaseSource | None:
         """Return what to send to a machine, if anything fits. Copying is preferred to building."""
         facts, software = self._facts[name], self._offer.software
         processor = facts["processor"]
         if software is not None and software.kind is not Kind.CHECKOUT:
-            return Supply(software.kind, processor)
+            return ReleaseSource(software.kind, processor)
         holders = {
             server: own
             for server, own in self._servers.facts.items()
@@ -72,15 +72,15 @@ class Rollout:
         alike = tuple(server for server, own in holders.items() if own["processor"] == processor)
         with_package = tuple(server for server in alike if kept[server] == Kind.PACKAGE)
         if with_package and _takes_packages(facts):
-            return Supply(Kind.PACKAGE, processor, with_package)
+            return ReleaseSource(Kind.PACKAGE, processor, with_package)
         if facts["is_packaged"]:
             return None
         if alike:
-            return Supply(Kind.ARCHIVE, processor, alike)
+            return ReleaseSource(Kind.ARCHIVE, processor, alike)
         if software is not None:
-            return Supply(Kind.CHECKOUT, processor)
+            return ReleaseSource(Kind.CHECKOUT, processor)
         with_source = tuple(server for server in holders if kept[server] == Kind.CHECKOUT)
-        return Supply(Kind.CHECKOUT, processor, with_source) if with_source else None
+        return ReleaseSource(Kind.CHECKOUT, processor, with_source) if with_source else None
 
     def refusal(self) -> str:
         """Say why the release must not be installed anywhere."""
@@ -119,11 +119,11 @@ class Rollout:
         if self.has_release(name):
             return
         yield from unfitness(machine, facts)
-        supply, processor = self.supply_for(name), facts["processor"]
-        if facts["is_packaged"] and (supply is None or supply.kind is not Kind.PACKAGE):
+        source, processor = self.source_for(name), facts["processor"]
+        if facts["is_packaged"] and (source is None or source.kind is not Kind.PACKAGE):
             remedy = f"run `clientctl deliver --upgrade --software FILE.deb` with the package of {self.name}"
             yield Problem(name, "it was installed from the Debian package", remedy)
-        elif supply is None:
+        elif source is None:
             problem = (
                 f"its processor is {processor}, and no server has release {self.name} for that processor"
             )
@@ -131,7 +131,7 @@ class Rollout:
         elif software is not None and software.processor not in ("", processor):
             problem = f"its processor is {processor}, and {software.path} is for {software.processor}"
             yield Problem(name, problem, "give --software a checkout, or the file for that processor")
-        elif supply.kind is Kind.PACKAGE and not _takes_packages(facts):
+        elif source.kind is Kind.PACKAGE and not _takes_packages(facts):
             yield Problem(
                 name, "it cannot install a Debian package", "give --software a checkout or an archive"
             )
@@ -139,16 +139,16 @@ class Rollout:
     def installation(self, name: str) -> Change:
         """Describe how one of the `targets` gets the release."""
         old, software = self._facts[name]["release"], self._offer.software
-        supply = None if self.has_release(name) else self.supply_for(name)
-        if supply is None:
+        source = None if self.has_release(name) else self.source_for(name)
+        if source is None:
             text = f"switch to its copy of release {self.name}"
-        elif supply.servers and supply.kind is Kind.CHECKOUT:
-            text = f"build release {self.name} for {supply.processor} from the source on {supply.servers[0]}"
-        elif supply.servers:
-            text = f"copy release {self.name} from {supply.servers[0]}"
+        elif source.servers and source.kind is Kind.CHECKOUT:
+            text = f"build release {self.name} for {source.processor} from the source on {source.servers[0]}"
+        elif source.servers:
+            text = f"copy release {self.name} from {source.servers[0]}"
         else:
             assert software is not None
-            is_pure = self._choice.is_pure and supply.kind is Kind.CHECKOUT
+            is_pure = self._choice.is_pure and source.kind is Kind.CHECKOUT
             how = " as plain Python (--no-pure compiles it)" if is_pure else ""
             text = f"install release {self.name} from {software.path}{how}"
         if old in ("", self.name):
