@@ -58,7 +58,7 @@ from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
-from bench.trials.faults import SIGNAL_FAULTS, Fault, spoken
+from bench.trials.faults import SIGNAL_FAULTS, Fault, display_name
 from bench.trials.outages import failover_figures
 from bench.trials.series import run_trials
 from bench.trials.trial import FailoverRun, Trial, failover_run
@@ -369,7 +369,7 @@ async def _failovers(
     done: dict[AccessPath, list[Trial]] = {path: [] for path in paths}
 
     def on_start(path: AccessPath, number: int) -> None:
-        progress.step(f"{spoken(fault_name)} {number}/{trials}: {path.title}", config.COMPARE_TRIAL_S)
+        progress.step(f"{display_name(fault_name)} {number}/{trials}: {path.title}", config.COMPARE_TRIAL_S)
 
     def on_trial(path: AccessPath, trial: Trial) -> None:
         done[path].append(trial)

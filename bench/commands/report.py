@@ -21,7 +21,7 @@ from bench.results.document import read_document, refused_if_damaged
 from bench.results.measure_summary import caveats, key_figures, server_conditions
 from bench.tables import Row, aligned, counted, number, wrapped
 from bench.trials import outages
-from bench.trials.faults import spoken
+from bench.trials.faults import display_name
 
 _AnyDocument = Heading[Mapping[str, object]]
 _SYNC, _SLOWEST_SYNC, _ROUND_TRIP = (
@@ -160,7 +160,7 @@ def _failover_rows(before: FailoverDocument, after: FailoverDocument) -> list[Ro
         for figure, spread in its["summary_ms"].items():
             for column in SPREAD_COLUMNS:
                 other = after["faults"][fault]["summary_ms"].get(figure)
-                title = f"{spoken(fault)}: {figure.replace('_', ' ')} {column}, ms"
+                title = f"{display_name(fault)}: {figure.replace('_', ' ')} {column}, ms"
                 rows.append(_row(title, spread[column], other[column] if other else None))
     rows.append(_row("errors", sum(before["errors"].values()), sum(after["errors"].values())))
     rows.append(_row("problems", len(before["problems"]), len(after["problems"])))
@@ -192,7 +192,7 @@ def _compare_rows(before: CompareDocument, after: CompareDocument) -> list[Row]:
         for access_path, its in access_paths.items():
             if access_path in after["failover"].get(fault, {}):
                 rows += _outage_rows(
-                    f"{spoken(fault)}: {its['title']}", its, after["failover"][fault][access_path]
+                    f"{display_name(fault)}: {its['title']}", its, after["failover"][fault][access_path]
                 )
     return rows
 
@@ -215,7 +215,7 @@ def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
             for name in ("p50", "p99"):
                 rows.append(_row(f"{title}: {name} ms", one["latency_ms"][name], other["latency_ms"][name]))
     for fault in (fault for fault in before["faults"] if fault in after["faults"]):
-        rows += _outage_rows(spoken(fault), before["faults"][fault], after["faults"][fault])
+        rows += _outage_rows(display_name(fault), before["faults"][fault], after["faults"][fault])
     return rows
 
 

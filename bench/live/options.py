@@ -8,7 +8,7 @@ import click
 
 from bench.live.observation import OBSERVED, Cues, Operator, Person
 from bench.server_options import ServerOptions
-from bench.trials.faults import spoken
+from bench.trials.faults import display_name
 from clientctl.cli.options import combined
 
 ALL: Final = "all"
@@ -49,10 +49,10 @@ class FaultChoice(click.Choice[str]):
     """Offers these faults and `all`. It also accepts the names that documents have for them."""
 
     def __init__(self, faults: tuple[str, ...]) -> None:
-        super().__init__((*map(spoken, faults), ALL))
+        super().__init__((*map(display_name, faults), ALL))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return super().convert(spoken(value), param, ctx)
+        return super().convert(display_name(value), param, ctx)
 
 
 def faults_by_signal(wanted: str | None) -> list[str]:

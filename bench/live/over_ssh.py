@@ -14,7 +14,7 @@ import trio
 from bench import config
 from bench.live.observation import CUE
 from bench.signals import at_signal
-from bench.trials.faults import spoken
+from bench.trials.faults import display_name
 from clientctl.cli.machines.plans import is_interactive
 from clientctl.tools.certificates.ca import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
@@ -121,7 +121,7 @@ class _Run:
             self._logins.to(node)
         self._until_spare_member(0)
         if not self._order.is_confirmed:
-            verbs = ", then ".join(spoken(fault) for fault in self._order.faults)
+            verbs = ", then ".join(display_name(fault) for fault in self._order.faults)
             cluster, times = self._folders.description.cluster, self._order.trials
             question = (
                 f"This will {verbs} the leader of {cluster}, {times} time{'s' * (times != 1)}. Every "
@@ -153,7 +153,7 @@ class _Run:
             if self._is_interrupted:
                 return
             self._harmed = node = self._nodes[name]
-            _say(f"{name}: {spoken(fault)}")
+            _say(f"{name}: {display_name(fault)}")
             self._logins.to(node).call(faults.harm, unit=server_unit(node), fault=fault)
 
     def _heal(self) -> None:

@@ -19,7 +19,7 @@ lazy from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter
 from bench.model.failover import FailoverDocument, TrialFigures
 from bench.model.load import LoadDocument
 from bench.results.document import check_writable, write_result
-from bench.trials.faults import spoken
+from bench.trials.faults import display_name
 
 FORMATS = (".png", ".svg", ".pdf")
 _WIDTH_IN, _HEIGHT_IN, _DPI = 11.0, 4.5, 120
@@ -116,7 +116,7 @@ def plot_failover(document: FailoverDocument, path: Path) -> None:
     for (timeline, distribution), (fault, its) in zip(rows, faults.items(), strict=True):
         _draw_timeline(timeline, its["trials"])
         _draw_milestones(distribution, its["trials"])
-        timeline.set_title(f"{spoken(fault)} of the leader, {len(its['trials'])} trials", fontsize=10)
+        timeline.set_title(f"{display_name(fault)} of the leader, {len(its['trials'])} trials", fontsize=10)
     save_figure(figure, path)
 
 

@@ -13,7 +13,7 @@ from bench.results.caveats import errors_of, failure_of
 from bench.results.compare_tables import PEER, cell, p50_of, p99_of, rate_of, task_names
 from bench.results.measure_runs import OPERATIONS, light_puts, short_steps, unexpected_errors
 from bench.tables import number
-from bench.trials.faults import spoken
+from bench.trials.faults import display_name
 
 _Document = Mapping[str, Any]
 _LOAD_FLAGS: Final = (
@@ -154,7 +154,7 @@ def _measure_figures_with_steps(document: MeasureDocument) -> Iterator[Figure]:
 
 def _failover_figures(document: FailoverDocument | MeasureDocument) -> Iterator[Figure]:
     for fault, figures in document["faults"].items():
-        yield Figure(f"failover time ({spoken(fault)})", figures["summary_ms"]["unavailable"]["p50"])
+        yield Figure(f"failover time ({display_name(fault)})", figures["summary_ms"]["unavailable"]["p50"])
 
 
 def _load_figures(document: LoadDocument) -> Iterator[Figure]:
@@ -174,7 +174,7 @@ def _compare_figures(document: CompareDocument) -> Iterator[Figure]:
         for fault, paths in document["failover"].items():
             if path in paths:
                 outage_ms = paths[path]["summary_ms"]["unavailable"]["p50"]
-                yield Figure(f"failover time ({spoken(fault)}: {title})", outage_ms)
+                yield Figure(f"failover time ({display_name(fault)}: {title})", outage_ms)
 
 
 def _kubernetes_figures(document: KubernetesDocument) -> Iterator[Figure]:

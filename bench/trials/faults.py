@@ -8,12 +8,12 @@ from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 
 FaultName = Literal["kill", "term", "pause", "partition"]
 FAULTS: tuple[str, ...] = get_args(FaultName)
-_SPOKEN = {"term": "stop", "pause": "freeze"}
+_DISPLAY_NAMES = {"term": "stop", "pause": "freeze"}
 
 
-def spoken(fault: str) -> str:
+def display_name(fault: str) -> str:
     """Return a fault's name in flags and messages, given its name in documents."""
-    return _SPOKEN.get(fault, fault)
+    return _DISPLAY_NAMES.get(fault, fault)
 
 
 def check_voters(voters: int) -> None:

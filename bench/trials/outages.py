@@ -10,7 +10,7 @@ from bench.model.common import SPREAD_COLUMNS, Spread
 from bench.model.failover import FailoverDocument, FaultFigures, Totals
 from bench.statistics import percentile, summarize_ns
 from bench.tables import Draw, number
-from bench.trials.faults import spoken
+from bench.trials.faults import display_name
 from bench.trials.timeline import MILESTONES
 from bench.trials.trial import Trial
 from bench.trials.version_check import Findings
@@ -72,7 +72,7 @@ def report_trial(fault: str, trial: Trial, of: int) -> None:
     """Print the progress after a trial."""
     errors = sum(trial.errors.values())
     text = (
-        f"{spoken(fault)} {trial.number}/{of}: {trial.leader} failed, "
+        f"{display_name(fault)} {trial.number}/{of}: {trial.leader} failed, "
         f"first success after {number(trial.first_success)} ms, {errors} errors"
     )
     click.echo("\n  ".join([text, *trial.findings.problems]), err=True)
@@ -100,9 +100,9 @@ def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
     that was measured."""
     flags, faults = document["flags"], {}
     for fault, figures in document["faults"].items():
-        faults[spoken(fault)] = figures
+        faults[display_name(fault)] = figures
         if (etcd := document.get("etcd")) and fault in etcd["faults"]:
-            faults[f"{spoken(fault)}, etcd {etcd['version']}"] = etcd["faults"][fault]
+            faults[f"{display_name(fault)}, etcd {etcd['version']}"] = etcd["faults"][fault]
     rows = [
         [title, *(_cell(its["summary_ms"][name], len(its["trials"])) for its in faults.values())]
         for name, title in TITLES.items()
@@ -127,7 +127,7 @@ def _cell(its: Spread, trials: int) -> str:
 def notes(document: FailoverDocument) -> list[str]:
     """Return the notes to print below the table, including the result of the history check."""
     lines = [
-        f"{spoken(fault)}: {count:,} × {text}"
+        f"{display_name(fault)}: {count:,} × {text}"
         for fault, its in document["faults"].items()
         for text, count in its["errors"].items()
     ]
