@@ -2,7 +2,7 @@
 groups:
   - name: raftd
     rules:
-      # The series of a target whose successor of the same name has begun only after they ended, as when its label `cluster` has changed.
+      # The series that ended before another one of the same job and instance began, as when the label `cluster` has changed.
       - record: target:superseded
         expr: |
           max_over_time((timestamp(up{job=~"raftd|proxyd"}) or timestamp(raftd_backup_complete_timestamp_seconds))[7d:15m])

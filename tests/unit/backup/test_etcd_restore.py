@@ -95,7 +95,7 @@ async def test_a_smaller_restore_does_not_start_beside_the_old_cluster(tmp_path,
         assert "where a cluster is still running" in member.refusal.text
 
 
-async def test_a_restored_node_does_not_set_fallback_the_old_cluster(tmp_path):
+async def test_a_restored_node_does_not_yield_to_the_old_cluster(tmp_path):
     """Even if the old leader dials it first, which makes an empty node join."""
     async with serving(tmp_path, 1) as members:
         listed = {**members.all[0].configuration.members, "n2": "http://127.0.0.1:1"}

@@ -93,7 +93,8 @@ class MarkWriter:
                 self._repository.storage.delete(other.name)
 
     def _retire(self, mark: Mark, revision: int) -> None:
-        # If the mark is missing, the objects up to its revision may be missing too, so it is not rewritten.
+        # If the mark is missing, the objects up to its revision may be missing too, so the mark is not
+        # rewritten.
         if self._repository.storage.exists(mark.name):
             self._repository.put_mark(replace(mark, is_live=False, revision=revision))
             self._repository.storage.delete(mark.name)

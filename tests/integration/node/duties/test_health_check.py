@@ -59,9 +59,8 @@ async def test_a_sick_leader_leaves_the_rotation_until_it_has_recovered(tmp_path
         assert (await get(monitoring, "/livez")).status == 200
         shown = await metrics(monitoring)
         assert shown["raftd_nospace"] == shown["raftd_member_standing_aside"] == 1
-        await until(
-            lambda: tells_only_its_condition(sick)
-        )  # a busy machine may outlast the timeouts of one round
+        # On a busy machine, one round of requests may time out.
+        await until(lambda: tells_only_its_condition(sick))
         move = rpc_pb2.MoveLeaderRequest(targetID=sick.node.raft.node_id)
         assert (await refused(leader, MAINTENANCE["MoveLeader"], move))[:2] == errors.BAD_LEADER_TRANSFEREE
         async with Client([leader.address]) as client:
