@@ -87,8 +87,7 @@ async function carryOut(asked, plan, tell) {  // returns the last message, unles
 async function restore(key, end, revision, onlyDeleted = false, withLeased = false) {
   if (isComparing || document.querySelector("dialog[open]")) return;
   isComparing = true;
-  // Only a proxy of 0.4.0 needs `in_parts`. During an upgrade, a load balancer may send this page's calls to one.
-  const asked = { key: btoa(key || "\0"), range_end: btoa(end), past_revision: revision, only_deleted: onlyDeleted, in_parts: true, with_leased: withLeased };
+  const asked = { key: btoa(key || "\0"), range_end: btoa(end), past_revision: revision, only_deleted: onlyDeleted, with_leased: withLeased };
   const plan = await planOf(asked, (count) => say(count ? `Comparing … ${keys(count)} so far` : "Comparing …")).finally(() => { isComparing = false; });
   const include = button("Include them, without their leases", () => {
     include.closest("dialog")?.close();
