@@ -71,7 +71,7 @@ def encode(messages: Sequence[raft.Message]) -> bytes:
 def decode(batch: bytes) -> list[raft.Message]:
     """Return the messages of a serialized `Batch`. Raises MalformedMessage."""
     try:
-        decoded = [message for field in _fields_of(batch) for message in _messages.decode(field)]
+        decoded = _messages.decode(_messages_field(batch))
     except (DecodeError, msgspec.DecodeError, ValueError, RecursionError) as error:
         raise MalformedMessage(
             f"it is not a list of messages that this version understands: {error}"
@@ -88,12 +88,10 @@ def decode_health_report(batch: bytes) -> HealthReport | None:
         raise MalformedMessage(str(error)) from None
 
 
-def _fields_of(batch: bytes) -> Sequence[bytes | memoryview]:
-    """Return the fields that hold messages. Raises DecodeError and ValueError."""
+def _messages_field(batch: bytes) -> bytes | memoryview:
+    """Return the field `messages` of a serialized `Batch`. Raises DecodeError and ValueError."""
     if batch.startswith(_TAG):
         size, start = read_varint(batch, len(_TAG))
         if start + size == len(batch):  # protobuf's parser would copy it twice
-            return (memoryview(batch)[start:],)
-    fields = Batch.FromString(batch)
-    # 0.4.0 sends `LogEnds` in a field of its own.
-    return (fields.messages, fields.newer_messages) if fields.newer_messages else (fields.messages,)
+            return memoryview(batch)[start:]
+    return Batch.FromString(batch).messages

@@ -48,14 +48,11 @@ class Batch(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MESSAGES_FIELD_NUMBER: _builtins.int
-    NEWER_MESSAGES_FIELD_NUMBER: _builtins.int
     VITALS_FIELD_NUMBER: _builtins.int
     messages: _builtins.bytes
     """Raft messages as msgpack, in the shapes defined by `raftd/peers/codec.py`. A protobuf object for each would cost
     more than handling it.
     """
-    newer_messages: _builtins.bytes
-    """More messages, which only members up to 0.4.0 send."""
     @_builtins.property
     def vitals(self) -> Global___HealthReport:
         """Alone in its batch, on the control stream."""
@@ -64,12 +61,11 @@ class Batch(_message.Message):
         self,
         *,
         messages: _builtins.bytes = ...,
-        newer_messages: _builtins.bytes = ...,
         vitals: Global___HealthReport | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages", "newer_messages", b"newer_messages", "vitals", b"vitals"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages", "vitals", b"vitals"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -777,7 +773,7 @@ class IdentifyReply(_message.Message):
     first_revision: _builtins.int
     """The revision that the responder proposes to start with, if it was restored with --bump-revision auto."""
     payload_format: _builtins.int
-    """The newest format of log entries that the responder reads. 0 from checkouts before 0.1.0."""
+    """The newest format of log entries that the responder reads; 0 if it does not say."""
     founded_as: _builtins.bytes
     """The membership with which the responder's cluster was bootstrapped, if an initial member that is late may adopt it."""
     only_joins: _builtins.bool

@@ -39,8 +39,8 @@ message = st.one_of(
     st.builds(raft.RequestVoteReply, number, flag, flag),
     st.builds(raft.TimeoutNow, number),
     st.builds(raft.LogStart, number, number, number),
+    st.builds(raft.LogEnds, number, st.lists(st.tuples(number, number, number), max_size=3).map(tuple)),
 )
-log_ends = st.builds(raft.LogEnds, number, st.lists(st.tuples(number, number, number), max_size=3).map(tuple))
 
 
 @given(st.lists(message, max_size=5))
@@ -51,15 +51,6 @@ def test_messages_survive_the_wire(messages: list[raft.Message]) -> None:
     assert decode(encoded) == messages
     with_more_fields = encoded + b"\x10\x01"
     assert decode(with_more_fields) == messages
-
-
-@given(st.lists(message, max_size=5), st.lists(log_ends, min_size=1, max_size=3))
-def test_both_fields_of_a_batch_from_0_4_0_are_read(
-    first: list[raft.Message], second: list[raft.LogEnds]
-) -> None:
-    batch = peer_pb2.Batch.FromString(encode(first))
-    batch.newer_messages = peer_pb2.Batch.FromString(encode(second)).messages
-    assert decode(batch.SerializeToString()) == [*first, *second]
 
 
 @pytest.mark.parametrize("size", [0, 127, 128, 1 << 14, 1 << 21])
