@@ -737,7 +737,8 @@ def removed_text(node_id: int, name: str = "") -> str:
 def too_old_text(name: str) -> str:
     """Return the refusal of a node whose format level is below `OLDEST_LEVEL`."""
     return (
-        f"node {name} runs a checkout from before 0.1.0: stop all members, upgrade them, and start them again"
+        f"node {name} has a format level below {OLDEST_LEVEL}: stop all members, upgrade them, and start "
+        "them again"
     )
 
 

@@ -2,8 +2,8 @@
 
 The countdown is not replicated. The leader keeps it, answers keepalives, and proposes LEASE_EXPIRE when a
 lease runs out. For its successors it also proposes LEASE_CHECKPOINT, whose request is the ids of the long
-leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the first checkpoint, the rows stay as
-checkouts before 0.1.0 write them.
+leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the first checkpoint, the rows keep
+the form that they have below table format 12.
 """
 
 from collections.abc import Iterable

@@ -21,22 +21,21 @@ _FORMAT: Final = 6
 """The format of all tables of the state machine. Format 5 had different rows in `revisions`
 (`raftd.kv.schema.migration`)."""
 _FORMAT_DELETING: Final = 8
-"""The format during a lazy deletion, whose pending keys checkouts before 0.1.0 would take for live. Format 7
+"""The format during a lazy deletion, whose pending keys a reader of format 6 would take for live. Format 7
 was the same without staged rows."""
 _FORMAT_ENDING_LEASE: Final = 9
 """The format during a lazy deletion of a lease's keys that are interleaved with other keys."""
 _FORMAT_WITH_POLICY: Final = 10
-"""The format once users or roles have existed. Checkouts before 0.1.0 would ignore them and allow
+"""The format once users or roles have existed. A reader of format 9 would ignore them and allow
 everything."""
 _FORMAT_BEFORE_BUMP: Final = 11
-"""The format of restored tables until `--bump-revision auto` is carried out. Checkouts before 0.1.0 would
-skip the bump, and diverge."""
+"""The format of restored tables until `--bump-revision auto` is carried out. A reader of format 10 would skip
+the bump, and diverge."""
 _FORMAT_WITH_CHECKPOINTS: Final = 12
-"""The format from the first lease checkpoint on. Checkouts before 0.1.0 cannot read the rows of long leases,
+"""The format from the first lease checkpoint on. A reader of format 11 cannot read the rows of long leases,
 and would acknowledge renewals without recording them."""
 _FORMAT_WITH_PRUNING: Final = 13
-"""The format from ENABLE_PRUNING on. Checkouts before 0.1.0 would keep the links that other members
-remove."""
+"""The format from ENABLE_PRUNING on. A reader of format 12 would keep the links that other members remove."""
 _KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_WITH_PRUNING + 1)
 
 
@@ -85,8 +84,8 @@ class State:
 
     @property
     def awaits_pruning(self) -> bool:
-        """True if the leader should propose ENABLE_PRUNING. A store without links does without it, so that
-        checkouts before 0.1.0 can still open it."""
+        """True if the leader should propose ENABLE_PRUNING. A store without links has nothing to prune, and
+        stays in its older format."""
         return self.has_links and not self.prunes_links
 
     @classmethod
@@ -103,6 +102,8 @@ class State:
         transaction.put(STATE, STATE_KEY, self.row())
 
     def row(self) -> tuple[Any, ...]:
+        """Return the row in the lowest format that can hold it. The row is part of the tables' hash, which
+        must be equal on all replicas, so this choice must not differ from the previous release's."""
         fields = self.fields()
         if self.prunes_links:
             return (_FORMAT_WITH_PRUNING, *fields)
@@ -116,8 +117,7 @@ class State:
         return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-3])
 
     def row_before_bump(self) -> tuple[Any, ...]:
-        """Return a row that checkouts before 0.1.0 refuse. The bump's `save` replaces it with an ordinary
-        one."""
+        """Return a row in `_FORMAT_BEFORE_BUMP`. The bump's `save` replaces it with an ordinary one."""
         return (_FORMAT_BEFORE_BUMP, *self.fields()[:-2])
 
     def fields(self) -> tuple[Any, ...]:

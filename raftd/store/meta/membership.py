@@ -107,9 +107,9 @@ def form_cluster(token: str, members: Iterable[Member], payload_format: int = 0)
 
 def encode_membership(cluster: ClusterIdentity) -> bytes:
     """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, removed ids]. A member is [id,
-    name, peer urls, client urls, role, directory id]. Optional fields follow, which checkouts before 0.1.0
-    ignore: the format level, the [id, expected name] of members that have one, and the declaration. Format 1
-    omits the removed ids and a member's last two fields."""
+    name, peer urls, client urls, role, directory id]. Optional fields follow: the format level, the [id,
+    expected name] of members that have one, and the declaration. Format 1 omits the removed ids and a
+    member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
     expected = [[member.id, member.expected_name] for member in cluster.members if member.expected_name]

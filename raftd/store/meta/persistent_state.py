@@ -85,7 +85,7 @@ class AppliedState:
         checksums = [
             [table, checksum.keys, checksum.hash % HASH_MODULUS]
             for table, checksum in self.checksums.items()
-            # Checkouts before 0.1.0 refuse data that list this table, which is right only while it has rows.
+            # A snapshot never has buffered rows, and `stage_snapshot` refuses one that lists this table.
             if checksum.keys or table != CHANGE_BUFFER
         ]
         return seal(STATE_KEY, [self.member_id, self.applied_index, checksums])

@@ -37,8 +37,8 @@ class Blocks:
 
     @classmethod
     def load(cls, table: str, rows: lmdb.Cursor, blocks: lmdb.Cursor, total: int) -> Blocks:
-        """Load the blocks. If they do not add up to `total`, a checkout before 0.1.0 wrote the rows, so
-        recount them."""
+        """Load the blocks. If they do not add up to `total`, the rows were written in a format without
+        blocks, so recount them."""
         found = [(bytes(key), bytes(record)) for key, record in blocks]
         counts = {key: decode_row(f"blocks of {table}", key, record) for key, record in found}
         # A disk that loses synced writes may leave another table's page here, with valid checksums.
@@ -123,7 +123,7 @@ def count_between(
 
 def bounds_around(blocks: lmdb.Cursor, key: bytes) -> tuple[bytes, bytes | None] | None:
     """Return the first key of the block that contains `key`, and that of the next block, if any. Return None
-    if the table was written by a checkout before 0.1.0 and has no blocks yet."""
+    if the table was written in a format without blocks, and has none yet."""
     if not blocks.set_range(max(key, FIRST)):
         return (bytes(blocks.key()), None) if blocks.last() else None
     found = bytes(blocks.key())

@@ -182,17 +182,17 @@ def test_records_that_an_earlier_release_has_piled_up_are_deleted(tmp_path):
         assert dict(reader.scan("keys", b"")) == {key_at(n): int(n % 5 == 0) for n in range(4000)}
 
 
-def test_earlier_releases_refuse_the_tables_only_while_rows_are_buffered(large):
-    def open_as_before():
+def test_the_state_lists_the_change_buffer_only_while_rows_are_buffered(large):
+    def read_as_a_snapshot():
         with large.read() as reader:
             read_state(reader.get_record(META, STATE_KEY), TABLES)
 
     scatter(large)
     with pytest.raises(StoreRefused, match=CHANGE_BUFFER):
-        open_as_before()
+        read_as_a_snapshot()
     while not large.change_buffer.is_empty:
         update(large, lambda _: None)
-    open_as_before()
+    read_as_a_snapshot()
 
 
 def test_merges_are_paced_unless_the_node_is_idle(large):
