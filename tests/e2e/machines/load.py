@@ -8,8 +8,7 @@ from pathlib import Path
 
 from tests.support.waiting import BOUND_S, block_until
 
-# Unlike later releases, 0.4.0 keeps a program on its release only if it is started by the resolved path.
-START = 'exec "$(readlink -f /opt/raftd/venv)/bin/python" /root/writer.py "$1"'
+START = 'exec /opt/raftd/venv/bin/python /root/writer.py "$1"'
 
 
 def restored_revision(printed):

@@ -5,8 +5,8 @@ from typing import Final
 
 from clientctl.tools.machines.system_python.releases import Release
 
-OLDEST_VERSION: Final = "0.4.0"
-"""Earlier releases lack the Python and the libraries that the code for the machines needs."""
+OLDEST_VERSION: Final = "0.5.0"
+"""The previous minor version. The code that `deliver` runs on machines is tested with no earlier one."""
 _UNSUPPORTED_OPENSSL: Final = "3.6."
 """This series has had no fixes since November 2026, so it counts as older than 3.5, which still gets them."""
 

@@ -32,8 +32,6 @@ _TRIED: Final = DIRECTORY / ".tried"
 """The digest of the files with which a renewal has succeeded."""
 _COMMENT: Final = "raftd-renewal"
 _DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.service.d/delivered.conf")
-_TIMER_DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.timer.d/delivered.conf")
-"""0.4.0 wrote it, with settings that the timer has anyway."""
 _SSH: Final = (
     f"ssh -F none -i {_KEY} -o IdentitiesOnly=yes -o UserKnownHostsFile={_KNOWN_HOSTS} "
     "-o BatchMode=yes -o ConnectTimeout=15"
@@ -182,7 +180,6 @@ def resign() -> bool:
     systemd.control("disable", "--now", f"{RENEWAL_UNIT}.timer")
     systemd.control("stop", RENEWAL_UNIT)
     _DROP_IN.unlink(missing_ok=True)
-    _TIMER_DROP_IN.unlink(missing_ok=True)
     RENEWAL_RESULT.unlink(missing_ok=True)
     systemd.control("daemon-reload")
     shutil.rmtree(DIRECTORY)

@@ -291,8 +291,8 @@ def test_only_a_client_machine_that_has_missed_an_upgrade_catches_up(deliver):
 @pytest.mark.parametrize("choice", [Choice(), UPGRADE])
 def test_a_release_before_the_last_is_refused_in_one_line(deliver, choice):
     seen = observed()
-    seen.inspection.facts["n2"]["version"] = "0.3.0"
+    seen.inspection.facts["n2"]["version"] = "0.4.0"
     made = deliver(seen, choice)
     ((name, problem),) = made.problems
-    assert (name, made.steps, problem.endswith("with the `deliver` of 0.4.0")) == ("n2", (), True)
-    assert "0.4.0" in deliver(observed(), UPGRADE, OLD | {"name": "0.3.0-a"}).refusal
+    assert (name, made.steps, problem.endswith("with the `deliver` of 0.5.0")) == ("n2", (), True)
+    assert "0.5.0" in deliver(observed(), UPGRADE, OLD | {"name": "0.4.0-a"}).refusal
