@@ -197,7 +197,8 @@ class Schedule(Reader[Tick]):
         return f"{due.isoformat()} {secrets.token_hex(8)} {self._times}".encode()
 
     def _is_of_other_times(self, claim: KeyValue) -> bool:
-        """False also for the claims of checkouts before 0.1.0, which do not describe their schedule."""
+        """True if the claim describes another schedule. An old claim has only two fields and describes none,
+        so it counts as this schedule's."""
         return claim.value.split(b" ", 2)[2:] not in ([], [str(self._times).encode()])
 
     def _time_of(self, claim: KeyValue) -> datetime:

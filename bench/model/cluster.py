@@ -23,4 +23,4 @@ class Cluster(TypedDict):
     round_trip_ms: float | None
     nginx: NotRequired[bool]
     servers: NotRequired[list[Server]]
-    """These two are absent from the results of checkouts before 0.1.0."""
+    """`nginx` and `servers` are absent from the earliest results of schema version 2."""

@@ -31,7 +31,7 @@ def failure_of(errors: Counter[str]) -> str | None:
 def load_caveats(document: LoadDocument) -> list[str]:
     """Return a line for each way in which the load of `bench put`, `get`, `mixed` or `watch` fell short."""
     flags, lines = document["flags"], []
-    # The results of checkouts before 0.1.0 have neither `delayed` nor `keys_not_found`.
+    # The earliest results of schema version 2 have neither `delayed` nor `keys_not_found`.
     delayed, unsent = document.get("delayed", 0), document["unsent"]
     if delayed + unsent > DELAYED_SHARE_MAX * document["operations"]:
         if flags["operation"] == "watch":

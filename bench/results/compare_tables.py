@@ -51,7 +51,7 @@ def cpu_of(run: Run) -> float | None:
 
 
 def busiest_cpu_of(run: Run) -> float | None:
-    """None in the results of checkouts before 0.1.0."""
+    """None in the earliest results of schema version 2."""
     return run.get("busiest_cpu_s_per_1000")
 
 

@@ -40,7 +40,8 @@ class Timeline:
 
     @property
     def recency(self) -> tuple[int, int]:
-        """Is highest for the timeline that was written last. Checkouts before 0.1.0 left no marks."""
+        """A sort key that is highest for the timeline that was written last. The oldest backup layout has no
+        marks."""
         return max((mark.turn for mark in self.marks), default=0), self.last_ms
 
     @property

@@ -8,7 +8,7 @@ from typing import Final
 from raftd.shared.settings.units import parse_size
 
 MAX_SIZE_VARIABLE: Final = "BACKUP_MAX_SIZE"
-"""Stands for --max-size. Unlike that flag, it does not stop a checkout before 0.1.0 after a rollback."""
+"""The environment variable for --max-size, which `deliver` writes into backup.env."""
 
 DAY_S: Final = 24 * 3600
 

@@ -98,8 +98,8 @@ class Mark:
 
     @property
     def members(self) -> str:
-        """The result of `read_members` for the uploader's cluster; empty in the marks of checkouts before
-        0.1.0."""
+        """The result of `read_members` for the uploader's cluster; empty in an old mark, whose nonce has only
+        8 characters."""
         return self.nonce[8:]
 
     @property

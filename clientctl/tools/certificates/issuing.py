@@ -226,7 +226,7 @@ class CertificateDirectory:
 
     def shared_operator_folders(self) -> list[Path]:
         """Return the servers' operator folders that hold a copy of `OPERATOR`'s certificate instead of their
-        own. Checkouts before 0.1.0 created those."""
+        own. The oldest layout of the directory has such copies."""
         copies = sorted(self.directory.glob(f"*/{OPERATOR_FOLDER}/{CLIENT}.crt"))
         return [copy.parent for copy in copies if not _has_own_operator(copy.parent.parent)]
 

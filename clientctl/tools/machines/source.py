@@ -58,7 +58,8 @@ def release_name(source: Source, level: str) -> str:
     """Return the name of the release that a source is built into, on any processor: VERSION-DIGEST."""
     settings = texts_in(source.archive, [r"setup\.cfg"])[0]
     version = re.search(r"(?m)^version *[=:] *(\S+)", settings)
-    # The digest appears twice because 0.4.0 names its builds that way, and `deliver` must predict those too.
+    # `deliver` must predict the name that a checkout's own builder will choose. The builder of 0.5.0 hashes
+    # the digest twice, so this formula cannot change.
     digest = hashlib.sha256(f"{source.digest} {source.digest} {level}".encode()).hexdigest()
     return f"{version[1] if version else 0}-{digest[:12]}"
 

@@ -8,7 +8,8 @@ from clientctl.tools.machines.system_python.releases import Release
 OLDEST_VERSION: Final = "0.5.0"
 """The previous minor version. The code that `deliver` runs on machines is tested with no earlier one."""
 _UNSUPPORTED_OPENSSL: Final = "3.6."
-"""This series has had no fixes since November 2026, so it counts as older than 3.5, which still gets them."""
+"""This series has had no fixes since November 2026, so it counts as older than 3.5, which still gets them.
+ARM64 releases are pinned to 3.6, and moving them to 3.5 must not count as a downgrade."""
 
 
 def version_of(release: Release) -> str:

@@ -36,8 +36,8 @@ class Adoption(NamedTuple):
 
 
 def with_evidence_of_auth(seen: Observation) -> Observation:
-    """Checkouts before 0.1.0 kept no record of authentication. The data of stopped nodes may show it, and so
-    may the data that an unfinished restore has replaced."""
+    """Find out from the nodes' data whether authentication is enabled, for a directory that has no record of
+    it. The data of stopped nodes may show it, and so may the data that an unfinished restore has replaced."""
     paths = [present_data(name) for name in seen.volumes] if seen.last_seen.requires_auth is None else []
     if unfinished := seen.unfinished_restore:
         paths += [earlier_data(name, unfinished["id"]) for name in seen.volumes]

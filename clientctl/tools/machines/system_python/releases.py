@@ -129,7 +129,8 @@ def _kind_of(kept: Path) -> str:
         file.seek(0)
         with tarfile.open(fileobj=file, mode="r|gz") as archive:
             first = archive.next()
-        # 0.4.0 also kept archives, whose files are in a directory with the release's name.
+        # The file may also be a release's archive, left by an earlier `deliver`. The files in such an archive
+        # are in a directory with the release's name.
         if first and not first.name.startswith(kept.parent.name):
             return SOURCE
     return ""
