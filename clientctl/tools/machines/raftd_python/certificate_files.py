@@ -171,7 +171,7 @@ def _unpacked(stream: IO[bytes]) -> dict[str, str]:
 
 def _revive_services() -> None:
     """Running services notice new files. One that started with expired certificates has stopped for good."""
-    systemd = Systemd("")
+    systemd = Systemd()
     for unit in systemd.services("failed"):
         if systemd.show(unit, "ExecMainStatus") == _BAD_CONFIGURATION:
             systemd.control("restart", "--no-block", unit)

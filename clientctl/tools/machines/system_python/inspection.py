@@ -124,7 +124,7 @@ class Facts(TypedDict):
 def facts(units: list[str]) -> Facts:
     """Describe this machine, and the state of these services."""
     release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
-    systemd = Systemd("")
+    systemd = Systemd()
     installed = CURRENT_RELEASE.glob("lib*/python3*/site-packages/raftd-*.dist-info")
     return Facts(
         system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
@@ -207,7 +207,7 @@ def states_of(units: list[str]) -> dict[str, Unit]:
 def state_of(unit: str) -> Unit:
     """Return a unit's state, once systemd has finished starting or stopping it. After an interrupted
     delivery, a restarting node would otherwise pass for stopped, and its ports for another program's."""
-    systemd = Systemd("")
+    systemd = Systemd()
     for _ in range(SETTLING_POLLS):
         if not systemd.show(unit, "SubState").startswith(("start", "stop", "final", "reload")):
             break
@@ -225,7 +225,7 @@ def state_of(unit: str) -> Unit:
 
 
 def renewal() -> Renewal:
-    systemd = Systemd("")
+    systemd = Systemd()
     if systemd.show(f"{RENEWAL_UNIT}.timer", "UnitFileState") != "enabled":
         return Renewal(directory="", failure="", undelivered={})
     variables = systemd.show(RENEWAL_UNIT, "Environment")

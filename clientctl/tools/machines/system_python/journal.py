@@ -36,7 +36,7 @@ def last_run(unit: str) -> Run:
     return [Run([], ""), *_runs(unit)][-1]
 
 
-def last_words(unit: str, ignoring: str = "") -> str:
+def last_logged_line(unit: str, ignoring: str = "") -> str:
     """Return the last line of a service's latest run. Lines that match the pattern `ignoring` do not
     count."""
     return _last_line(last_run(unit).lines, ignoring)

@@ -63,7 +63,7 @@ def inventory(name: str, backup: str) -> Inventory:
     )
     variables = (read_text(_CONFIGURATION / "backup.env") or "").splitlines()
     return Inventory(
-        services=Systemd("").services("loaded"),
+        services=Systemd().services("loaded"),
         has_renewal=DIRECTORY.exists() or bool(accepted_keys()),
         has_programs=_FUNCTIONS.exists(),
         settings=[
@@ -77,7 +77,7 @@ def inventory(name: str, backup: str) -> Inventory:
 
 
 def stop(services: list[str]) -> None:
-    Systemd("").control("disable", "--now", *services)
+    Systemd().control("disable", "--now", *services)
 
 
 def end_renewal() -> None:
@@ -95,7 +95,7 @@ def uninstall() -> None:
         if os.path.realpath(link).startswith("/opt/raftd/"):
             os.unlink(link)
     delete(list(map(str, _OF_PROGRAMS)))
-    Systemd("").control("daemon-reload")
+    Systemd().control("daemon-reload")
 
 
 def delete(paths: list[str]) -> None:
@@ -125,7 +125,7 @@ def leftovers(backup: str) -> list[str]:
     left = sorted(map(str, paths))
     with suppress(KeyError):
         left.append(f"the user {pwd.getpwnam('raftd').pw_name}")
-    if Systemd("").show("nginx", "UnitFileState") == "masked":
+    if Systemd().show("nginx", "UnitFileState") == "masked":
         left.append("the mask on the nginx service (to use it, run `sudo systemctl unmask nginx`)")
     packages = [os.path.basename(program) for program in ("python3", "gcc", NGINX) if shutil.which(program)]
     return [*left, f"the distribution's {' and '.join(packages)}"]

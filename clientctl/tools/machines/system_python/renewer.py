@@ -64,7 +64,7 @@ class Part(TypedDict):
 
 
 def part() -> Part:
-    is_scheduled = Systemd("").is_running(f"{RENEWAL_UNIT}.timer")
+    is_scheduled = Systemd().is_running(f"{RENEWAL_UNIT}.timer")
     last = renewal()
     is_working = is_scheduled and last["directory"] == str(DIRECTORY) and not last["failure"]
     renewed = DIRECTORY.glob("*/ssh-destination") if is_scheduled else ()
@@ -144,7 +144,7 @@ def _authorize(user: str, key: str) -> None:
 def take_over(files: dict[str, str]) -> dict[str, str] | None:
     """Store the directory's files, enable the timer, and renew once to see that it works. Returns
     `Renewal.undelivered`, or None if all that has already been done with the same files."""
-    systemd = Systemd("")
+    systemd = Systemd()
     digest = digest_of(files)
     if part()["working_with"] == digest and all((DIRECTORY / name).exists() for name in files):
         return None
@@ -176,7 +176,7 @@ def resign() -> bool:
     """Stop renewing, and delete the CAs' keys. Returns False if this machine has none."""
     if not DIRECTORY.exists():
         return False
-    systemd = Systemd("")
+    systemd = Systemd()
     systemd.control("disable", "--now", f"{RENEWAL_UNIT}.timer")
     systemd.control("stop", RENEWAL_UNIT)
     _DROP_IN.unlink(missing_ok=True)

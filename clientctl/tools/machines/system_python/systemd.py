@@ -16,12 +16,13 @@ settings."""
 
 
 class Systemd:
-    """Below a `root` other than "", or without systemd, it changes nothing and no service is running.
+    """Runs systemctl. If there is no systemd, or if the files are below a `root` directory as in tests, the
+    methods change nothing and report that no service is running.
 
     Methods may raise Refused or OSError.
     """
 
-    def __init__(self, root: str) -> None:
+    def __init__(self, root: str = "") -> None:
         self.is_present = not root and os.path.isdir("/run/systemd/system")
         self.records = Path(root + RECORDS)
 

@@ -1,4 +1,5 @@
-"""Runs on a machine: finds out whether its backup works. Functions may raise Refused or OSError."""
+"""Runs on a machine, and finds out whether the uploader of its continuous backup works. Functions may raise
+Refused or OSError."""
 
 from __future__ import annotations
 
@@ -14,33 +15,27 @@ from clientctl.tools.machines.system_python.host import read_text
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, Systemd
 
 METRICS_TIMEOUT_S: Final = 5.0
-_URL: Final = r"/\S*|s3://\S*"
-"""Each start logs it."""
+_URL_LINE: Final = r"/\S*|s3://\S*"
+"""The backup's URL, which the uploader logs at each start. That line says nothing about its progress."""
 
 
 class State(TypedDict):
     age_s: float | None
     """How long ago the running uploader last knew the backup to be complete; None if it never has."""
     has_own_interval: bool
-    """Whether the operator has chosen how far the backup may be behind."""
+    """True if the operator has passed --interval, and so chosen how far the backup may be behind."""
     restarts: int
     has_stopped: bool
     """True if systemd will not start it again."""
 
 
 def state() -> State:
-    systemd, command, metrics = Systemd(""), "", ""
-    with suppress(OSError, HTTPException):  # it is starting, or has just ended
-        command = read_text(Path(f"/proc/{systemd.show(BACKUP_UNIT, 'MainPID')}/cmdline")) or ""
-        for address in re.findall(r"--listen-metrics-url[=\0]http://([^\0]+)", command)[-1:]:
-            with closing(HTTPConnection(address, timeout=METRICS_TIMEOUT_S)) as connection:
-                connection.request("GET", "/metrics")
-                metrics = connection.getresponse().read().decode()
-    has_own_interval = "\0--interval" in command
+    systemd = Systemd()
+    command_line = _command_line(systemd)
+    has_own_interval = "\0--interval" in command_line
     # With a long interval, the first verification comes well before the first changes are stored.
-    events = "complete|verified" if has_own_interval else "complete"
-    times = re.findall(rf"^raftd_backup_(?:{events})_timestamp_seconds (\S+)", metrics, re.MULTILINE)
-    latest = max(map(float, times), default=0)
+    events = ("complete", "verified") if has_own_interval else ("complete",)
+    latest = _latest_timestamp(_metrics(command_line), events)
     return State(
         age_s=time.time() - latest if latest else None,
         has_own_interval=has_own_interval,
@@ -49,7 +44,34 @@ def state() -> State:
     )
 
 
-def last_words(is_failing: bool) -> str:
-    """Say how the uploader has failed, or else what it is doing."""
-    failure = journal.failure(BACKUP_UNIT, _URL) if is_failing else ""
-    return failure or journal.last_words(BACKUP_UNIT, _URL)
+def status_line(is_failing: bool) -> str:
+    """Return how the uploader has failed, or else the last line that it has logged."""
+    failure = journal.failure(BACKUP_UNIT, _URL_LINE) if is_failing else ""
+    return failure or journal.last_logged_line(BACKUP_UNIT, _URL_LINE)
+
+
+def _command_line(systemd: Systemd) -> str:
+    """Return the uploader's arguments, separated by NUL; empty if it is not running."""
+    with suppress(OSError):
+        return read_text(Path(f"/proc/{systemd.show(BACKUP_UNIT, 'MainPID')}/cmdline")) or ""
+    return ""
+
+
+def _metrics(command_line: str) -> str:
+    """Return the uploader's metrics page; empty if it serves none, is starting, or has just ended."""
+    addresses = re.findall(r"--listen-metrics-url[=\0]http://([^\0]+)", command_line)
+    if not addresses:
+        return ""
+    address = addresses[-1]  # the last of repeated flags counts
+    try:
+        with closing(HTTPConnection(address, timeout=METRICS_TIMEOUT_S)) as connection:
+            connection.request("GET", "/metrics")
+            return connection.getresponse().read().decode()
+    except (OSError, HTTPException):
+        return ""
+
+
+def _latest_timestamp(metrics: str, events: tuple[str, ...]) -> float:
+    """Return the Unix time of the latest of these events, or 0 if none has happened."""
+    pattern = rf"^raftd_backup_(?:{'|'.join(events)})_timestamp_seconds (\S+)"
+    return max(map(float, re.findall(pattern, metrics, re.MULTILINE)), default=0)

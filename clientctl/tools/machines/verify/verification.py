@@ -126,7 +126,7 @@ def check_backup(
             progress("waiting for the backup")
         time.sleep(POLL_S)
         found = connection.call(uploader.state)
-    said = connection.call(uploader.last_words, is_failing=is_failing)
+    said = connection.call(uploader.status_line, is_failing=is_failing)
     error = UploaderFails if is_failing else Refused
     if "--new-timeline" in said:
         raise error(

@@ -67,7 +67,7 @@ def test_a_failure_has_only_its_own_cause(log, entries, next_runs, expected):
 
 def test_an_earlier_run_is_not_quoted_for_one_that_has_not_failed(log):
     log([STARTING, "colour", *ended("exited", 2, "exit-code")], EARLIER, [STARTING])
-    assert (journal.failure("raftd@n1"), journal.last_words("raftd@n1")) == ("", "")
+    assert (journal.failure("raftd@n1"), journal.last_logged_line("raftd@n1")) == ("", "")
 
 
 def test_a_failure_is_reported_even_if_the_journal_cannot_be_read(monkeypatch):
