@@ -1,6 +1,7 @@
 """Parses the addresses of servers, and chooses the next one to dial."""
 
 from collections.abc import Callable, Sequence
+from typing import Self
 
 from raftd.shared.settings.hosts import checked_address, split_address
 from raftd.shared.settings.unix_urls import socket_path
@@ -9,13 +10,23 @@ lazy from clientctl.config import ClientLimits
 
 
 class AdvertisedUrl(str):
-    """A member's client URL, with the ids of the server to which it must lead. `Administration` takes it
-    wherever it takes an endpoint."""
+    """A member's client URL, with the ids of the server to which it must lead (see `ExpectedServer`).
+
+    It is a str so that `Administration` takes it wherever it takes an endpoint. It compares by its text
+    alone, and any string operation on it returns a plain str, which is dialled without a check.
+    """
 
     __slots__ = ("cluster_id", "is_member_itself", "member_id")
     cluster_id: int
     member_id: int
     is_member_itself: bool
+
+    def __new__(
+        cls, url: str, cluster_id: int, member_id: int = 0, *, is_member_itself: bool = False
+    ) -> Self:
+        self = super().__new__(cls, url)
+        self.cluster_id, self.member_id, self.is_member_itself = cluster_id, member_id, is_member_itself
+        return self
 
 
 def parse_endpoint(text: str) -> str:

@@ -1,5 +1,6 @@
 """Builds a command's client from the global flags, including its certificates and user."""
 
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 
 import click
@@ -13,7 +14,7 @@ from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
-from clientctl.connection.advertised import of_each_member
+from clientctl.connection.advertised import urls_to_each_member
 from clientctl.errors import KeyValueError
 from clientctl.tls import check_transport, networks_of
 from raftd.shared import errors
@@ -69,7 +70,7 @@ class CommandClient(Client):
             raftAppliedIndex=table.applied_index,
         )
 
-    async def member_urls(self) -> list[str]:
+    async def member_urls(self) -> Sequence[str]:
         """Return one client URL for each member that has any. Works without authentication too."""
         try:
             listed = await self.member_list(consistency="serializable")
@@ -79,7 +80,7 @@ class CommandClient(Client):
             table = await self._fall_back_to_any_table(error)
             cluster_id = table.cluster_id
             urls = [(member.id, member.client_urls[:1]) for member in table.members]
-        return of_each_member(urls, cluster_id)
+        return urls_to_each_member(urls, cluster_id)
 
     async def _fall_back_to_any_table(self, error: KeyValueError) -> TableUpdate:
         for endpoint in await self.race.live_first(self.endpoints):

@@ -1,5 +1,9 @@
-"""Dials the addresses that members advertise. Unlike the endpoints that the user has given, such an address
-is used for a call only after the server there has shown that it belongs to the cluster."""
+"""Dials the addresses that members advertise.
+
+From this machine, such an address may lead to another member or even to another cluster. So code that takes a
+URL from a reply wraps it in an `AdvertisedUrl`, and `dial_endpoint` then checks the server's ids before it
+sends a call. The endpoints that the user has given are plain strings, and are not checked.
+"""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -15,24 +19,20 @@ class ForeignServer(NotDone):
     """An advertised URL leads to another cluster."""
 
 
-def advertised(
-    urls: Iterable[str], cluster_id: int, member_id: int = 0, *, is_member_itself: bool = False
-) -> list[str]:
-    """Return endpoints for the URLs that a cluster has named. Without `member_id` they may lead to any of its
-    members, as a load balancer does. With `is_member_itself`, not even a proxy will do."""
-    endpoints: list[str] = []
-    for url in map(AdvertisedUrl, urls):
-        url.cluster_id, url.member_id, url.is_member_itself = cluster_id, member_id, is_member_itself
-        endpoints.append(url)
-    return endpoints
+def urls_to_cluster(urls: Iterable[str], cluster_id: int) -> list[AdvertisedUrl]:
+    """Return endpoints that may lead to any member or proxy of the cluster, as a load balancer does."""
+    return [AdvertisedUrl(url, cluster_id) for url in urls]
 
 
-def of_each_member(urls_by_id: Iterable[tuple[int, Iterable[str]]], cluster_id: int) -> list[str]:
-    """Return endpoints that must each lead to their own member. Several may have the same text."""
+def urls_to_each_member(
+    urls_by_id: Iterable[tuple[int, Iterable[str]]], cluster_id: int
+) -> list[AdvertisedUrl]:
+    """Return endpoints that must each lead to their own member, and not to a proxy. Members behind one load
+    balancer may advertise the same URL, so do not put the result into a set."""
     return [
-        url
+        AdvertisedUrl(url, cluster_id, member_id, is_member_itself=True)
         for member_id, urls in urls_by_id
-        for url in advertised(urls, cluster_id, member_id, is_member_itself=True)
+        for url in urls
     ]
 
 
@@ -53,6 +53,6 @@ async def dial_expected(dial: Dial, expected: ExpectedServer) -> AsyncIterator[L
         bare = unwrapped(link)
         if isinstance(bare, Channel):
             await bare.check_connections(expected.check)
-        else:  # the program's own kind of link, which is one connection
+        else:  # a link from a custom dial function, which is a single connection
             await expected.check(bare)
         yield link

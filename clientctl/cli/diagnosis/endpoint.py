@@ -21,7 +21,7 @@ from clientctl.tools.failures import reason_of
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.cli.output import replies
 lazy from clientctl.cli.output.fields_format import hash_lines, health_lines, status_lines
-lazy from clientctl.connection.advertised import of_each_member
+lazy from clientctl.connection.advertised import urls_to_each_member
 lazy from clientctl.connection.cluster_calls import ClusterCalls
 lazy from clientctl.connection.link import MAINTENANCE
 lazy from clientctl.errors import InvalidRequest, KeyValueError
@@ -209,7 +209,7 @@ async def servers(client: ClusterCalls, settings: Settings, *, cluster: bool) ->
 
     # Checking each member's state must work without a quorum.
     listed = await client.member_list(consistency="serializable")
-    return of_each_member(
+    return urls_to_each_member(
         [(member.ID, member.clientURLs) for member in listed.members], listed.header.cluster_id
     )
 

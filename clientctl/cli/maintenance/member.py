@@ -21,7 +21,7 @@ lazy from clientctl.arguments.endpoints import parse_endpoint
 lazy from clientctl.cli.fast_start.client import FastStartClient
 lazy from clientctl.cli.output import replies
 lazy from clientctl.client import Client
-lazy from clientctl.connection.advertised import advertised
+lazy from clientctl.connection.advertised import urls_to_cluster
 lazy from clientctl.connection.link import CLUSTER
 lazy from clientctl.errors import KeyValueError
 lazy from clientctl.tools.machines.raftd_python.toml_text import as_toml
@@ -209,7 +209,7 @@ def _other_endpoints(
     case all given endpoints belong to the lost member."""
     tried = {parse_endpoint(url) for url in lost.clientURLs}
     given = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in tried]
-    return [*given, *advertised([url for member in remaining for url in member.clientURLs], cluster_id)]
+    return [*given, *urls_to_cluster([url for member in remaining for url in member.clientURLs], cluster_id)]
 
 
 def _change(

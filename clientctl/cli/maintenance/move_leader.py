@@ -9,8 +9,8 @@ from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
 from clientctl.cli.root import root
 from clientctl.cli.settings import Settings
+lazy from clientctl.arguments.endpoints import AdvertisedUrl
 lazy from clientctl.client import Client
-lazy from clientctl.connection.advertised import advertised
 lazy from clientctl.connection.link import MAINTENANCE
 lazy from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown
 lazy from raftd.shared import errors
@@ -49,13 +49,15 @@ async def _leader(client: Client, listed: MemberListResponse) -> tuple[int, str]
     """Return the leader's id and an address for it: an endpoint that is the leader or a proxy, or else the
     leader's client URL. Raises `NotDone` if there is no leader."""
     failure: KeyValueError = NotDone(*errors.NO_LEADER)
+    cluster_id = listed.header.cluster_id
     urls = {member.ID: member.clientURLs[:1] for member in listed.members}
     for endpoint in await client.race.live_first(client.endpoints):
         try:
             status = await client.status(endpoint)
             if status.leader and status.leader == status.header.member_id:
-                return status.leader, advertised([endpoint], listed.header.cluster_id, status.leader)[0]
-            for url in advertised(urls.pop(status.leader, []), listed.header.cluster_id, status.leader):
+                return status.leader, AdvertisedUrl(endpoint, cluster_id, status.leader)
+            for client_url in urls.pop(status.leader, []):
+                url = AdvertisedUrl(client_url, cluster_id, status.leader)
                 # If the URL does not lead there from here, a later endpoint may.
                 await client.call_once(MAINTENANCE["Status"], StatusRequest(), endpoint=url)
                 return status.leader, url

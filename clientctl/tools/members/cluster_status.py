@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.connection.advertised import ForeignServer, advertised
+from clientctl.connection.advertised import ForeignServer, urls_to_cluster
 from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.tools.remedies import Place, Remedy
@@ -64,12 +64,12 @@ class ClusterStatus(Reports):
             else:
                 self.proxies[endpoint] = report
 
-    def unheard_urls(self) -> list[str]:
+    def unheard_urls(self) -> Sequence[str]:
         """Return an endpoint for each member that has not reported."""
         urls = [
             url for member in self.members if member.id not in self.nodes for url in member.client_urls[:1]
         ]
-        return advertised(urls, self._newest_table().cluster_id)
+        return urls_to_cluster(urls, self._newest_table().cluster_id)
 
     def is_running(self, member_id: int) -> bool:
         """True if the member has answered, or another one is in contact with it."""

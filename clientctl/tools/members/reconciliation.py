@@ -20,7 +20,7 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.connection.advertised import advertised
+from clientctl.connection.advertised import urls_to_cluster
 from clientctl.connection.link import CLUSTER
 from clientctl.errors import KeyValueError
 from clientctl.tools.members.cluster_status import fetch_cluster_status
@@ -82,7 +82,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
             is_healthy=member.ID in working and behind.get(member.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
             has_alarm=member.ID in alarmed,
             expected_name=expected.get(member.ID, ""),
-            client_urls=tuple(advertised(member.clientURLs, listed.header.cluster_id)),
+            client_urls=tuple(urls_to_cluster(member.clientURLs, listed.header.cluster_id)),
         )
         for member in listed.members
     ]

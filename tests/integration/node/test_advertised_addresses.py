@@ -11,7 +11,7 @@ import trio
 
 from clientctl.client import Client
 from clientctl.connection import link as links
-from clientctl.connection.advertised import advertised, dial_endpoint
+from clientctl.connection.advertised import dial_endpoint, urls_to_cluster
 from clientctl.main import run
 from clientctl.tools.doctor.cluster import diagnose
 from clientctl.tools.members.cluster_status import ClusterStatus
@@ -119,7 +119,7 @@ async def test_each_connection_is_checked(tmp_path, unrelated):
     async with misadvertised(tmp_path) as (forwarder, (leader, _, _)):
         forwarder.targets = chain([leader], repeat(unrelated))
         status = await Client([leader], timeout=BOUND_S).status(leader)
-        (url,) = advertised([forwarder.address], status.header.cluster_id)
+        (url,) = urls_to_cluster([forwarder.address], status.header.cluster_id)
         async with dial_endpoint(links.dial, url) as channel:
             await channel.unary(KV["Put"], rpc_pb2.PutRequest(key=b"key"))
             forwarder.cut()
