@@ -45,7 +45,8 @@ class _Deliver(Command):
 
 
 def _record_attempt(given: Path | str | None) -> int:
-    """Return the exit status."""
+    """Record that an upgrade is attempted, so that a later --rollback knows if it changed no server. Return
+    the exit status."""
     if not (directory := plans.find_directory(Path(given) if given else None)).is_dir():
         return DONE
     return run_in_directory(directory, lambda _: attempts.record(directory), changes=False)
@@ -126,13 +127,10 @@ def _deliver(
     if records_attempt and (status := _record_attempt(given)):
         return status
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
-    if rollback and (upgrade or software or pure is not None):
-        raise click.UsageError(
-            "--rollback uses the machines' previous release; leave out --upgrade, --software and --pure"
-        )
-    if rollback and (replace or new_cluster or enable_auth):
-        raise click.UsageError(
-            "--rollback changes only the release; leave out --replace, --new-cluster and --enable-auth"
+    if rollback:
+        _check_rollback_flags(
+            chooses_release=bool(upgrade or software or pure is not None),
+            changes_cluster=bool(replace or new_cluster or enable_auth),
         )
     options = Options(
         Choice(software, upgrades=upgrade, is_pure=pure, rolls_back=rollback),
@@ -144,21 +142,38 @@ def _deliver(
         records_attempt=records_attempt,
         place=Place(directory=given),
     )
+    return _run_delivery(options, given, wait, dry_run=dry_run, asks=not yes)
+
+
+def _check_rollback_flags(*, chooses_release: bool, changes_cluster: bool) -> None:
+    """Raise UsageError if --rollback is combined with either of these kinds of flags."""
+    if chooses_release:
+        raise click.UsageError(
+            "--rollback uses the machines' previous release; leave out --upgrade, --software and --pure"
+        )
+    if changes_cluster:
+        raise click.UsageError(
+            "--rollback changes only the release; leave out --replace, --new-cluster and --enable-auth"
+        )
+
+
+def _run_delivery(options: Options, given: Path | None, wait_s: float, *, dry_run: bool, asks: bool) -> int:
+    """Plan the delivery, apply it once it is approved, and return the exit status. `given` is --dir."""
     failed: list[str] = []
 
     def deliver(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
-        is_first = enable_auth or not folders.is_bootstrapped
-        with logins(folders.description.ssh_key, plans.progress) as made:
-            delivery = Delivery(folders, made, wait, plans.progress, options)
-            if plans.approve(delivery.plan, dry_run=dry_run, asks=not yes):
+        shows_next_commands = options.enables_auth or not folders.is_bootstrapped
+        with logins(folders.description.ssh_key, plans.progress) as connections:
+            delivery = Delivery(folders, connections, wait_s, plans.progress, options)
+            if plans.approve(delivery.plan, dry_run=dry_run, asks=asks):
                 delivery.apply()
         failed.extend(plans.report(delivery.outcomes, only_failures=dry_run))
-        if records_attempt and not failed:
+        if options.records_attempt and not failed:
             attempts.forget(certificates.directory)
-        if is_first and not (failed or dry_run):
+        if shows_next_commands and not (failed or dry_run):
             has_users = bool(folders.last_seen(()).requires_auth)
-            say("\n".join(_next_commands(folders.description, made.ssh, given, has_users=has_users)))
+            say("\n".join(_next_commands(folders.description, connections.ssh, given, has_users=has_users)))
 
     status = run_in_directory(plans.find_directory(given), deliver)
     if failed:
