@@ -30,10 +30,10 @@ from bench.live.options import (
     FaultChoice,
     LiveOptions,
     faults_by_signal,
-    given,
-    is_remote_half,
+    flags_on_command_line,
+    forwarded_flags,
+    is_started_over_ssh,
     operator_of,
-    passed_on,
     refuse,
 )
 from bench.live.over_ssh import Order, run_over_ssh
@@ -155,7 +155,7 @@ def measure(json_path: Path | None, html_path: Path | None, **flags: Unpack[_Opt
     document = _measure_over_ssh(flags) if flags["setup_directory"] else _measure_here(flags)
     is_partial = document["interrupted"]
     shown = shown_afterwards(f"\n{summary(document)}", html_path, json_path, is_partial=is_partial)
-    with nullcontext() if is_remote_half() else shown:
+    with nullcontext() if is_started_over_ssh() else shown:
         if json_path is not None:
             write_document(json_path, document)
         if html_path is not None:
@@ -163,7 +163,7 @@ def measure(json_path: Path | None, html_path: Path | None, **flags: Unpack[_Opt
     if not is_piped and not is_partial:
         with suppress(BrokenPipeError):
             click.echo(f"\nWrote {html_path} and {json_path}.")
-    if not is_remote_half() and (failure := _failure(document, flags["min_rate"])):
+    if not is_started_over_ssh() and (failure := _failure(document, flags["min_rate"])):
         raise click.ClickException(failure)
 
 
@@ -203,10 +203,10 @@ def _measure_over_ssh(flags: _Options) -> MeasureDocument:
     assert flags["setup_directory"] is not None
     arguments = [
         "measure",
-        *passed_on(flags, "protocol", "p99_ms", "min_rate", "seconds", "value_size"),
-        *given("failover"),
+        *forwarded_flags(flags, "protocol", "p99_ms", "min_rate", "seconds", "value_size"),
+        *flags_on_command_line("failover"),
     ]
-    arguments += [] if flags["wanted"] else passed_on(flags, "trials")
+    arguments += [] if flags["wanted"] else forwarded_flags(flags, "trials")
     faults, trials = faults_by_signal(flags["wanted"]), flags["trials"] or config.OVER_SSH_TRIALS
     order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
     return cast(MeasureDocument, in_current_form(run_over_ssh(order), "the client machine's result"))

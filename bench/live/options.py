@@ -46,7 +46,7 @@ class LiveOptions(ServerOptions):
 
 
 class FaultChoice(click.Choice[str]):
-    """Offers these faults and `all`. It also accepts the names that documents have for them."""
+    """Offers these faults and `all`. It also accepts the names that the faults have in saved results."""
 
     def __init__(self, faults: tuple[str, ...]) -> None:
         super().__init__((*map(display_name, faults), ALL))
@@ -56,19 +56,20 @@ class FaultChoice(click.Choice[str]):
 
 
 def faults_by_signal(wanted: str | None) -> list[str]:
-    """Raises UsageError."""
+    """Return the faults that --fault selects for a running cluster. Raises UsageError for a partition."""
     if wanted == "partition":
         raise click.UsageError("--fault partition only works on a cluster that this command starts")
     return [] if wanted is None else list(BY_SIGNAL) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
 
 
 def operator_of(cues: str) -> tuple[Operator, list[str]]:
-    """Return who causes the faults, and their names."""
+    """Return who causes the faults, and the faults' names. With --cues, the `raftd-bench` that has started
+    this one over SSH causes them. Otherwise a person does."""
     return (Cues(), cues.split(",")) if cues else (Person(), [OBSERVED])
 
 
-def given(*names: str) -> list[str]:
-    """Return the flags of those among these parameters that are on the command line."""
+def flags_on_command_line(*names: str) -> list[str]:
+    """Return the flags, such as --rate, of the named parameters that the user has typed."""
     context = click.get_current_context()
     return [
         parameter.opts[0]
@@ -78,17 +79,18 @@ def given(*names: str) -> list[str]:
     ]
 
 
-def is_remote_half() -> bool:
+def is_started_over_ssh() -> bool:
     """True if `--dir` has started this command on a client machine. The caller shows the results."""
-    return bool(given("cues"))
+    return bool(flags_on_command_line("cues"))
 
 
 def refuse(reason: str, *names: str) -> None:
     """Raise UsageError if one of these parameters is on the command line."""
-    if flags := given(*names):
+    if flags := flags_on_command_line(*names):
         raise click.UsageError(f"{flags[0]} {reason}")
 
 
-def passed_on(flags: Mapping[str, object], *names: str) -> list[str]:
-    """Return the arguments that give another `bench` those of these parameters that this one was given."""
-    return [f"{flag}={flags[name]}" for name in names for flag in given(name)]
+def forwarded_flags(flags: Mapping[str, object], *names: str) -> list[str]:
+    """Return the arguments that forward the named parameters to another `raftd-bench`, if the user has typed
+    them."""
+    return [f"{flag}={flags[name]}" for name in names for flag in flags_on_command_line(name)]

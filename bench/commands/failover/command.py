@@ -16,7 +16,7 @@ from bench.commands.failover.outcome import Options, Outcome
 from bench.commands.failover.over_ssh import over_ssh
 from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration
 from bench.generator.workload import PROTOCOLS
-from bench.live.options import SSH_OPTIONS, FaultChoice, given, is_remote_half, refuse
+from bench.live.options import SSH_OPTIONS, FaultChoice, flags_on_command_line, is_started_over_ssh, refuse
 from bench.results.document import write_document
 from bench.results.plots import plot_failover
 from bench.results.publish import output_options, publish
@@ -120,7 +120,7 @@ def failover(
     --local.
     """
     document, failure = _mode(flags)(flags)
-    if is_remote_half():
+    if is_started_over_ssh():
         write_document(Path("-"), document)
     else:
         plot = partial(plot_failover, document, plot_path) if plot_path else None
@@ -133,9 +133,9 @@ def failover(
 
 def _mode(flags: Options) -> Callable[[Options], Outcome]:
     """Return the kind of run that the command line asks for. Raises UsageError if it asks for two."""
-    if given("setup_directory", "observe", "prefix", "cues", *SERVER_PARAMETERS):
+    if flags_on_command_line("setup_directory", "observe", "prefix", "cues", *SERVER_PARAMETERS):
         refuse("only applies to a cluster that raftd-bench starts itself", *_LOCAL_ONLY)
         return over_ssh if flags["setup_directory"] else observed
-    if not given("wanted", *_LOCAL_ONLY) and has_configured_cluster():
+    if not flags_on_command_line("wanted", *_LOCAL_ONLY) and has_configured_cluster():
         return observed
     return local

@@ -41,7 +41,7 @@ _EQUAL_TIMEOUTS = ("--election-timeout=300", "--heartbeat-interval=50")
 
 
 def local(flags: Options) -> Outcome:
-    """Fail the leader of a new cluster, or of that of --cluster."""
+    """Fail the leader of a new cluster, or of the running cluster that --cluster names."""
     refuse("needs --dir", "yes")
     if flags["peer"]:
         refuse("cannot be used with --peer", "cluster_directory", "nodes", "round_trip_ms")
@@ -84,15 +84,15 @@ def _faults(wanted: str, flags: Options) -> list[FaultName]:
         raise click.UsageError(f"--fault partition {blocker}")
     if wanted != ALL:
         return [cast(FaultName, wanted)]
-    simple: list[FaultName] = ["kill", "term", "pause"]
+    by_signal: list[FaultName] = ["kill", "term", "pause"]
     try:
         if blocker:
             raise ClusterFailed(f"it {blocker}")
         check_possible()
     except ClusterFailed as error:
         click.echo(f"skipping partition: {error}", err=True)
-        return simple
-    return ["partition", *simple]
+        return by_signal
+    return ["partition", *by_signal]
 
 
 @dataclass(slots=True)
@@ -150,16 +150,18 @@ class _LocalRun:
                 self.recorded.update(
                     {"nodes": len(record.nodes), "proxies": len(record.proxies), "tls": bool(record.tls)}
                 )
-                ours = run_on(cluster, protocol=flags["protocol"], with_logs=True)
-                runs = {"raftd": await stack.enter_async_context(ours)}
+                raftd_run = run_on(cluster, protocol=flags["protocol"], with_logs=True)
+                runs = {"raftd": await stack.enter_async_context(raftd_run)}
                 if flags["cluster_directory"]:
                     prefix = f"{runs['raftd'].keys.decode()}/"
-                    written = Workload("put", cluster.endpoints, total=1, prefix=prefix, tls=record.tls)
-                    await stack.enter_async_context(removed_afterwards(written))
+                    probe_workload = Workload(
+                        "put", cluster.endpoints, total=1, prefix=prefix, tls=record.tls
+                    )
+                    await stack.enter_async_context(removed_afterwards(probe_workload))
                 if starting_etcd is not None:
                     peer = await stack.enter_async_context(starting_etcd)
-                    theirs = run_on(peer, protocol="etcd", with_logs=False, at_nodes=True)
-                    runs["etcd"] = await stack.enter_async_context(theirs)
+                    etcd_run = run_on(peer, protocol="etcd", with_logs=False, at_nodes=True)
+                    runs["etcd"] = await stack.enter_async_context(etcd_run)
                 await run_trials(runs, count, on_trial, stop=stop)
             nursery.cancel_scope.cancel()
         self.is_interrupted = stop.is_set()

@@ -12,7 +12,7 @@ from bench.generator.workload import Workload
 from bench.live.conditions import described, take_reading
 from bench.live.leaders import check_survives_failure
 from bench.live.observation import observe
-from bench.live.options import given, operator_of, refuse
+from bench.live.options import flags_on_command_line, operator_of, refuse
 from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
 from bench.results.document import heading
 from bench.server_options import find_cluster
@@ -42,25 +42,29 @@ def observed(flags: Options) -> Outcome:
         timeout_s=flags["timeout_s"],
         **credentials._asdict(),
     )
-    done: dict[str, list[Trial]] = {fault: [] for fault in faults}
+    finished_trials: dict[str, list[Trial]] = {fault: [] for fault in faults}
 
     def on_trial(fault: str, trial: Trial) -> None:
-        done[fault].append(trial)
+        finished_trials[fault].append(trial)
         report_trial(fault, trial, trials)
 
     head, cluster = heading("failover", recorded, None), described(ClusterStatus())
 
     async def run() -> None:
-        chosen = await choose_prefix(workload, flags["prefix"])
-        chosen = await announce_and_probe(chosen, may_switch_protocol=not given("protocol"))
-        recorded["protocol"] = chosen.protocol
-        await check_survives_failure(chosen)
-        cluster.update(described((await take_reading(chosen)).status))
-        await in_workspace(chosen, partial(observe, chosen, operator, faults, trials, on_trial))
+        final_workload = await choose_prefix(workload, flags["prefix"])
+        final_workload = await announce_and_probe(
+            final_workload, may_switch_protocol=not flags_on_command_line("protocol")
+        )
+        recorded["protocol"] = final_workload.protocol
+        await check_survives_failure(final_workload)
+        cluster.update(described((await take_reading(final_workload)).status))
+        await in_workspace(
+            final_workload, partial(observe, final_workload, operator, faults, trials, on_trial)
+        )
 
     failure = None
     try:
         trio.run(run)
     except* (ClusterFailed, NoServer) as failures:
         failure = first_error(failures)
-    return outcome(head, done, failure, cluster=cluster)
+    return outcome(head, finished_trials, failure, cluster=cluster)

@@ -1,4 +1,4 @@
-"""What each way of running `failover` takes, and what it returns."""
+"""The options and the result that the three modes of `failover` share."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -43,16 +43,20 @@ class Outcome(NamedTuple):
 
 def outcome(
     head: Heading[FailoverFlags],
-    done: Mapping[str, Sequence[Trial]],
+    finished_trials: Mapping[str, Sequence[Trial]],
     failure: str | None,
     peer: PeerFailovers | None = None,
     cluster: Cluster | None = None,
 ) -> Outcome:
     """Summarize the finished trials of each planned fault. Raises ClickException if there is none."""
-    if not (every_trial := [trial for trials in done.values() for trial in trials]):
+    if not (every_trial := [trial for trials in finished_trials.values() for trial in trials]):
         raise click.ClickException(failure or "interrupted before the first trial finished")
-    faults = {fault: failover_figures(done[fault]) for fault in (*FAULTS, OBSERVED) if done.get(fault)}
-    interrupted = len(every_trial) < head["flags"]["trials"] * len(done)
+    faults = {
+        fault: failover_figures(finished_trials[fault])
+        for fault in (*FAULTS, OBSERVED)
+        if finished_trials.get(fault)
+    }
+    interrupted = len(every_trial) < head["flags"]["trials"] * len(finished_trials)
     return Outcome(
         {
             **head,

@@ -4,7 +4,7 @@ from typing import cast
 
 from bench import config
 from bench.commands.failover.outcome import Options, Outcome
-from bench.live.options import faults_by_signal, given, passed_on, refuse
+from bench.live.options import faults_by_signal, flags_on_command_line, forwarded_flags, refuse
 from bench.live.over_ssh import Order, run_over_ssh
 from bench.model.failover import FailoverDocument
 from bench.server_options import SERVER_PARAMETERS
@@ -16,11 +16,11 @@ def over_ssh(flags: Options) -> Outcome:
     refuse("cannot be used with --dir, which uses the client machine's settings", *SERVER_PARAMETERS)
     if flags["observe"]:
         refuse("cannot be used with --observe, which causes no faults; choose one of them", "wanted")
-    faults = faults_by_signal(flags["wanted"] if given("wanted") else None)
-    passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
+    faults = faults_by_signal(flags["wanted"] if flags_on_command_line("wanted") else None)
+    forwarded = forwarded_flags(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
     trials = flags["trials"] or config.OVER_SSH_TRIALS
     order = Order(
-        flags["setup_directory"], ["failover", *passed], flags["prefix"], faults, trials, flags["yes"]
+        flags["setup_directory"], ["failover", *forwarded], flags["prefix"], faults, trials, flags["yes"]
     )
     document = cast(FailoverDocument, run_over_ssh(order))
     return Outcome(document, "not all trials have finished" if document["interrupted"] else None)
