@@ -16,10 +16,10 @@ whether it would win (PreVote, thesis §9.6); if two equally qualified candidate
 the same time, the one with the lower id yields. Only if a majority agrees does it increment its term, vote
 for itself, persist both and request votes.
 
-A voter rejects candidates while it has a live leader, votes once per term, and only for a log at least as up-
-to-date as its own (§5.4.1). When its stream from the leader breaks, a follower starts a PreVote within
-milliseconds, and voters whose own stream broke agree at once. This rules out leader leases: a new leader may
-be elected within an election timeout.
+A voter rejects candidates while it has a live leader, votes once per term, and only for a log at least as
+up-to-date as its own (§5.4.1). When its stream from the leader breaks, a follower starts a PreVote within
+milliseconds, and voters whose own stream broke agree at once. So a new leader may be elected in less than an
+election timeout, which rules out leader leases.
 
 Replication (§5.3). Each AppendEntries identifies the entry that precedes it. A follower whose log differs
 there rejects it and reports where its conflicting term begins, so the leader backs up by whole terms. Once
@@ -29,9 +29,9 @@ disk, and counts itself only when that write is done.
 Commitment (§5.4.2). A leader commits by counting replicas only for entries of its own term, which commits all
 earlier entries too. It therefore begins its term with a no-op entry. Followers are notified at once.
 
-Lost entries. The leader broadcasts how far each member's log is known to reach. A member that comes back with
-less, say from an old disk image, learns this from any later leader. Until then it gets no votes, and its vote
-does not count for a log that lacks what it once had.
+Lost entries. The leader broadcasts how far each member's log is known to reach. If a member comes back with a
+shorter log, say from an old disk image, any later leader can therefore tell it that it has lost entries.
+Until then it gets no votes, and its vote does not count for a candidate whose log lacks those entries.
 
 Snapshots (§7). Each node trims old entries once its state machine has flushed them. A follower that needs
 trimmed entries is told where the leader's log begins; it fetches a snapshot and restarts from that.

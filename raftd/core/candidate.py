@@ -26,8 +26,9 @@ class _Campaign:
         return len(self._granted) >= majority(len(self._replica.voters))
 
     def on_granted(self, voter: int) -> None:
-        """Count a vote, once per voter. Learners do not count. Neither does a member whose log was known to
-        be ahead of this node's: it would have refused, had it not lost entries."""
+        """Count a vote, once per voter. A learner's vote does not count. Neither does the vote of a member
+        whose log was known to be ahead of this node's: that member can only have granted the vote because it
+        has lost entries."""
         replica, log = self._replica, self._replica.log
         if replica.known_logs.reached_beyond(voter, log.last_index, log.last_term):
             replica.ignore("vote of a member that has lost entries")
@@ -39,8 +40,8 @@ class PreCandidate(_Campaign):
     """Runs a PreVote without incrementing its term, so that a partitioned node does not depose a healthy
     leader when it returns.
 
-    `election` is this node's election for its current term, if that has timed out. Its votes still count,
-    because voters with slow disks may need longer than any timeout to send them.
+    `election` is this node's timed-out election for the current term, if there is one. Votes for that
+    election still count, because voters with slow disks may need longer than any timeout to send them.
     """
 
     role: Final = Role.PRE_CANDIDATE
@@ -81,7 +82,8 @@ class Candidate(_Campaign):
         self.deadline = min(self.deadline, self._replica.now + ticks + self._replica.last_sync_ticks)
 
     def on_written(self) -> None:
-        """The requests for votes leave only now, and the voters' disks are probably as slow as this one."""
+        """Extend the deadline now that the term and vote are on disk. The vote requests were held back until
+        now, and the voters' disks are probably as slow as this node's."""
         self.deadline = max(self.deadline, self._replica.now + 2 * self._replica.last_sync_ticks)
 
     def ask_all(self, leadership_transfer: bool) -> None:

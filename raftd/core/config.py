@@ -25,15 +25,16 @@ class RaftConfig:
 
     heartbeat_ticks: int = 10
     election_timeout_ticks: int = 60
-    """T: the followers of a silent leader campaign in slots from T on; any other wait is random in [T, 2T).
-    T is also the time after which a leader without a majority steps down (CheckQuorum), a sync is overdue,
-    and a leadership transfer is aborted."""
+    """The election timeout, T. The followers of a silent leader campaign in their slots, which begin after T;
+    any other wait for an election is random in [T, 2T). T is also the time after which a leader without a
+    majority steps down (CheckQuorum), a sync is overdue, and a leadership transfer is aborted."""
     hung_sync_timeouts: int = 4
-    """A sync counts as hung after this many election timeouts. A leader then steps down, if a majority has
-    got ahead of it. Until then it has that majority commit its entries, so waiting costs clients nothing."""
+    """A sync counts as hung after this many election timeouts. A leader with a hung sync steps down if a
+    majority has entries on disk that the leader's disk lacks. Until then that majority commits the leader's
+    entries, so the wait costs clients nothing."""
     slow_quorum_factor: int = 3
-    """While the majority itself is slow to commit, a sync counts as hung only after this many times as
-    long."""
+    """While the majority itself is slow to commit, the time until a sync counts as hung is multiplied by this
+    factor."""
     fast_election_ticks: tuple[int, int] = (1, 8)
     """The range of the wait before a PreVote after the leader's stream broke, and before the first retry of a
     split vote."""
@@ -42,10 +43,10 @@ class RaftConfig:
     """A follower that has acknowledged nothing for this long is probed again, in case its appends were
     lost."""
     batch_ticks: int = 0
-    """While entries arrive at most half this many ticks apart, followers that the quorum does not need get
-    them in batches, up to this much later. A commit notification is delayed as long, since the next append
-    may carry it. Neither applies to a follower that serves reads or watches. If this is not 0, rounds for
-    reads also go only to a quorum between heartbeats."""
+    """The longest delay of entries for a follower that the quorum does not need. While entries arrive at most
+    half this many ticks apart, such a follower gets them in batches. A commit notification is delayed equally
+    long, since the next append may carry it. Neither delay applies to a follower that serves reads or
+    watches. Unless this is 0, the read rounds between two heartbeats also go only to a quorum."""
     max_append_bytes: int = 256 * 1024
     """The maximum size of one append; a larger entry is sent by itself."""
     max_inflight_appends: int = 64

@@ -3,8 +3,9 @@
 A follower never changes the role itself; `Raft` does when `deadline` has passed.
 
 If the leader falls silent, each follower campaigns in its own time slot. The first slot begins one election
-timeout after the leader's next message was due. Random timers (§5.2) need a range of a whole timeout to keep
-candidates apart, so they decide only what the slots leave open: the first election, and all later attempts.
+timeout after the leader's next message was due. Random timers (§5.2) would need a range of a whole timeout to
+keep candidates apart, so they are used only where there are no slots: for the first election, and for
+retries.
 
 A follower that applies too slowly refuses entries, or its log would fill its memory.
 """
@@ -26,7 +27,8 @@ from raftd.core.ready import Role
 from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, Replica
 
 SLOTS_PER_TIMEOUT: Final = 12
-"""A slot only has to cover a PreVote's way to the other voters, which then stand back."""
+"""A slot only has to last until a PreVote reaches the other voters, because they then postpone their own
+campaigns."""
 
 
 class Follower:
@@ -101,14 +103,15 @@ class Follower:
         self.deadline = self._replica.now + self._timeout_ticks
 
     def on_pre_vote_granted(self) -> None:
-        """Give up this node's slot, so that the candidate has time for its round trips and syncs. Repeated
-        PreVotes gain no more time, because their sender may be unable to win."""
+        """Postpone this node's own campaign, so that the candidate has time for its round trips and syncs.
+        Further PreVotes do not postpone it again, because their sender may be unable to win."""
         if self.leader is not None and not self.is_leader_stream_broken:
             half_timeout = self._replica.config.election_timeout_ticks // 2
             self.deadline = self.last_contact + self._pause_ticks + self._slot_ticks + half_timeout
 
     def on_candidate_behind(self) -> None:
-        """Take the slot of a pre-candidate whose log is too short, once this node misses the leader too."""
+        """Campaign in place of a pre-candidate whose log is too short, as soon as the leader is overdue for
+        this node too."""
         if self.is_leader_stream_broken:
             self.deadline = self._replica.now
         elif self.leader is not None:
@@ -116,8 +119,8 @@ class Follower:
             self.deadline = min(self.deadline, overdue_at)
 
     def on_leader_stream_broken(self) -> None:
-        """The leader may be dead: start an election very soon unless it makes contact again. Acts once per
-        break."""
+        """Start an election very soon unless the leader makes contact again, because the leader may be dead.
+        Repeated calls for the same break have no effect."""
         if self.is_leader_stream_broken:
             return
         self.is_leader_stream_broken = True
@@ -144,13 +147,13 @@ class Follower:
         order."""
         log = self._replica.log
         prev_log_index, entries = message.prev_log_index, message.entries
-        known = log.commit_index - prev_log_index
-        if known >= 0:
+        committed_count = log.commit_index - prev_log_index
+        if committed_count >= 0:
             # Committed entries cannot differ (§5.4) and may no longer be in memory, so compare after them.
             if _contradicts(message, log):
                 self._replica.ignore(OTHER_HISTORY)
                 return
-            prev_log_index, entries = log.commit_index, entries[known:]
+            prev_log_index, entries = log.commit_index, entries[committed_count:]
         elif log.term_at(prev_log_index) != message.prev_log_term:
             self._refuse(sender, prev_log_index)
             return
@@ -159,7 +162,7 @@ class Follower:
             and prev_log_index == log.last_index
             and log.lags(2 * self._replica.config.max_uncommitted_bytes)
         ):
-            # Backpressure: any reply would make the leader resend at once; without one it waits.
+            # Backpressure: do not reply. Any reply would make the leader resend at once.
             self._replica.ignore("too much waits to be applied")
             return
         cut = log.merge(entries)
@@ -219,7 +222,8 @@ class Follower:
             elif node_id == replica.node_id and (
                 index > log.last_index or log.term_at(index) not in (None, term)
             ):
-                # Unless the entry can follow those committed here, the other members lack some of them.
+                # If the entry could follow this node's committed entries, this node has lost it. Otherwise
+                # the other members lack some of the entries that are committed here.
                 follows = index > log.commit_index and term >= (log.term_at(log.commit_index) or 0)
                 replica.ignore(LOST_ENTRIES if follows else OTHER_HISTORY)
 

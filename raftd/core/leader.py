@@ -2,8 +2,9 @@
 
 A leader never changes the role itself: `tick` returns the reason to step down, and `Raft` acts on it.
 
-A leader with a hung disk has the others commit its entries, and steps down after four election timeouts.
-When all disks are saturated, they stall in turn, so the leader waits 4 or 5 s if the majority is slow too.
+A leader with a hung disk lets the followers' disks commit its entries, and steps down after four election
+timeouts. When all disks are saturated, each stalls in turn, so the leader waits 4 or 5 s if the majority is
+slow too.
 
 An idle leader halves its heartbeat rate, because heartbeats are most of an idle node's cost. Its followers
 allow for the longer pauses.
@@ -88,7 +89,8 @@ class Leader:
         self._full_round = 0
         """The last round that went to all followers."""
         self._read_quorum: list[int] = []
-        """The voters that confirmed it first. Until the next heartbeat, rounds for reads go only to them."""
+        """The voters that were first to confirm `_full_round`. Until the next heartbeat, read rounds go only
+        to them."""
         self._update_members()
         self.is_awaiting_own_disk = not self._voters
         """True if other nodes have acknowledged uncommitted entries, so this node's own write may complete
@@ -103,7 +105,8 @@ class Leader:
         self._is_in_burst = False
         """True if the last two entries came in quick succession, so another is expected soon."""
         self._check_tick = 0
-        """When the timers must be checked again. Read rounds can postpone the heartbeat indefinitely."""
+        """The tick at which the timers must be checked again. The heartbeat cannot serve for that, because
+        read rounds can postpone it indefinitely."""
         self.due_tick = 0
         """The next tick at which `tick` or `flush` has work even if nothing arrives, as of the last
         `flush`."""
@@ -156,7 +159,7 @@ class Leader:
             return refusal
         assert self._term == self._replica.term, f"leader of {self._term} in term {self._replica.term}"
         now = self._replica.now
-        # Delaying messages pays only if more entries arrive within the delay: at this pace, at least two do.
+        # Delaying messages pays only if more entries arrive during the delay. In a burst, at least two do.
         self._is_in_burst = 2 * (now - self._proposed_tick) <= self._replica.config.batch_ticks
         self._proposed_tick = self._last_request_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
@@ -226,8 +229,8 @@ class Leader:
             progress.commit_sent = max(progress.commit_sent, min(commit_index, last_index))
 
     def on_log_loaded(self, follower: int, prev_term: int, entries: list[Entry]) -> None:
-        """Send a follower the entries that were loaded from disk for it. They are dropped if its next index
-        has changed meanwhile."""
+        """Send a follower the entries that were loaded from disk for it. The entries are dropped if the
+        follower's next index has changed meanwhile."""
         progress = self.progress.get(follower)
         if progress is None:
             return
@@ -274,8 +277,8 @@ class Leader:
 
     def can_defer(self, sender: int, message: Message) -> bool:
         """True for a reply that has no immediate effect: an acknowledgement of committed entries that would
-        trigger no further message, or a heartbeat reply that no read is waiting for. It still counts as
-        contact once it is stepped."""
+        trigger no further message, or a heartbeat reply that no read is waiting for. A deferred reply still
+        counts as contact once it is stepped."""
         progress, log = self.progress.get(sender), self._replica.log
         if progress is None:
             return False
@@ -301,8 +304,9 @@ class Leader:
             self._heartbeat_tick = 0
 
     def on_stream_restored(self, peer: int) -> None:
-        """Probe the follower at once, since messages on the old stream may be lost. It may have come back
-        with an older log, and must learn that before it is caught up."""
+        """Probe the follower at once, since messages on the old stream may be lost. The follower may have
+        come back with an older log, so it is sent the log ends first: it must notice the loss before it is
+        caught up."""
         self._send_log_ends((peer,))
         self.progress[peer].probe_again()
 
@@ -316,7 +320,7 @@ class Leader:
             if progress.state is ProgressState.SNAPSHOT:
                 progress.probe_again()
             else:
-                # It follows the appends in flight, so it is rejected only if one of them was lost.
+                # The probe follows the appends in flight, so it is rejected only if one of them was lost.
                 prev_log_index, commit_index = progress.next_index - 1, self._replica.log.commit_index
                 probe = AppendEntries(self._term, prev_log_index, progress.prev_term, commit_index, ())
                 self._replica.send(peer, probe)
@@ -350,8 +354,8 @@ class Leader:
     # Heartbeats and reads (thesis §6.4).
 
     def _begin_read_round(self) -> None:
-        """Ask only the fastest majority, as `SendDelay` does for entries. If one of them fails, the next
-        heartbeat goes to all and confirms this round too."""
+        """Start a read round that asks only the fastest majority, as `SendDelay` does for entries. If one of
+        those voters fails, the next heartbeat goes to all and confirms this round too."""
         if not self._read_quorum:
             self._broadcast_heartbeat()
             return
@@ -429,9 +433,9 @@ class Leader:
             self._fail_read(request)
 
     def on_read_index(self, sender: int, message: ReadIndex) -> None:
-        """Answer a follower's ReadIndex request. The request itself confirms leadership as of after its reads
-        arrived: the sender was still in this term, so it had not elected another leader. If the sender and
-        this node form a majority, no heartbeat round is needed."""
+        """Answer a follower's ReadIndex request. The request itself counts as the sender's confirmation of
+        this leadership: the sender was still in this term after its reads arrived, so it had not elected
+        another leader. If the sender and this node form a majority, no heartbeat round is needed."""
         self._last_request_tick = self._replica.now
         self.progress[sender].is_awaited = True
         is_majority = sender in self._replica.voters and majority(len(self._replica.voters)) <= 2
@@ -464,7 +468,9 @@ class Leader:
             return to in (None, self.transfer.to)
         voters = self._replica.voters
         reachable = {
-            peer: p for peer, p in self.progress.items() if peer in voters and self._is_in_contact(p)
+            peer: progress
+            for peer, progress in self.progress.items()
+            if peer in voters and self._is_in_contact(progress)
         }
         if to is None:
             to = max(reachable, key=lambda peer: reachable[peer].match_index, default=None)
@@ -526,7 +532,8 @@ class Leader:
 
     def _commit_notice_tick(self, progress: Progress) -> int:
         """Return the tick at which a commit is announced in a message of its own. Until then the next append
-        may carry it. There is no delay for a follower with watches, whose events would be held up."""
+        may carry the commit index. There is no delay for a follower with reads or watches, which would be
+        held up."""
         if progress.is_awaited or not self._is_in_burst:
             return 0
         return self._proposed_tick + self._replica.config.batch_ticks

@@ -21,7 +21,7 @@ def _term(entry: Entry) -> int:
 
 
 class Log:
-    """Entries base_index+1 … last_index, without gaps, and the marks of their progress.
+    """The entries base_index+1 … last_index, without gaps, and the indexes that track their progress.
 
     Invariants:
     - terms never decrease along the log;
@@ -78,8 +78,8 @@ class Log:
         return self.base_term if index == self.base_index else None
 
     def rules_out(self, index: int, term: int) -> bool:
-        """True if no log that has this log's committed entries can have an entry of `term` at `index`. Terms
-        never decrease along a log, so this needs only the last committed entry to be in memory."""
+        """True if an entry of `term` at `index` would contradict this log's committed entries. Terms never
+        decrease along a log, so the check works even if only the last committed entry is in memory."""
         if index > self.commit_index:
             return False
         known = self.term_at(index)
@@ -184,8 +184,8 @@ class Log:
         self.commit_index = index
 
     def lags(self, max_bytes: int) -> bool:
-        """True if more than `max_bytes` are unapplied and some of them are committed, so this node can reduce
-        the backlog by itself."""
+        """True if more than `max_bytes` of entries are unapplied and some of them are committed, so that this
+        node can reduce the backlog without the leader."""
         return self.waiting_bytes > max_bytes and self.applied_index < self.commit_index
 
     def take_unwritten(self) -> list[Entry]:
@@ -225,7 +225,7 @@ class Log:
     def shrink(self, max_bytes: int) -> None:
         """Evict the oldest applied and durable entries if the window exceeds `max_bytes`.
 
-        It shrinks to three quarters of that, to amortize the cost of shifting the list.
+        The window shrinks to three quarters of `max_bytes`, to amortize the cost of shifting the list.
         """
         if self._window_bytes <= max_bytes:
             return

@@ -5,7 +5,7 @@ Raft assumes that a disk keeps what was acknowledged. A disk restored from an ol
 image, does not. The leader knows which acknowledgements it has counted, and broadcasts them so that later
 leaders know too.
 
-This knowledge is lost if all members stop.
+The known log ends are kept only in memory, so they are lost if all members stop.
 """
 
 from collections.abc import Iterable

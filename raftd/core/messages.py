@@ -83,8 +83,8 @@ class AppendEntriesReply(NamedTuple):
 
 
 class LogStart(NamedTuple):
-    """The leader's log begins after the entry `index` of term `index_term`. A follower without that entry
-    needs a snapshot (§7); any other replies as it would to an append."""
+    """Says that the leader's log begins after the entry `index` of term `index_term`. A follower without that
+    entry needs a snapshot (§7); any other follower replies as it would to an append."""
 
     term: int
     index: int  # type: ignore[assignment]  # as in Entry

@@ -64,11 +64,12 @@ class Progress:
         self.commit_sent = 0
         """The commit index last sent to this follower."""
         self.confirmed_round = 0
-        """The newest heartbeat round it has answered."""
+        """The newest heartbeat round that this follower has answered."""
         self.is_awaited = False
         """True if the follower has reported reads or watches that are waiting for commits."""
         self.urgent_until = 0
-        """Until this tick its entries are not delayed, because its clients' writes wait for them."""
+        """Until this tick the follower's entries are not delayed, because writes that it has forwarded wait
+        for them."""
         self.last_contact = now
         """The tick at which a reply of this term last arrived, for CheckQuorum."""
         self.last_progress_tick = now
@@ -126,7 +127,8 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             self.next_index = max(self.next_index, self.match_index + 1)
         elif has_advanced or match_index >= self._probe_end:
-            # Not for a late reply: each would start a new series of appends, whose replies would multiply.
+            # A late reply must not end the probing: each one would start a new series of appends, whose
+            # replies would multiply.
             self.state = ProgressState.REPLICATE
             self.next_index = self.match_index + 1
         return has_advanced

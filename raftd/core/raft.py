@@ -3,8 +3,8 @@
 This module handles role transitions and dispatches to the roles, which do the work. It has no clock,
 randomness or I/O of its own. The node calls it from one task, and the simulation calls it in the same way.
 
-A node that `has_split_off` stops, and deletes nothing, since it may have acknowledged writes. If both parts
-of a split have changed their members, nodes of both may stop.
+A node stops if it `has_split_off`. It deletes nothing, since it may have acknowledged writes. If both sides
+of a split have changed their membership, nodes on both sides may stop.
 """
 
 from collections.abc import Sequence
@@ -49,9 +49,9 @@ class Raft:
     Invalid calls by the node fail assertions. No message from a peer can do so: malformed or stale messages,
     and those from unknown senders, are dropped and counted in `status().ignored_messages`.
 
-    A message that contradicts Raft's safety is never just dropped. If it shows that this node must stop, one
-    of `has_lost_entries`, `has_other_history` and `has_split_off` turns true; otherwise it is in
-    `contradictions`.
+    A message that contradicts Raft's safety is never silently dropped. If the message shows that this node
+    must stop, `has_lost_entries`, `has_other_history` or `has_split_off` becomes true. Otherwise the
+    message's kind is added to `contradictions`.
     """
 
     def __init__(
@@ -87,14 +87,16 @@ class Raft:
         """True if the role has produced its output for all input so far."""
         self._admitted: set[int] = set()
         self._known_leader = (0, 0)
-        """The last term with a known leader, and that leader. It outlasts the role that has followed it."""
-        self._has_lost_term = False
-        """True if this node has led or followed in a term that a second leader has kept."""
+        """The last term with a known leader, and that leader. It is kept here so that it survives a change of
+        role."""
+        self._is_on_losing_side = False
+        """True if a term had two leaders, and this node was on the losing side: the one without a quorum, or
+        with the older membership."""
         self._announced_change = 0
         """The index of the latest membership change that a peer has applied."""
         self._is_sick = False
-        self._has_deferred = False
-        """True if this node has let an election pass for being sick, and has known no leader since."""
+        self._has_skipped_election = False
+        """True if this node has skipped an election because it is sick, and has known no leader since."""
         self.resignation: str | None = None
         """Why this node last stepped down as leader; None if it never has."""
 
@@ -115,8 +117,8 @@ class Raft:
 
     @property
     def may_have_contradiction(self) -> bool:
-        """False if `has_lost_entries`, `has_other_history` and `has_split_off` are, and there are no
-        `contradictions`."""
+        """A quick check: if this is False, then `has_lost_entries`, `has_other_history` and `has_split_off`
+        are all False, and `contradictions` is empty."""
         ignored = self._replica.ignored
         has_evidence = LOST_ENTRIES in ignored or OTHER_HISTORY in ignored or self._announced_change > 0
         return has_evidence or bool(self._replica.contradictions)
@@ -128,25 +130,27 @@ class Raft:
 
     @property
     def has_other_history(self) -> bool:
-        """True if a leader's log conflicts with entries committed here, which means that other members have
-        lost them."""
+        """True if a leader's log conflicts with entries that are committed here, which means that other
+        members have lost those entries."""
         return OTHER_HISTORY in self._replica.ignored
 
     @property
     def has_split_off(self) -> bool:
-        """True if this node has led or followed apart from the rest of its cluster: beside another leader of
-        the same term, or without a change of members that a peer has applied. It cannot merely be behind on
-        that change if it has committed another entry in its place, or is the only voter."""
-        if self._has_lost_term or not self._lacks_change():
-            return self._has_lost_term
+        """True if this node's history has diverged from the rest of its cluster. Either it was on the losing
+        side of a term with two leaders, or it lacks a membership change that a peer has applied. A missing
+        change proves a split only if this node cannot merely be behind: it has committed another entry at
+        that index, or it is the only voter."""
+        if self._is_on_losing_side or not self._lacks_announced_change():
+            return self._is_on_losing_side
         return self.commit_index >= self._announced_change or self.voters == (self.node_id,)
 
-    def _lacks_change(self) -> bool:
+    def _lacks_announced_change(self) -> bool:
         return self._announced_change > self._replica.members.changed_at
 
     @property
     def contradictions(self) -> Sequence[str]:
-        """The kinds of message so far which prove that some member is wrong, but not which."""
+        """The kinds of message received so far that prove that some member is faulty, but not which
+        member."""
         return self._replica.contradictions
 
     def known_log_end(self, member: int) -> int:
@@ -193,8 +197,8 @@ class Raft:
     # State
 
     def set_awaited(self, is_awaited: bool) -> None:
-        """Declare whether this node has reads or watches waiting for entries to be applied. If not, the
-        leader may delay its entries when the quorum does not need them."""
+        """Declare whether this node has reads or watches waiting for entries to be applied. If it has none,
+        the leader may delay sending it entries while the quorum does not need this node."""
         self._replica.is_awaited = is_awaited
 
     def set_sick(self, is_sick: bool) -> None:
@@ -269,8 +273,8 @@ class Raft:
 
     def step_down(self, successor: int) -> None:
         """Stop leading, because entries do not get through to a majority, and ask `successor` to campaign.
-        Unlike a transfer, this does not wait until the successor has all entries. This node's longer log
-        would win it the next election, so it lets the others go first."""
+        Unlike a transfer, this does not wait until the successor has all entries. This node would win the
+        next election with its longer log, so it waits for the others to campaign first."""
         self._is_flushed = False
         if isinstance(self._role, Leader):
             self._replica.send(successor, TimeoutNow(self.term))
@@ -284,13 +288,15 @@ class Raft:
             self._role.send_delayed()
 
     def expedite(self, follower: int) -> None:
-        """Do not delay the next entries for a follower, which has forwarded writes."""
+        """Stop delaying a follower's entries for an election timeout, because that follower has forwarded
+        writes."""
         if isinstance(self._role, Leader) and (progress := self._role.progress.get(follower)) is not None:
             progress.urgent_until = self._replica.now + self._replica.config.election_timeout_ticks
 
     def learn_commit(self, index: int, term: int) -> bool:
         """Report that the entry (index, term) is committed. Return False if this node cannot commit it yet.
-        If its log has that entry, it also has the same entries before it (§5.3)."""
+        If this node's log has that entry, all earlier entries match the leader's too (§5.3), so committing
+        them is safe."""
         log = self._replica.log
         if index > log.commit_index and isinstance(self._role, Follower) and log.term_at(index) == term:
             self._is_flushed = False
@@ -298,7 +304,8 @@ class Raft:
         return index <= log.commit_index
 
     def is_awaiting_replicas(self, index: int) -> bool:
-        """True if this node leads, and it or a follower that keeps up has yet to sync entry `index`."""
+        """True if this node is the leader, and entry `index` has yet to be synced by this node or by a
+        follower that is keeping up."""
         if not isinstance(self._role, Leader):
             return False
         return self._replica.log.durable_index < index or any(
@@ -348,8 +355,8 @@ class Raft:
 
     def on_written(self, index: int, term: int) -> None:
         """Report that the write ending with entry (index, term) is durable; (0, 0) for a write without
-        entries. Report writes in the order of their Readys; each implies all earlier ones. If several end
-        with the same entry, the earliest is meant."""
+        entries. Report writes in the order of their Readys; each report covers all earlier writes. If several
+        pending writes end with the same entry, the report refers to the earliest."""
         self._is_flushed = False
         self._replica.finish_write(index, term)
         if isinstance(self._role, Leader):
@@ -419,8 +426,8 @@ class Raft:
     def _seek_election_when_due(self, role: Follower | PreCandidate | Candidate) -> None:
         if self._replica.now < role.deadline:
             return
-        if self._is_sick and not self._has_deferred and len(self.voters) > 1:
-            self._has_deferred = True
+        if self._is_sick and not self._has_skipped_election and len(self.voters) > 1:
+            self._has_skipped_election = True
             self._become_follower(self._replica.term, None, 2 * self._replica.election_timeout())
         # A node with a hung disk would become a leader that cannot commit.
         elif self._replica.is_voter and not self._replica.is_sync_overdue():
@@ -482,7 +489,7 @@ class Raft:
         replica = self._replica
         assert election.has_won(), f"term {replica.term} is not won"
         assert replica.hard_state.voted_for == replica.node_id, f"won without its vote: {replica.hard_state}"
-        self._lost_elections, self._has_deferred = 0, False
+        self._lost_elections, self._has_skipped_election = 0, False
         self._known_leader = replica.term, replica.node_id
         self._role = Leader(replica)
 
@@ -560,7 +567,8 @@ class Raft:
             case AppendEntries() | LogStart() | Heartbeat() | LogEnds():
                 self._become_follower(message.term, sender)
             case RequestVoteReply() if isinstance(self._role, PreCandidate):
-                # Only this node's term was too low, and the majority may need it: retry soon.
+                # The PreVote failed only because this node's term was too low. The majority may need this
+                # node, so retry soon.
                 self._become_follower(message.term, None, self._short_wait())
             case _:
                 self._become_follower(message.term, None)
@@ -579,12 +587,12 @@ class Raft:
     # Elections (§5.2, §5.4.1; thesis §9.6).
 
     def _on_pre_vote(self, sender: int, message: RequestVote) -> None:
-        """Reply whether this node would grant the vote. This is no promise."""
+        """Reply whether this node would grant the vote. The reply does not bind this node."""
         granted = self._would_vote(sender, message)
         match self._role:
             case PreCandidate() as rival if granted and self._pre_votes == 1 and rival.is_equal(message):
-                # Of two equal pre-candidates the lower id waits, but only at their first attempt: it may be
-                # the only one that reaches a majority.
+                # Of two equal pre-candidates, the one with the lower id yields. It does so only at its first
+                # attempt, because it may be the only one that reaches a majority.
                 if sender > self.node_id:
                     self._become_follower(self._replica.term, None, self._short_wait())
                 else:
@@ -670,16 +678,17 @@ class Raft:
         term, leader = self._known_leader
         if term == self._replica.term and leader != sender:
             self._replica.note_contradiction(SECOND_LEADER)
-            # Their entries may differ under the same index and term, which no later leader would notice. So
-            # the side that has lost its quorum, or has the older members, cannot join the other.
-            self._has_lost_term |= self._lacks_change() or not self._has_live_leader()
+            # The two leaders' entries may differ under the same index and term, which no later leader would
+            # notice. So the side that has lost its quorum, or has the older membership, must not join the
+            # other side.
+            self._is_on_losing_side |= self._lacks_announced_change() or not self._has_live_leader()
             return None
         self._known_leader = self._replica.term, sender
         if isinstance(self._role, (PreCandidate, Candidate)):
             # Another node has won this term, or still leads it (§5.2).
             self._become_follower(self._replica.term, sender)
         assert isinstance(self._role, Follower), f"{self.role} follows {sender}"
-        self._lost_elections, self._pre_votes, self._has_deferred = 0, 0, False
+        self._lost_elections, self._pre_votes, self._has_skipped_election = 0, 0, False
         self._role.follow(sender)
         return self._role
 

@@ -74,9 +74,9 @@ class ReadRounds:
         now, each with its index."""
         safe = []
         while self._running and self._running[0].number <= number:
-            done = self._running.popleft()
-            self._pending -= len(done.requests)
-            safe += [(request, done.index) for request in done.requests]
+            read_round = self._running.popleft()
+            self._pending -= len(read_round.requests)
+            safe += [(request, read_round.index) for request in read_round.requests]
         return safe
 
     def expire(self, oldest_tick: int) -> list[ReadRequest]:
@@ -85,15 +85,15 @@ class ReadRounds:
         late: list[ReadRequest] = []
         while self._running and self._running[0].requests[-1].arrival_tick < oldest_tick:
             late += self._running.popleft().requests
-        fresh = bisect_left(self.waiting, oldest_tick, key=lambda request: request.arrival_tick)
-        late += self.waiting[:fresh]
-        del self.waiting[:fresh]
+        first_fresh = bisect_left(self.waiting, oldest_tick, key=lambda request: request.arrival_tick)
+        late += self.waiting[:first_fresh]
+        del self.waiting[:first_fresh]
         self._pending -= len(late)
         return late
 
     def abandon(self) -> list[ReadRequest]:
         """Remove and return all pending reads."""
-        lost = [request for done in self._running for request in done.requests] + self.waiting
+        lost = [request for read_round in self._running for request in read_round.requests] + self.waiting
         self._running.clear()
         self.waiting = []
         self._pending = 0

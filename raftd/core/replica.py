@@ -24,7 +24,8 @@ OTHER_HISTORY = "append contradicts a committed entry"
 majority has lost entries."""
 SECOND_LEADER = "second leader in one term"
 UNSENT_ENTRIES = "acknowledgement beyond the log"
-"""Messages that no correct cluster sends, but that do not show which member is wrong."""
+"""`SECOND_LEADER` and `UNSENT_ENTRIES` are the reasons recorded for messages that no correct cluster sends,
+but that do not show which member is faulty."""
 
 
 @dataclass(slots=True)
@@ -101,7 +102,8 @@ class Replica:
         self.ignored: Counter[str] = Counter()
         """Remote messages that were dropped, by reason."""
         self.contradictions: list[str] = []
-        """Those of the reasons that the operator must hear of, although this node continues."""
+        """The reasons in `ignored` that must be reported to the operator, although this node keeps
+        running."""
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -163,7 +165,8 @@ class Replica:
         self.ignored[reason] += 1
 
     def note_contradiction(self, reason: str) -> None:
-        """Drop a message which proves that some member has forgotten a vote or an entry, or runs twice."""
+        """Drop a message which proves that some member has forgotten a vote or an entry, or is running as two
+        processes."""
         self.ignore(reason)
         if reason not in self.contradictions:
             self.contradictions.append(reason)

@@ -1,18 +1,19 @@
 """Delays and batches the entries for followers that the quorum does not need.
 
 Each append costs a follower a turn, a sync and a reply, whatever its size. So an entry goes at once only to
-the followers whose acknowledgements have committed the last one; the others get it a few ticks later, in a
-batch. EPaxos calls sending only to a quorum "thrifty" (Moraru et al., SOSP 2013). There a lost message costs
-a timeout; here it costs at most those few ticks. From time to time an entry goes to all, to find the fastest.
+the followers whose acknowledgements committed the previous entry; the others get it a few ticks later, in a
+batch. EPaxos calls sending only to a quorum "thrifty" (Moraru et al., SOSP 2013). In EPaxos a lost message
+costs a timeout; here it costs at most those few ticks. From time to time an entry goes to all followers at
+once, in a *race* that finds the fastest ones.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
 RACE_INTERVALS: Final = 20
-"""An entry goes to all followers at once when this many of the longest delays have passed since the last."""
+"""The time between two races, as a multiple of the longest delay."""
 LONE_ENTRY_TICKS: Final = 2
-"""The delay if no more entries are expected. It only lets the quorum go first."""
+"""The delay if no more entries are expected. Its only purpose is to let the quorum get the entry first."""
 
 
 class SendDelay:
@@ -33,9 +34,9 @@ class SendDelay:
         self.due_tick = 0
         """The tick at which the current interval ends, and all followers are sent their missing entries."""
         self._first_index = self._last_index = 0
-        """The entries of that interval."""
+        """The first and last entry of the current interval."""
         self._race_index = self._race_tick = 0
-        """The last entry that went to all followers, and when the next one will."""
+        """The entry of the last race, and the tick from which the next race is due."""
         self._relied_on: Sequence[int] | None = None
         """The followers that get entries at once; None for all."""
 
@@ -55,7 +56,8 @@ class SendDelay:
         self.due_tick = self._race_tick = 0
 
     def on_committed(self, index: int, holders: Sequence[int], needed: int) -> None:
-        """Record that entry `index` is committed, for which it took `needed` of the followers `holders`."""
+        """Record that entry `index` is committed. `holders` are the followers that have it, and the quorum
+        required `needed` of them."""
         if index >= self._race_index:
             proven = [peer for peer in self._relied_on or () if peer in holders]
             self._relied_on = (proven + [peer for peer in holders if peer not in proven])[:needed]

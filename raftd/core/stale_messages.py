@@ -25,7 +25,8 @@ def refusal_of(message: Message, term: int) -> Message | None:
         case LogStart():
             return AppendEntriesReply(term, False, 0, message.index, 0, 0)
         case Heartbeat():
-            # Its sender may lead the newer term too, whose rounds this reply must not confirm.
+            # The sender may be the leader of the newer term too. Round 0 keeps this reply from confirming one
+            # of its rounds there.
             return HeartbeatReply(term, 0)
         case ReadIndex():
             return ReadIndexReply(term, message.nonce, 0, refused=True)
