@@ -2,13 +2,13 @@
 all writes while it is unknown which members' data is correct (`raftd.duties.corruption_check`).
 
 Each member monitors its own disk and reports to the leader periodically, and at once on a change. The reply
-lists all members with alarms, so that every node can show them and is prepared to become leader. Alarms are
-not in the log: they are local conditions, and applying an entry must not depend on them.
+lists all members with alarms, so that every node can show the alarms and already knows them if it becomes the
+leader. Alarms are not in the log: they are local conditions, and applying an entry must not depend on them.
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
 that received the request.
 
-An operator's alarm ends when that member restarts.
+An alarm that an operator has raised ends when the member that holds it restarts.
 """
 
 import math
@@ -61,12 +61,13 @@ class Alarms:
         self._links = links
         self._store = store
         self._exchanging = trio.Lock()
-        """One call at a time, or an older reply could overwrite a newer one."""
+        """Allows one call to the leader at a time, or an older reply could overwrite a newer one."""
         self._was_raised = False
         self._others: dict[int, float] = {}
         """Other members' NOSPACE alarms, with their expiry times."""
         self._others_reclaiming: dict[int, float] = {}
-        """The other members for which writes are stalled, with expiry times. Known only to the leader."""
+        """The other members for which writes are stalled while they reclaim space, with expiry times. Known
+        only to the leader."""
         self._others_on_reserve: dict[int, float] = {}
         self._holds_cluster_wide = False
         """True if this member holds the cluster-wide alarm."""
@@ -76,7 +77,7 @@ class Alarms:
         self._undecided: dict[int, float] = {}
         """The members whose verdict is UNDECIDED, with expiry times. Known only to the leader."""
         self._reporters: set[int] = set()
-        """The members that have reported to this node, while it does not know the alarms yet."""
+        """The members that have reported to this node. It is filled only until `are_known` is true."""
         self._reports_due_at = math.inf
         node.gates.stall_writes(True)
         # An alarm from before a restart must apply to the very first read.
@@ -84,9 +85,9 @@ class Alarms:
         node.applier.after_apply.append(self._check_divergence)
 
     def _check_divergence(self, transaction: WriteTransaction, applied: Applied) -> None:
-        """Raise CORRUPT if an entry was inconsistent with the tables. Such an entry is applied by a worker,
-        which waits here, so that the alarm is durable before the entry is flushed, and in force before
-        anything reads its effects."""
+        """Raise CORRUPT if an entry was inconsistent with the tables. Such an entry is always applied in a
+        worker thread, so this may block. The alarm is then durable before the entry is flushed, and in force
+        before anything reads the entry's effects."""
         divergence, alarm = applied.divergence, self.own_data
         if divergence is None or alarm.has_diverged or alarm.verdict == peer_pb2.DIFFERS:
             return
@@ -110,7 +111,8 @@ class Alarms:
             with trio.move_on_after(RETRY_S if is_learning else self.own.check_after_s(space)):
                 await changed.wait()
                 if self.are_known and not self._has_any():
-                    await trio.sleep(RETRY_S)  # a new leader's first writes are more urgent than no news
+                    # With no alarm to report, let the new leader handle its first writes first.
+                    await trio.sleep(RETRY_S)
 
     def _has_any(self) -> bool:
         return bool(self.raised() or self.corrupt() or self.own.is_reclaiming or self._node.health.condition)
@@ -129,7 +131,8 @@ class Alarms:
             raise (errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER).not_done()
 
     def _has_first_reports(self) -> bool:
-        """True if this node leads, and the voters that are running have reported, or have had the time."""
+        """True if this node is the leader, and has waited long enough for the first reports: either a
+        majority including all connected voters has reported, or `FIRST_REPORTS_S` has passed."""
         node, now = self._node, current_time()
         if not node.is_leader:
             self._reports_due_at = math.inf
@@ -227,7 +230,8 @@ class Alarms:
             if not self.are_known:
                 self._reporters.add(request.sender)
                 self._publish()
-                with trio.move_on_after(FIRST_REPORTS_S):  # the sender takes the reply for complete
+                # The sender assumes that the reply lists all alarms, so wait for the other reports.
+                with trio.move_on_after(FIRST_REPORTS_S):
                     await self._node.gates.alarms_known.wait()
         self._publish()
         return peer_pb2.AlarmReply(
@@ -235,8 +239,8 @@ class Alarms:
         )
 
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:
-        """Deliver a verdict on its data to a member, possibly this one, which raises or clears its CORRUPT
-        alarm. Raises Status."""
+        """Tell a member, possibly this one, whether its data is correct. That member then raises or clears
+        its CORRUPT alarm. Raises Status."""
         if member == self._node.node_id:
             await self._accept_verdict(verdict)
         else:
@@ -256,10 +260,10 @@ class Alarms:
 
     async def _flush_log(self) -> None:
         """Wait until the entries that are in the log now have been applied and flushed. They were evaluated
-        before the divergence was known, so each would raise the alarm again."""
+        before the divergence was known, so applying one of them later would raise the alarm again."""
         flushed = Read(read_nothing, needs_flush=True, internal=True, deadline=current_time() + ATTEMPT_S)
         flushed.min_applied_index = self._node.last_index
-        # An operator can clear the alarm without a quorum too. At worst, it is raised again.
+        # An operator must be able to clear the alarm without a quorum. At worst, it is raised again.
         with suppress(Status):
             await run_read(self._node.read, flushed)
 
@@ -310,7 +314,8 @@ class Alarms:
         self._check_space(space)
 
     def _check_space(self, space: Space) -> None:
-        can_wait = not is_exhausted(space)  # for a slow member to catch up
+        # While some space is left, a slow member counts as healthy, because it has time to catch up.
+        can_wait = not is_exhausted(space)
         self.own.update(
             space,
             current_time(),

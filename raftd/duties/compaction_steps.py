@@ -1,8 +1,9 @@
 """Drives each compaction to its end, with a series of bounded commands that remove the old versions.
 
-The steps are spread among the clients' writes, instead of delaying a few of them for long. Each write adds to
-a debt, and each step pays off what it has really removed. A step is due while there is debt, so the data does
-not grow during a compaction, and steps that find nothing to remove follow each other at full speed.
+The steps are spread among the clients' writes, instead of delaying a few writes for a long time. Each write
+adds its bytes to a *debt*, and each step subtracts the bytes that it has actually removed. A step is due
+while there is debt, so the data does not grow during a compaction, and steps that find nothing to remove
+follow each other at full speed.
 """
 
 import math
@@ -63,7 +64,7 @@ class CompactionSteps:
             self._update_debt(applied)
         else:
             self._debt_bytes = 0
-        # An election appends an entry, so an idle cluster gets here too.
+        # Each election appends an entry, so this runs even in an idle cluster.
         self._awaits_pruning = applied.awaits_pruning
         if applied.compaction_pending or self._awaits_pruning:
             self._wakeup.set()
@@ -82,7 +83,8 @@ class CompactionSteps:
 
     @property
     def _is_step_due(self) -> bool:
-        """True if the debt is enough for the steps in flight and one more, judging by the last one."""
+        """True if writes have paused, or if the debt covers the steps in flight and one more. Each step is
+        assumed to remove as much as the last one did."""
         in_flight = MAX_CONCURRENT_COMPACTION_STEPS - self._slots.value
         is_idle = current_time() >= self._written_at + IDLE_S
         return is_idle or self._debt_bytes >= (in_flight + 1) * self._last_removed_bytes
@@ -109,12 +111,14 @@ class CompactionSteps:
                     await self._pause_after(has_ended)
 
     async def _pause_after(self, has_ended: trio.Event) -> None:
-        """Wait until the step after the one that was just proposed is due."""
+        """Wait until the next step is due. `has_ended` is set when the step that was just proposed has
+        ended."""
         began = current_time()
         await trio.sleep(COMPACTION_PAUSE_S)
         if not self._node.applier.is_in_memory:
-            # Each version may cost a read from the disk, for which all later entries wait. They get half of
-            # the time. They do not wait for the rest of a step's latency, so that does not count.
+            # With a cold page cache, each version may cost a disk read, and all later entries wait for it. So
+            # leave half of the time to those entries. Only the time spent applying the step counts, because
+            # they do not wait for its replication.
             with trio.move_on_at(began + 2 * self._node.applier.compaction_step_s):
                 await has_ended.wait()
                 await trio.sleep(COLD_PAUSE_S_MAX)

@@ -23,7 +23,8 @@ from raftd.store import Space, Store
 log = get_logger()
 
 COMPACTED_BYTES_MIN: Final = 1 * MIB
-"""Less data than this is never compacted for space: so small a quota is meant to provoke the alarm."""
+"""Less data than this is never compacted for space, because such a small quota is only set to provoke the
+alarm."""
 
 
 def has_old_versions(node: Node, store: Store, space: Space) -> bool:
@@ -69,8 +70,8 @@ class Compactor:
                 log.info("compacted", revision=revision)
 
     async def compact_oldest(self, compacted_revision: int, member: int) -> None:
-        """Compact the older half of the history for a member that is short of space, unless another
-        compaction has begun since the member's `compacted_revision`."""
+        """Compact the older half of the history for a member that is short of space. Do nothing if another
+        compaction has begun since that member saw `compacted_revision`."""
         tables = self._node.tables
         if self._halving.locked() or compacted_revision != tables.compacted_revision:
             return
@@ -90,7 +91,8 @@ class Compactor:
 
     def has_preempted(self, revision: int) -> bool:
         """True if the history was compacted at exactly this revision for lack of space. etcd's recovery
-        procedure compacts at the current revision, and must not fail because that was done already."""
+        procedure compacts at the current revision, and must not fail just because an automatic compaction got
+        there first."""
         node = self._node
         return revision == node.tables.compacted_revision and (
             revision == self._halved_at or node.gates.lacks_space

@@ -24,13 +24,13 @@ class CorruptAlarm:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._mark = store.files / CORRUPT_FILE
+        self._marker_file = store.files / CORRUPT_FILE
         self.verdict: Verdict.ValueType = AGREES
         self.has_diverged = False
         """True if the verdict came from a log entry that was inconsistent with the tables. A majority cannot
         overrule that, because most members may have diverged in the same way."""
-        if file_exists(self._mark):
-            text = self._mark.read_text("ascii", "replace").strip()
+        if file_exists(self._marker_file):
+            text = self._marker_file.read_text("ascii", "replace").strip()
             states = {mark: state for state, mark in _MARKS.items()}
             self.verdict, self.has_diverged = states.get(text, (UNDECIDED, False))
 
@@ -42,12 +42,12 @@ class CorruptAlarm:
         """Record a verdict durably. Blocks."""
         with self._lock, self._store.storage_errors:
             if verdict == AGREES:
-                self._mark.unlink(missing_ok=True)
+                self._marker_file.unlink(missing_ok=True)
             elif self.has_diverged:
                 return
             else:
-                with self._mark.open("w") as mark:
+                with self._marker_file.open("w") as mark:
                     print(_MARKS[verdict, has_diverged], file=mark, flush=True)
                     sync_data(mark.fileno())
-            sync_directory(self._mark.parent)
+            sync_directory(self._marker_file.parent)
             self.verdict, self.has_diverged = verdict, has_diverged

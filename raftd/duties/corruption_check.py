@@ -1,13 +1,14 @@
 """Detects members whose data silently differs from the others', and repairs them.
 
 The leader asks all voters for etcd's HashKV at one revision. A member that differs from the majority, or
-finds a corrupt record, gets a CORRUPT alarm. It stops serving reads, fetches the leader's tables and restarts
-with them. Meanwhile it still votes and replicates, since its log is unaffected. If members differ and no
-majority agrees, the correct data is unknown: all compared members get the alarm, and the cluster refuses
-writes.
+finds a corrupt record, gets a CORRUPT alarm. That member stops serving reads, fetches the leader's tables and
+restarts with them. Meanwhile it still votes and replicates, since its log is unaffected. If members differ
+and no majority agrees, the correct data is unknown: all compared members get the alarm, and the cluster
+refuses writes.
 
 A member may also detect divergence by itself, when a log entry is inconsistent with its tables
-(`raftd.duties.alarms`). Its hash is then ignored, and it is repaired in the same way if it is behind.
+(`raftd.duties.alarms`). That member's hash is then ignored. If it is missing writes, it is repaired in the
+same way.
 
 Only key versions are compared. The check is skipped while compactions follow each other too quickly.
 """
@@ -44,12 +45,12 @@ from raftd.store.files.directory import REPLACED_FILE, sync_data
 log = get_logger()
 
 RECONNECT_COMPARE_INTERVAL_S: Final = 600.0
-"""After a member reconnects, the members are compared unless they were within this time."""
+"""After a member reconnects, the members are compared as soon as the last comparison is this old."""
 COMPARISON_PAUSES: Final = 4.0
 """The pause between hashing steps, as a multiple of their duration: hashing uses a fifth of a CPU."""
 COMPARISON_TIMEOUT_S: Final = 3600.0
 COMPARISON_ATTEMPTS: Final = 3
-"""A concurrent compaction makes the hashes incomparable."""
+"""A comparison may need several attempts, because a concurrent compaction makes the hashes incomparable."""
 
 MemberHash = tuple[int, int]
 """The compacted revision and the hash, which depends on it."""
@@ -60,8 +61,8 @@ _DAMAGED: Final[MemberHash] = (0, -1)
 class CorruptionCheck:
     """Runs on every node, but only the leader compares: every `interval_s` seconds, or never if that is 0.
 
-    It compares sooner after a member has reconnected. If several return with old copies of their data, their
-    logs may appear to match the others' although the contents differ.
+    The leader compares sooner after a member has reconnected. If several members return with old copies of
+    their data, their logs may appear to match the others' although the contents differ.
     """
 
     def __init__(
@@ -101,7 +102,8 @@ class CorruptionCheck:
                 compared_at = current_time()
             arrived = self._links.arrivals
             if self._node.is_leader and (is_due or self._alarms.corrupt()) and await self.compare():
-                arrivals = arrived  # only now, since every member has answered
+                # The reconnection counts as checked only once every voter has answered.
+                arrivals = arrived
 
     async def compare(self) -> bool:
         """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered."""
@@ -132,8 +134,8 @@ class CorruptionCheck:
             deadline = current_time() + COMPARISON_TIMEOUT_S
             try:
                 if member == self._node.node_id:
-                    found = await self.hash(revision, deadline)
-                    answers[member] = found.compacted_revision, found.hash
+                    result = await self.hash(revision, deadline)
+                    answers[member] = result.compacted_revision, result.hash
                 else:
                     reply = await self._links.hash(member, peer_pb2.HashRequest(revision=revision), deadline)
                     answers[member] = reply.compacted_revision, reply.hash
@@ -145,11 +147,11 @@ class CorruptionCheck:
                 nursery.start_soon(ask, member)
         return answers
 
-    async def _deliver_verdicts(self, found: Mapping[int, Verdict.ValueType], revision: int) -> None:
-        if len(found) > 1 and set(found.values()) == {AGREES}:
-            log.info("the members' data is consistent", revision=revision, members=len(found))
+    async def _deliver_verdicts(self, by_member: Mapping[int, Verdict.ValueType], revision: int) -> None:
+        if len(by_member) > 1 and set(by_member.values()) == {AGREES}:
+            log.info("the members' data is consistent", revision=revision, members=len(by_member))
         known = self._alarms.corrupt()
-        for member, verdict in found.items():
+        for member, verdict in by_member.items():
             if verdict != AGREES or member in known:
                 try:
                     await self._alarms.judge(member, verdict, current_time() + ATTEMPT_S)
@@ -161,7 +163,7 @@ class CorruptionCheck:
     async def hash(self, revision: int, deadline: float) -> KeyValueHash:
         """Compute this member's HashKV in small steps with pauses, so as not to delay other requests. Raises
         Status, with DATA_LOSS if a record is corrupt or the member has diverged."""
-        history, found = HistoryHash(revision), list[KeyValueHash]()
+        history, results = HistoryHash(revision), list[KeyValueHash]()
 
         def step(reader: Reader, budget: Budget) -> bytes:
             if self._alarms.own_data.has_diverged:
@@ -169,22 +171,22 @@ class CorruptionCheck:
             try:
                 done = history.step(reader)
             except CorruptRecord as damaged:
-                # Letting it propagate would stop this node, and perhaps others at the same time.
+                # If the error propagated, it would stop this node, and perhaps others at the same time.
                 log.error("a record is damaged", reason=damaged.text)
                 raise Status(errors.DATA_LOSS, damaged.text) from damaged
             if done is not None:
-                found.append(done)
+                results.append(done)
             return b""
 
         async with self._hashing:
             # The first read is linearizable, so it covers what the leader had when it asked.
             read = Read(step, cost=Cost.SCAN, needs_flush=True, internal=True, deadline=deadline)
-            while not found:
+            while not results:
                 began = current_time()
                 await run_read(self._node.read, read)
                 await trio.sleep(COMPARISON_PAUSES * (current_time() - began))
                 read = Read(step, linearizable=False, cost=Cost.SCAN, internal=True, deadline=deadline)
-        return found[0]
+        return results[0]
 
     def _damage_found(self, damaged: CorruptRecord) -> None:
         """Schedule a repair, during which this member keeps voting. Raises the error if there is no other
@@ -210,7 +212,8 @@ class CorruptionCheck:
                 node.transfer_leadership(random.choice(healthy))
             elif leader in healthy:
                 await self._save_own_data()
-                # The copy must not end before this node's flushed index, because the log cannot go back.
+                # The fetched tables must reach at least this node's flushed index, because the log cannot go
+                # back.
                 self._fetcher.need(leader, node.tables.flushed_index)
 
     async def _save_own_data(self) -> None:
@@ -245,7 +248,7 @@ def _save_snapshot(store: Store) -> Path:
 
 def verdicts(voters: Collection[int], hashes: Mapping[int, MemberHash]) -> dict[int, Verdict.ValueType]:
     """Return a verdict for each voter that answered. A hash is correct if a majority of all voters has it, or
-    if all other answers report corruption. Returns no verdicts if too few voters answered."""
+    if all other answers report damaged records. Return no verdicts if too few voters answered."""
     counted = Counter(digest for digest in hashes.values() if digest != _DAMAGED)
     if not counted:
         return {}

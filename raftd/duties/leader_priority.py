@@ -39,13 +39,14 @@ class Health:
     healthy_since: float = math.inf
     failures: deque[float] = field(default_factory=lambda: deque(maxlen=FLAPPING_FAILURES))
     logged_failure: float | None = None
-    """The latest failure when its flapping was last logged."""
+    """The time of the member's latest failure, as of the last warning that it is flapping."""
 
     def note(self, now: float, *, is_healthy: bool) -> None:
         if is_healthy:
             self.healthy_since = min(self.healthy_since, now)
             return
-        # One outage shows in several ways, and a member that is catching up comes and goes.
+        # Count an outage only once: it has several symptoms, and a member that is catching up alternates
+        # between healthy and unhealthy.
         if now - self.healthy_since >= CHECK_S * CHECKS_BETWEEN_FAILURES:
             self.failures.append(now)
         self.healthy_since = math.inf
@@ -54,7 +55,7 @@ class Health:
         return len(self.failures) == self.failures.maxlen and now - self.failures[0] < FLAPPING_S
 
     def is_stable(self, now: float) -> bool:
-        """True if it has been healthy for a while, and is not flapping."""
+        """True if the member has been healthy for a while, and is not flapping."""
         return now - self.healthy_since >= PRIORITY_STABLE_S and not self.is_flapping(now)
 
 
@@ -96,8 +97,8 @@ class LeaderPriority:
         return max(ready, key=ready.__getitem__) if ready and is_choice else None
 
     def _caught_up(self) -> list[int]:
-        """Return the healthy voters that are in contact with this leader, and have what was committed a check
-        ago."""
+        """Return the healthy voters that are in contact with this leader, and have all entries that were
+        committed at the previous check."""
         node, sick = self._node, self._node.health.conditions()
         return [
             follower.node_id
@@ -157,5 +158,5 @@ class LeaderPriority:
             while node.soft_state.leader != member:
                 await node.wait_change()
             return
-        # Writes wait during an attempt, so failures count towards flapping.
+        # Writes wait during a transfer, so a failed transfer counts towards flapping.
         self._health[member].note(current_time(), is_healthy=False)

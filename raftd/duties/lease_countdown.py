@@ -1,9 +1,9 @@
 """The leader's countdown of each lease's remaining time. It has no clock or timer of its own.
 
 The caller passes in cluster time in milliseconds, which does not advance while there is no leader. A renewal
-only updates the lease's deadline. The heap keeps the old deadline, and the lease is reinserted when that is
-reached. So a hundred thousand idle leases cost nothing, and a renewal costs one dictionary lookup.
-`raftd.duties.leases` keeps a countdown while its node is the leader.
+only updates the lease's deadline. The heap keeps the old deadline, and the lease is reinserted when the old
+deadline is reached. So a hundred thousand idle leases cost nothing, and a renewal costs one dictionary
+lookup. `raftd.duties.leases` keeps a countdown while its node is the leader.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,7 +19,7 @@ RENEWAL_WINDOW_MS: Final = 30_000
 renewals within that window need not be recorded."""
 
 _Timer = tuple[int, int, int]
-"""A time, and the id and the grant of a lease."""
+"""A deadline, a lease's id, and its `Lease.grant`."""
 
 
 class _Countdown:
@@ -45,8 +45,9 @@ class LeaseCountdown:
     def __init__(
         self, leases: Iterable[Lease], now_ms: int, grace_ms: int, first_checkpoint_ms: int | None = None
     ) -> None:
-        """Count each lease from the latest time at which an earlier leader may have renewed it, and add
-        `grace_ms`. For a short lease, and for all before the first checkpoint, that time is now."""
+        """Start each lease's countdown at the latest time at which an earlier leader may have renewed it, and
+        add `grace_ms`. That time is now for a short lease, and for every lease until the first checkpoint
+        exists."""
         self._countdowns: dict[int, _Countdown] = {}
         timers: list[_Timer] = []
         self._long_leases = 0
@@ -61,7 +62,8 @@ class LeaseCountdown:
             deadline_ms = renewed_ms + ttl_s * 1000 + grace_ms
             self._countdowns[lease_id] = _Countdown(lease, deadline_ms)
             timers.append((deadline_ms, lease_id, grant))
-        # Not a method: in a reference cycle, all leases would stay until the next full garbage collection.
+        # A bound method would create a reference cycle, which would keep all leases in memory until the next
+        # full garbage collection.
         self._is_active = partial(_is_active, self._countdowns)
         self._heap = TimerHeap[_Timer](self._is_active, timers)
 
@@ -73,8 +75,9 @@ class LeaseCountdown:
         return self._long_leases > 0
 
     def inherit(self, earlier: LeaseCountdown) -> None:
-        """Take over the deadlines from an earlier countdown of the same term, however inconsistent it is
-        otherwise. Only that one knows whose revocation may have been proposed."""
+        """Take over the deadlines from an earlier countdown of the same term, even if an error has left it
+        inconsistent. Only the earlier countdown knows for which leases a revocation may have been
+        proposed."""
         for lease_id, countdown in self._countdowns.items():
             known = earlier._countdowns.get(lease_id)
             if known is not None and known.lease.grant == countdown.lease.grant:
@@ -114,7 +117,8 @@ class LeaseCountdown:
         return countdown.lease.ttl_s
 
     def unrecorded(self, lease_ids: Iterable[int], now_ms: int) -> list[int]:
-        """Return those of the leases for which a new leader would not allow for a renewal at `now_ms`."""
+        """Return the leases among `lease_ids` whose renewal at `now_ms` needs a checkpoint, because a new
+        leader would not assume so late a renewal."""
         return [
             lease_id
             for lease_id in dict.fromkeys(lease_ids)
@@ -122,7 +126,7 @@ class LeaseCountdown:
         ]
 
     def any_unrecorded(self, now_ms: int, limit: int) -> list[int]:
-        """Like `unrecorded`, for up to `limit` of all leases."""
+        """Like `unrecorded`, but search all leases, and return at most `limit`."""
         found = (
             countdown.lease.id for countdown in self._countdowns.values() if countdown.is_unrecorded(now_ms)
         )

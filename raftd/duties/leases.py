@@ -1,18 +1,19 @@
 """Lease expiry on the leader: counts down TTLs, renews leases, and revokes the expired ones.
 
-A new leader loads all leases once its no-op is applied. It gives each short one its full TTL plus an election
-timeout, because it cannot know which ones its predecessor renewed. A renewal is acknowledged only after a
-heartbeat round that started after it arrived, since otherwise another node might be leading and counting down
-without it. Leases are revoked by a log command that names this term and is void in any other. So a lease may
-expire late, but never early.
+A new leader loads all leases once its no-op is applied. It gives each short lease its full TTL plus an
+election timeout, because it cannot know which leases its predecessor renewed. A renewal is acknowledged only
+after a heartbeat round that started after the renewal arrived; otherwise another node might already be the
+leader, and be counting down without that renewal. Leases are revoked by a log command that names this term
+and is void in any other. So a lease may expire late, but never early.
 
-A long lease keeps its age, because the log has the cluster time of its last renewal, to within
-`RENEWAL_WINDOW_MS`: a later renewal is acknowledged only after a *checkpoint* has recorded it. While there
-are long leases and nothing else is written, empty checkpoints keep the log's cluster time current. So a new
-leader prolongs a long lease by at most that window, `CHECKPOINT_INTERVAL_MAX_MS` and an election timeout.
+A long lease keeps its age across a change of leader, because the log has the cluster time of its last
+renewal, to within `RENEWAL_WINDOW_MS`: a later renewal is acknowledged only after a *checkpoint* has recorded
+it. While there are long leases and nothing else is written, empty checkpoints keep the log's cluster time
+current. So a new leader prolongs a long lease by at most that window, plus `CHECKPOINT_INTERVAL_MAX_MS`, plus
+an election timeout.
 
-On full disks cluster time stands still (`raftd.node.reserve`), so each lease needs at most one more
-checkpoint. The leader's countdown continues.
+While the disks are full, cluster time stands still (`raftd.node.reserve`), so each lease needs at most one
+more checkpoint. The leader's countdown continues nevertheless.
 """
 
 from collections.abc import Sequence
@@ -43,32 +44,34 @@ MAX_EXPIRED_LEASES: Final = 256
 """Leases revoked by one command, and heap entries examined between two yields."""
 CHECKPOINT_INTERVAL_MIN_MS: Final = 1000
 CHECKPOINT_INTERVAL_MAX_MS: Final = 15_000
-"""How far the log's cluster time may fall behind. The interval doubles from the minimum in each term, so that
-leases also age if no leader lasts for the maximum."""
+"""How far the log's cluster time may fall behind. In each term the interval starts at the minimum and
+doubles, so that leases age even if no leader lasts as long as the maximum."""
 CHECKPOINT_WAIT_S: Final = 0.05
-"""How long a renewal that needs a checkpoint may hold up the others of its batch."""
+"""How long a renewal that needs a checkpoint may hold up the other renewals in its batch."""
 CHECKPOINTS_IN_FLIGHT_MAX: Final = 128
 LEASES_PER_BLOCK: Final = 480
 """A checkpoint of this many leases takes one block of the journal, as an empty one does."""
 RESERVE_CHECKPOINTS_MAX: Final = 64
-"""The blocks of the journal's reserve that checkpoints may take."""
+"""The number of blocks in the journal's reserve that checkpoints may use."""
 
 
 class Leases:
-    """`_clock` is the countdown for `_term`. Changes applied between the term's no-op and the end of loading
-    are buffered in `_buffered` and replayed afterwards; a change that was also loaded is harmless.
+    """`_countdown` is the countdown for `_term`. Lease changes that are applied between the term's no-op and
+    the end of loading are kept in `_buffered` and replayed afterwards. Replaying a change that the load
+    already included is harmless.
 
-    After an unexpected error the countdown is loaded again, and inherits from the `_discarded` one.
+    After an unexpected error the countdown is loaded again, and inherits its deadlines from `_discarded`.
     """
 
     def __init__(self, node: Node, election_timeout_ms: int) -> None:
         self._node = node
         self._grace_ms = election_timeout_ms
         self._term = 0
-        self._clock: LeaseCountdown | None = None
+        self._countdown: LeaseCountdown | None = None
         self._discarded: LeaseCountdown | None = None
         self._loads = 0
-        """Counts the requests for loading, so that a load which began before the last one is not used."""
+        """Counts the requests to load the leases, so that the result of a load that began before the latest
+        request is dropped."""
         self._buffered: list[LeaseChange] = []
         self._term_began_ms = self._logged_ms = 0
         """The log's cluster time at the no-op of `_term`, and at the last applied entry."""
@@ -85,7 +88,7 @@ class Leases:
 
     async def run(self) -> None:
         """Run until cancelled. Store errors propagate and stop the node."""
-        self._load_again()  # a failure may have left the countdown half changed
+        self._load_again()  # an earlier run may have failed in the middle of changing the countdown
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._load_when_leading)
             nursery.start_soon(self._expire_when_leading)
@@ -95,68 +98,69 @@ class Leases:
     # For this node's services, and for calls forwarded by other nodes.
 
     async def times(self, ids: Sequence[int], *, renew: bool, deadline: float) -> list[int] | None:
-        """Return seconds for each id: with `renew`, the restarted TTL, or 0 for an unknown lease; otherwise
-        the remaining time, or -1. Return None if this node is not the leader throughout. Raises Status at the
-        deadline. A renewal whose checkpoint is slow to commit gets `PENDING_TTL`."""
+        """Return a number of seconds for each id. With `renew`, it is the restarted TTL, or 0 for an unknown
+        lease; a renewal whose checkpoint is slow to commit gets `PENDING_TTL`. Without `renew`, it is the
+        remaining time, or -1. Return None unless this node is the leader throughout. Raises Status at the
+        deadline."""
         term = self._node.term
-        clock = await self._clock_when_loaded(term, deadline)
-        if clock is None:
+        countdown = await self._countdown_when_loaded(term, deadline)
+        if countdown is None:
             return None
         # Confirm leadership first, or another leader may be counting down without this renewal.
         await run_read(self._node.read, Read(read_nothing, confirms_only=True, deadline=deadline))
-        if clock is not self._clock_of(term):
+        if countdown is not self._countdown_of(term):
             return None
         now_ms, renewed_ms = self._countdown_time_ms(), self._node.cluster_time_ms()
         if not renew:
-            return [clock.remaining_s(lease_id, now_ms) for lease_id in ids]
-        ttls = [clock.renew(lease_id, now_ms) for lease_id in ids]
-        if not clock.has_long_leases:
+            return [countdown.remaining_s(lease_id, now_ms) for lease_id in ids]
+        ttls = [countdown.renew(lease_id, now_ms) for lease_id in ids]
+        if not countdown.has_long_leases:
             return ttls
-        if pending := clock.unrecorded(ids, renewed_ms):
+        if pending := countdown.unrecorded(ids, renewed_ms):
             self._unrecorded.update(
                 dict.fromkeys(lease_id for lease_id in pending if lease_id not in self._recording)
             )
             self._notify()
             with trio.move_on_at(current_time() + CHECKPOINT_WAIT_S):
-                while pending and clock is self._clock_of(term):
+                while pending and countdown is self._countdown_of(term):
                     await self._changed.wait()
-                    pending = clock.unrecorded(pending, renewed_ms)
-        # The countdown of a later term may have been loaded before the checkpoint was applied.
-        if clock is not self._clock_of(term):
+                    pending = countdown.unrecorded(pending, renewed_ms)
+        # If the term has changed, the new countdown may have been loaded before the checkpoint was applied.
+        if countdown is not self._countdown_of(term):
             return None
         waiting = set(pending)
         return [PENDING_TTL if lease_id in waiting else ttl for lease_id, ttl in zip(ids, ttls, strict=True)]
 
     def renew_now(self, ids: Sequence[int]) -> None:
         """Restart these countdowns without confirming the leadership. Only for tests that skip time."""
-        if (clock := self._clock_of(self._term)) is not None:
+        if (countdown := self._countdown_of(self._term)) is not None:
             for lease_id in ids:
-                clock.renew(lease_id, self._countdown_time_ms())
+                countdown.renew(lease_id, self._countdown_time_ms())
 
     @property
     def is_settled(self) -> bool:
         """True if this node counts the leases down, and has revoked all that have run out."""
-        clock = self._clock_of(self._term)
-        if clock is None or self._is_expiring:
+        countdown = self._countdown_of(self._term)
+        if countdown is None or self._is_expiring:
             return False
-        due_ms = clock.due_at_ms()
+        due_ms = countdown.due_at_ms()
         return due_ms is None or due_ms > self._countdown_time_ms()
 
     def _countdown_time_ms(self) -> int:
         return self._node.cluster_time_ms() + self._node.held_time_ms()
 
-    async def _clock_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
+    async def _countdown_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
         node = self._node
         with trio.move_on_at(deadline):
             while node.is_leader and node.term == term:
-                if (clock := self._clock_of(term)) is not None:
-                    return clock
+                if (countdown := self._countdown_of(term)) is not None:
+                    return countdown
                 await self._changed.wait()
         return None
 
-    def _clock_of(self, term: int) -> LeaseCountdown | None:
+    def _countdown_of(self, term: int) -> LeaseCountdown | None:
         node = self._node
-        return self._clock if node.is_leader and node.term == term == self._term else None
+        return self._countdown if node.is_leader and node.term == term == self._term else None
 
     # Tracking applied entries.
 
@@ -166,10 +170,10 @@ class Leases:
         if self._is_own_noop(entry):
             self._begin_term(entry.term)
         elif applied.lease_changes and self._term == node.term and node.is_leader:
-            if self._clock is None:
+            if self._countdown is None:
                 self._buffered += applied.lease_changes
             else:
-                self._apply_changes(self._clock, applied.lease_changes)
+                self._apply_changes(self._countdown, applied.lease_changes)
 
     def _rebuild(self, entry: Entry, applied: Applied) -> None:
         if self._is_own_noop(entry):
@@ -182,22 +186,22 @@ class Leases:
 
     def _begin_term(self, term: int) -> None:
         self._term, self._term_began_ms = term, self._logged_ms
-        self._clock = self._discarded = None
+        self._countdown = self._discarded = None
         self._load_again()
 
     def _load_again(self) -> None:
-        if self._clock is not None:
-            self._clock, self._discarded = None, self._clock
+        if self._countdown is not None:
+            self._countdown, self._discarded = None, self._countdown
         self._buffered, self._unrecorded, self._recording = [], {}, set()
         self._loads += 1
         self._notify()
 
-    def _apply_changes(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
-        before = clock.due_at_ms(), clock.has_long_leases
+    def _apply_changes(self, countdown: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
+        before = countdown.due_at_ms(), countdown.has_long_leases
         now_ms = self._countdown_time_ms()
         for change in changes:
-            clock.follow(change, now_ms)
-        if (clock.due_at_ms(), clock.has_long_leases) != before:
+            countdown.follow(change, now_ms)
+        if (countdown.due_at_ms(), countdown.has_long_leases) != before:
             self._notify()
 
     def _notify(self) -> None:
@@ -208,13 +212,13 @@ class Leases:
         node = self._node
         while True:
             changed, loads = self._changed, self._loads
-            if self._clock is not None or not (node.is_leader and node.term == self._term):
+            if self._countdown is not None or not (node.is_leader and node.term == self._term):
                 await changed.wait()
                 continue
-            clock = await self._load()
-            if clock is not None and loads == self._loads:
-                self._apply_changes(clock, self._buffered)
-                self._clock, self._discarded, self._buffered = clock, None, []
+            countdown = await self._load()
+            if countdown is not None and loads == self._loads:
+                self._apply_changes(countdown, self._buffered)
+                self._countdown, self._discarded, self._buffered = countdown, None, []
                 self._notify()
 
     async def _load(self) -> LeaseCountdown | None:
@@ -226,12 +230,12 @@ class Leases:
 
         def load(reader: Reader, budget: Budget) -> bytes:
             first_checkpoint_ms = machine.first_checkpoint_ms(reader)
-            clock = LeaseCountdown(machine.leases(reader), now_ms, self._grace_ms, first_checkpoint_ms)
+            countdown = LeaseCountdown(machine.leases(reader), now_ms, self._grace_ms, first_checkpoint_ms)
             if held_ms:
-                clock.postpone(held_ms)
+                countdown.postpone(held_ms)
             if discarded is not None:
-                clock.inherit(discarded)
-            loaded.append((clock, first_checkpoint_ms is not None))
+                countdown.inherit(discarded)
+            loaded.append((countdown, first_checkpoint_ms is not None))
             return b""
 
         try:
@@ -240,12 +244,13 @@ class Leases:
             log.warning("the leases could not be read yet", reason=str(refused))
             await trio.sleep(RETRY_S)
             return None
-        clock, has_checkpoint = loaded[0]
+        countdown, has_checkpoint = loaded[0]
         if has_checkpoint:
             self._has_checkpoint = True
-        # No lease could be renewed while loading, so add that time. Cluster time may go back in a new term.
-        clock.postpone(max(0, self._countdown_time_ms() - now_ms - held_ms))
-        return clock
+        # No lease could be renewed during the load, so add its duration. The difference can be negative,
+        # because cluster time may go back in a new term.
+        countdown.postpone(max(0, self._countdown_time_ms() - now_ms - held_ms))
+        return countdown
 
     async def _watch_leadership(self) -> None:
         while True:
@@ -259,13 +264,14 @@ class Leases:
         reserve = self._node.reserve
         while True:
             changed = self._changed
-            clock = self._clock_of(self._term)
+            countdown = self._countdown_of(self._term)
             if not reserve.is_in_use:
                 self._reserve_checkpoints = 0
-            # Renewals do not queue behind a slow checkpoint, unless that may take them along.
+            # Checkpoints overlap, so that renewals do not queue behind a slow one. The exception is a
+            # checkpoint that is filled up with other leases, since it may cover those renewals too.
             may_overlap = self._unrecorded and not self._fills_blocks
             is_busy = self._checkpoints_in_flight >= (CHECKPOINTS_IN_FLIGHT_MAX if may_overlap else 1)
-            if clock is None or not clock.has_long_leases or is_busy:
+            if countdown is None or not countdown.has_long_leases or is_busy:
                 await changed.wait()
             elif not self._unrecorded and (wait_ms := self._next_checkpoint_in_ms()) > 0:
                 with trio.move_on_after(wait_ms / 1000):
@@ -274,24 +280,25 @@ class Leases:
                 await reserve.wait_for_space()
             else:
                 self._checkpoints_in_flight += 1
-                tasks.start_soon(self._checkpoint, clock, self._take_renewals(clock), self._recording)
+                tasks.start_soon(self._checkpoint, countdown, self._take_renewals(countdown), self._recording)
 
     @property
     def _fills_blocks(self) -> bool:
-        """True if a checkpoint takes other leases along, each of which would otherwise need its own."""
+        """True if a checkpoint is filled up with leases that have not been renewed yet, each of which would
+        otherwise need its own checkpoint later."""
         return self._node.reserve.is_in_use or not self._has_checkpoint
 
-    def _take_renewals(self, clock: LeaseCountdown) -> list[int]:
+    def _take_renewals(self, countdown: LeaseCountdown) -> list[int]:
         renewed = list(islice(self._unrecorded, COMMANDS_AT_ONCE))
         if self._fills_blocks:
-            others = clock.any_unrecorded(self._node.cluster_time_ms(), LEASES_PER_BLOCK)
+            others = countdown.any_unrecorded(self._node.cluster_time_ms(), LEASES_PER_BLOCK)
             renewed = list(dict.fromkeys(renewed + others))[:LEASES_PER_BLOCK]
         for lease_id in renewed:
             self._unrecorded.pop(lease_id, None)
         self._recording.update(renewed)
         return renewed
 
-    async def _checkpoint(self, clock: LeaseCountdown, renewed: list[int], recording: set[int]) -> None:
+    async def _checkpoint(self, countdown: LeaseCountdown, renewed: list[int], recording: set[int]) -> None:
         """Record the cluster time and these renewals, however long the commit takes."""
         now_ms = self._node.cluster_time_ms()
         try:
@@ -299,11 +306,11 @@ class Leases:
                 self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed)))
             )
             if isinstance(result, Refusal) or result.code != OK:
-                await trio.sleep(RETRY_S)  # the renewals are asked for again
+                await trio.sleep(RETRY_S)  # the clients will retry their renewals
             else:
                 self._has_checkpoint = True
                 self._reserve_checkpoints += self._node.reserve.is_in_use
-                clock.on_recorded(renewed, now_ms)
+                countdown.on_recorded(renewed, now_ms)
         finally:
             recording.difference_update(renewed)
             self._checkpoints_in_flight -= 1
@@ -326,9 +333,9 @@ class Leases:
         while True:
             await node.reserve.wait_for_ration()
             changed = self._changed
-            clock = self._clock_of(self._term)
-            due_ms = clock.due_at_ms() if clock is not None else None
-            if clock is None or due_ms is None:
+            countdown = self._countdown_of(self._term)
+            due_ms = countdown.due_at_ms() if countdown is not None else None
+            if countdown is None or due_ms is None:
                 await changed.wait()
                 continue
             now_ms = self._countdown_time_ms()
@@ -336,14 +343,14 @@ class Leases:
                 with trio.move_on_after((due_ms - now_ms) / 1000):
                     await changed.wait()
                 continue
-            due = clock.take_due(now_ms, MAX_EXPIRED_LEASES)
+            due = countdown.take_due(now_ms, MAX_EXPIRED_LEASES)
             if due:
                 node.reserve.spend_ration()
-                await self._expire(clock, due, self._term)
+                await self._expire(countdown, due, self._term)
             else:
                 await trio.lowlevel.checkpoint()
 
-    async def _expire(self, clock: LeaseCountdown, due: Sequence[Lease], term: int) -> None:
+    async def _expire(self, countdown: LeaseCountdown, due: Sequence[Lease], term: int) -> None:
         expiry = session_pb2.LeaseExpiry(term=term)
         for lease in due:
             expiry.leases.add(id=lease.id, grant=lease.grant)
@@ -358,4 +365,4 @@ class Leases:
                 due = ()
         finally:
             self._is_expiring = False
-            clock.put_back(due, self._countdown_time_ms())
+            countdown.put_back(due, self._countdown_time_ms())

@@ -38,10 +38,11 @@ PROMOTION_CHECK_S: Final = 0.2
 TEST_WRITE_TIMEOUTS: Final = 2
 """Before a voter is removed, the others have this many election timeouts to sync a new entry."""
 WAIT_SHARE: Final = 0.8
-"""That wait, and the one for a promotion, each take at most this share of the call's remaining time, so that
-a refusal reaches the caller."""
+"""The wait for that sync, and the wait for a promotion, each take at most this share of the call's remaining
+time, so that a refusal still reaches the caller."""
 ANNOUNCEMENT_LASTS_S: Final = 3 * REQUEST_TIMEOUT_S
-"""A member announces its new URLs again after REQUEST_TIMEOUT_S, until they are recorded."""
+"""How long the leader remembers the new URLs that a member has announced. The member repeats its announcement
+every REQUEST_TIMEOUT_S until the URLs are recorded."""
 
 
 class MemberChanges:
@@ -61,14 +62,16 @@ class MemberChanges:
         self._election_timeout_ticks = election_timeout_ms // config.TICK_MS
         self._replace_after_ms = math.ceil(replace_after_s * 1000)
         self._asked_at: dict[int, float] = {}
-        """When each member last asked to join. That is its only sign of life while it fetches its data."""
+        """When each member last asked to join. These requests are its only sign of life while it fetches its
+        data."""
         self._announced: dict[int, tuple[float, peer_pb2.MemberChange]] = {}
-        """When each member last announced new URLs for itself, and those."""
+        """For each member that has recently announced new URLs for itself: the time, and the announcement."""
         self._changing = trio.Lock()
         self._declaration = membership.cluster.declaration
         self._declared_at = -math.inf
-        """When the command of that declaration began. If another leader has recorded it: when this node
-        applied it, unless that was in its log at the start."""
+        """When the operator's command for `_declaration` began. For a declaration that another leader
+        recorded, it is the time at which this node applied it, or -inf if it was already in the log at
+        startup."""
         self._first_new_index = node.last_index + 1
         node.follow(self._note_declaration)
 
@@ -85,7 +88,8 @@ class MemberChanges:
             nursery.start_soon(self._record_format)
 
     async def _record_format(self) -> None:
-        """Replicate the format that the members have announced, for leaders that have not seen them all."""
+        """Record in the log the format level that all members have announced, because a later leader may not
+        have heard from every member."""
         while True:
             with trio.move_on_after(INTERVAL_S if self._node.is_leader else math.inf):
                 await self._node.soft_state_changed.wait()
@@ -176,7 +180,8 @@ class MemberChanges:
         return peer_pb2.MemberChangeReply(not_leader=True)
 
     async def _wait_for_promotion(self, removal: peer_pb2.MemberChange, deadline: float) -> None:
-        """Wait while a removal would leave too few voters, and a running member is about to become one."""
+        """Delay a removal that would leave too few reachable voters, for as long as a running member is about
+        to be promoted."""
         with trio.move_on_after(WAIT_SHARE * max(0.0, deadline - current_time())):
             while self._node.is_leader and self._awaits_promotion(removal.id):
                 with trio.move_on_after(PROMOTION_CHECK_S):
@@ -194,7 +199,8 @@ class MemberChanges:
 
     def _note_announcement(self, change: peer_pb2.MemberChange) -> None:
         now = current_time()
-        if change.action == change.UPDATE and change.client_urls:  # an operator's update has none
+        # An update by an operator has no client URLs.
+        if change.action == change.UPDATE and change.client_urls:
             self._announced[change.id] = now, change
         self._announced = {
             member: announced
@@ -208,15 +214,16 @@ class MemberChanges:
     async def _test_remaining_voters(
         self, after: ClusterIdentity, deadline: float, *, is_declared: bool
     ) -> None:
-        """Append an entry, and wait until the voters of `after` have shown by it that they suffice. Raises
-        Status if they do not. Also returns if this node stops leading."""
+        """Append a test entry, and wait until enough voters of `after` have synced it to show that the
+        cluster can do without the removed voter. Raises Status if they do not. Returns early if this node
+        stops leading."""
         node, now = self._node, current_time()
         term, index = node.term, node.last_index + 1
         longest_s = TEST_WRITE_TIMEOUTS * self._election_timeout_ticks * config.TICK_MS / 1000
         deadline = now + min(longest_s, WAIT_SHARE * (deadline - now))
         refusal: Status | None = None
         async with trio.open_nursery() as nursery:
-            # The entry need not commit: the voter that is to be removed may be what prevents that.
+            # Do not wait for the entry to commit: the voter that is to be removed may be preventing that.
             nursery.start_soon(execute, self._node, single(Kind.COMPACT_STEP, b""))
             while self._leads_in(term):
                 status = node.raft_status()
@@ -253,7 +260,8 @@ class MemberChanges:
             follower.node_id: follower.ticks_since_contact * config.TICK_MS for follower in followers
         }
         for member_id, asked_at in self._asked_at.items():
-            # It asks once per REQUEST_TIMEOUT_S, so its silence begins when the next request is due.
+            # A joining node asks every REQUEST_TIMEOUT_S, so it counts as silent only once a request is
+            # overdue.
             overdue_s = current_time() - asked_at - REQUEST_TIMEOUT_S
             silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
         reachable = [self._node.node_id, *in_contact]

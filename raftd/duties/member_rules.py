@@ -21,7 +21,7 @@ from raftd.store.meta.membership import Declaration
 
 MAX_EXPECTED_NAME_CHARACTERS: Final = 128
 MAX_DECLARED_CHARACTERS: Final = 1024
-"""For the name and the URL of one declared member together."""
+"""The limit for a declared member's name and URL together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class ClusterView:
     out_of_space: Collection[int] = ()
     """The members that have a NOSPACE alarm, or are sick."""
     moving: Mapping[int, MemberChange] = field(default_factory=dict)
-    """The new URLs that members have lately announced for themselves, and that are not recorded yet."""
+    """By member: its recent announcement of new URLs, which are not recorded yet."""
 
 
 def apply_change(
@@ -101,7 +101,7 @@ def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
 
 
 def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
-    """Refuse a damaged node whose data belongs to another lineage, because after any other answer it may
+    """Refuse a damaged node whose data belongs to another lineage. After any other answer, the node might
     delete that data."""
     is_unknown_member = change.id != 0 and change.id not in cluster.removed
     if cluster.member(change.id or change.directory_id) is None and (
@@ -160,7 +160,7 @@ def _check_auto_replacement(
     cluster: ClusterIdentity, old: Member, change: MemberChange, view: ClusterView
 ) -> None:
     """Raise Status unless a node with an empty directory may replace `old` now, without an operator. The
-    texts do not vary between attempts, because the node logs each distinct one."""
+    error texts must not vary between attempts, because the node logs each distinct text."""
     taken = f"the cluster already has a member named {old.name} with a different data directory"
     if not change.replace_after_ms or not view.replace_after_ms:
         text = (
@@ -176,7 +176,8 @@ def _check_auto_replacement(
         )
         raise _refused(errors.FAILED_PRECONDITION, text)
     joining = [member for member in cluster.members if member.role is MemberRole.JOINING]
-    # Replacing a member that does not vote costs no voter, so two of them never wait for each other.
+    # Only the replacement of a voter waits. Replacing a non-voter costs no vote, and two joining members must
+    # not wait for each other.
     if joining and old.role is MemberRole.VOTER:
         other = joining[0].name or f"{joining[0].id:x}"
         text = f"{taken}: this node will replace it once member {other} has caught up or has been removed"
@@ -190,8 +191,9 @@ def _check_auto_replacement(
 def _replaced(
     cluster: ClusterIdentity, change: MemberChange, view: ClusterView
 ) -> tuple[ClusterIdentity, int]:
-    """Remove a member that has lost its log, and add a new one in its place. This counts as a single change,
-    because the voters change by only one. Its node may retry until it has joined."""
+    """Remove a member that has lost its log, and add a new member in its place. This counts as a single
+    change, because the set of voters changes by only one. The node may repeat the request until it has
+    joined."""
     urls = set(change.peer_urls)
     member = next((member for member in cluster.members if member.name == change.name), None)
     if member is None:
@@ -201,7 +203,7 @@ def _replaced(
     if member is None or change.id not in (0, member.id):
         raise _refused(errors.NOT_FOUND, removed_text(change.id, change.name), Reason.MEMBER_REMOVED)
     if member.id in view.reachable:
-        # It has only just stopped, or another node is running under its name and must not be evicted.
+        # The member has only just stopped, or another node is running under its name and must not be evicted.
         text = f"member {change.name} is still active: only one node may have this name"
         raise _refused(errors.FAILED_PRECONDITION, text)
     after = cluster.without(member.id)
@@ -215,9 +217,9 @@ def _replaced(
 def _with_new_urls(
     cluster: ClusterIdentity, change: MemberChange, moving: Mapping[int, MemberChange]
 ) -> ClusterIdentity:
-    """Update a member's peer URLs, its client URLs, or both. Members that hold those peer URLs and are
-    `moving` themselves move in the same change, or two that have swapped their addresses would wait for each
-    other."""
+    """Update a member's peer URLs, its client URLs, or both. If the new peer URLs belong to members that are
+    `moving` too, those members are updated in the same change. Otherwise two members that have swapped
+    addresses would wait for each other forever."""
     moves = {change.id: change}
     for _ in cluster.members:
         wanted = {url for move in moves.values() for url in move.peer_urls}
@@ -242,12 +244,12 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     """Return the peer URLs, normalized as in the node's flags. Raises Status if one is invalid or belongs to
     another member."""
     try:
-        normalized = tuple(each for each in map(client_url, urls) if socket_path(each) or urlsplit(each).port)
+        normalized = tuple(url for url in map(client_url, urls) if socket_path(url) or urlsplit(url).port)
     except ValueError:
         normalized = ()
     if not normalized or len(normalized) < len(urls):
         raise _refused(*errors.MEMBER_BAD_URLS)
-    taken = {each for member in cluster.members if member.id != member_id for each in member.peer_urls}
+    taken = {url for member in cluster.members if member.id != member_id for url in member.peer_urls}
     if taken & set(normalized):
         raise _refused(*errors.PEER_URL_EXISTS)
     return normalized
@@ -272,12 +274,17 @@ def removal_refusal(
     *,
     is_declared: bool = False,
 ) -> Status | None:
-    """Return the refusal of a change that removes a voter, unless the cluster can do without it. `writers`
-    have just synced a new entry. A member whose disk hangs still answers, so contact proves nothing. If the
-    change `is_declared`, a voter that answers stays until all declared ones are fit."""
+    """Check a change that removes a voter. Return None if the cluster can do without that voter, and
+    otherwise the refusal.
+
+    `writers` are the members that have just synced a new entry. Mere contact proves nothing, because a member
+    with a hung disk still answers. If the change `is_declared`, a reachable voter is not removed until all
+    declared voters are fit.
+    """
     removed = set(cluster.voters) - set(after.voters)
     alarmed = {*view.corrupt, *view.out_of_space}
-    # Alarms must not keep the operator from replacing a member that is down or has one itself.
+    # The other members' alarms count only if the removed voter works. They must not keep an operator from
+    # replacing a member that is down or has an alarm itself.
     is_working = bool(removed & set(view.reachable) - alarmed)
     remaining = [member for member in after.members if member.role is MemberRole.VOTER]
     unfit = [
@@ -301,8 +308,9 @@ def _depends_on(unfit: Member, writers: Collection[int]) -> Status:
 
 
 def _check_room_for_learner(cluster: ClusterIdentity, view: ClusterView) -> None:
-    """Refuse a learner unless the reachable voters would be a quorum without it after its promotion. Tools
-    such as kubeadm rely on this check of etcd's, and wait until the cluster is healthy."""
+    """Refuse a learner unless the reachable voters would still be a quorum after its promotion, without
+    counting the learner. etcd makes the same check, and tools such as kubeadm rely on it to wait until the
+    cluster is healthy."""
     voters = set(cluster.voters)
     if len(voters) > 1 and len(voters & set(view.reachable)) < majority(len(voters) + 1):
         raise _refused(*errors.UNHEALTHY)

@@ -1,8 +1,9 @@
 """Refuses writes that would exceed --quota-backend-bytes, before they enter the log.
 
-The size of the data is known only after a flush, and the NOSPACE alarm follows it with a delay. That is
-precise enough far from the quota. Near it, writes draw on a budget of half the remaining room. When that is
-used up, they wait while the tables are flushed and measured, and while compaction may make room.
+The size of the data is known only after a flush, so the NOSPACE alarm lags behind the writes. That is precise
+enough while the data is far from the quota. Near the quota, writes draw on a budget of half the remaining
+room. When the budget is used up, writes wait while the tables are flushed and measured, and while a
+compaction may still make room.
 """
 
 from collections.abc import Sequence
@@ -23,11 +24,12 @@ from raftd.store import Space, Store
 WRITE_OVERHEAD_BYTES: Final = 256
 """The estimated space that a write takes beyond its own size, as in etcd."""
 UNMEASURED_DIVISOR: Final = 8
-"""The quota divided by this, plus the pending commands, may be written before a measurement shows it."""
+"""Up to the quota divided by this, plus the pending commands, may have been written without showing in a
+measurement yet."""
 
 
 async def flush_tables(node: Node) -> None:
-    """Wait until all that this node has answered or applied shows in the store's space."""
+    """Wait until every write that this node has answered or applied is counted in `Store.space`."""
     index = max(node.answered_index, node.tables.applied_index)
     read = Read(read_nothing, linearizable=False, min_applied_index=index, needs_flush=True, internal=True)
     with suppress(Status):
@@ -64,8 +66,8 @@ class Quota:
         return True
 
     async def admit(self, costs: Sequence[int]) -> list[bool]:
-        """Return for each write whether it fits. One of cost 0 always does. Submit them without awaiting
-        anything else, so that the next measurement counts them."""
+        """Return for each write whether it fits; a write of cost 0 always does. The caller must submit the
+        writes without awaiting anything else first, so that the next measurement counts them."""
         total, deadline = sum(costs), current_time() + WRITE_STALL_S
         if not total:
             return [True] * len(costs)
@@ -87,7 +89,8 @@ class Quota:
             return fits
 
     async def _make_room(self, cost: int, deadline: float) -> tuple[Space, int]:
-        """Measure until there is room for `cost`, or no prospect of it. Return the space, and the room."""
+        """Measure repeatedly until there is room for `cost`, or no prospect of room. Return the last
+        measurement, and the room in bytes."""
         node, alarm = self._node, self._alarm
         while True:
             pending_bytes = node.proposals.size_bytes

@@ -1,8 +1,8 @@
 """Retention policies: how much history to keep, as set by `--auto-compaction-mode` and
 `--auto-compaction-retention`.
 
-The caller passes in the time. `raftd.duties.compactor` takes samples on every node, so that a new leader
-knows as much as the old one, but compacts only on the leader.
+The caller passes in the time. `raftd.duties.compactor` samples the revision on every node, so that a new
+leader has the same samples as the old one, but it compacts only on the leader.
 """
 
 from collections import deque
@@ -58,7 +58,8 @@ class KeepPeriod:
         return self._reached
 
     def ages(self, now_s: float) -> list[tuple[float, int]]:
-        """Return the age in seconds and the revision of samples, oldest first, for `resume`."""
+        """Return a thinned-out list of the samples for `resume`, oldest first, as (age in seconds,
+        revision)."""
         saved: list[tuple[float, int]] = []
         for at_s, revision in self._samples:
             if not saved or saved[-1][0] - (now_s - at_s) >= self._period_s / SAVED_SAMPLES_MAX:
@@ -66,7 +67,7 @@ class KeepPeriod:
         return saved
 
     def resume(self, now_s: float, ages: Iterable[tuple[float, int]]) -> None:
-        """Continue with the samples of an earlier process, whose period may have been another."""
+        """Continue with the samples of an earlier process, which may have had a different period."""
         self._samples = deque((now_s - age_s, revision) for age_s, revision in ages)
 
 

@@ -9,10 +9,10 @@ from raftd.store import Space
 from raftd.store.limits import MAX_JOURNAL_BYTES
 
 SPARE_DISK_BYTES: Final = 128 * MIB
-"""This much of it must be free on the file system: the log cannot use the tables' free pages, and a large
-value does not fit into scattered ones."""
+"""The file system itself must have this much free space. The log cannot use the tables' free pages, and a
+large value does not fit into scattered pages."""
 SPARE_DISK_DIVISOR: Final = 16
-"""On a small disk, it is the disk size divided by this."""
+"""On a small disk, the required free space is the disk's size divided by this."""
 SPACE_REGAINED_SHARE: Final = 0.9
 """NOSPACE is cleared when the member is back below this share of its limits."""
 SPACE_CHECK_S: Final = 1.5
@@ -20,16 +20,18 @@ SPACE_CHECK_S: Final = 1.5
 RESERVED_BYTES. When space is low, it checks more often."""
 SPACE_CHECK_MIN_S: Final = 0.05
 COMPACT_AT_SHARE: Final = 0.8
-"""Without a retention, history is compacted when the data reaches this share of the quota, or of the space
-that is left for a copy of it."""
+"""Unless a retention is configured, history is compacted when the data reaches this share of the quota, or of
+the space that is left for a copy of the data."""
 COMPACT_GROWTH_SHARE: Final = 0.1
-"""It is compacted again only after the data has grown by this share, or by less when close to NOSPACE."""
+"""History is compacted again only after the data has grown by this share, or by less when close to
+NOSPACE."""
 WRITE_STALL_S: Final = 4.0
-"""How long writes wait for a compaction to make room, before NOSPACE is raised. Less than their timeout."""
+"""How long writes wait for a compaction to make room, before NOSPACE is raised. It is shorter than a write's
+timeout."""
 QUOTA_ALARM_MIN_S: Final = 5.0
 """An alarm for the quota lasts at least this long, unless an operator clears it, so that it does not flap."""
 AMPLE_SPACE_BYTES: Final = 2 * config.RESERVED_BYTES
-"""With less space than this, it is checked more often."""
+"""With less free space than this, a member checks its space more often."""
 
 
 class SpaceAlarm:
@@ -46,16 +48,18 @@ class SpaceAlarm:
         self.used_bytes = 0
         """The size of the data at the last `update`."""
         self.capacity_bytes = quota_bytes
-        """The size that they could reach then, within both the quota and the disk."""
+        """The size that the data could reach within both the quota and the disk, as of the last `update`."""
         self.wanted_bytes = 0
         """The size of the writes that wait for room within the quota."""
         self.is_reclaiming = False
         self.is_disk_full = False
         """True if less than the reserve is left on the disk."""
         self.is_on_reserve = False
-        """True if the cluster needs this member, and its disk has no room for what its journal holds."""
+        """True if the cluster needs this member, and its disk has no room to take over the journal's
+        contents."""
         self._tolerated_bytes = 0
-        """The size at which an operator has cleared the alarm. Only more data raise it again."""
+        """The size of the data when an operator cleared the alarm. The alarm is raised again only if the data
+        grows beyond it."""
         self._held_until = -math.inf
         self._is_held = False
         self._lacking_since = 0.0
@@ -92,13 +96,15 @@ class SpaceAlarm:
         self._is_held = now < self._held_until
 
     def write_refused(self, space: Space, now: float) -> None:
-        """Raise the alarm after a write did not fit into the quota, unless smaller ones have ample room."""
+        """Raise the alarm because a write did not fit into the quota, unless there is still ample room for
+        smaller writes."""
         if space.used_bytes > SPACE_REGAINED_SHARE * self.quota_bytes:
             self._lacks_space, self.is_reclaiming = True, False
             self._tolerated_bytes, self._held_until = 0, now + QUOTA_ALARM_MIN_S
 
     def headroom_bytes(self, space: Space) -> int:
-        """Return how much the data can grow before the alarm is raised; negative beyond that."""
+        """Return how much the data can grow before the alarm is raised; negative if it is already too
+        large."""
         return min(self.quota_bytes - space.used_bytes, space.available_bytes - _reserved_bytes(space))
 
     def is_nearly_full(self, space: Space) -> bool:
@@ -109,16 +115,19 @@ class SpaceAlarm:
         )
 
     def needs_compaction(self, space: Space, least_bytes: int) -> bool:
-        """True if history must go, or the member will soon exceed its quota or lack room for a copy of its
-        data. Without that room it could neither send a snapshot to a replaced member nor defragment.
+        """True if history must be compacted, because the member will soon exceed its quota or lack room for a
+        copy of its data. Without that room it could neither send a snapshot to a replaced member nor
+        defragment.
 
-        `least_bytes` is the lowest usage since the last compaction. The data must have grown since then, or
-        live data near the limit would leave no history at all.
+        `least_bytes` is the lowest usage since the last compaction. The data must have grown since then.
+        Otherwise live data close to the limit would cause one compaction after another, and leave no history
+        at all.
         """
         if space.free_bytes < _spare_disk_bytes(space):
             return False  # freed pages do not return to the disk, so compacting would not help
         if not self._lacks_space and space.available_bytes + space.used_bytes < _reserved_bytes(space):
-            return False  # the others would lose their history, and this member would stay sick
+            # Even an empty database would not fit, so the other members would lose their history for nothing.
+            return False
         if self.wanted_bytes and space.used_bytes + self.wanted_bytes > self.quota_bytes:
             return True
         is_short = (
@@ -145,7 +154,7 @@ class SpaceAlarm:
 
 
 def is_exhausted(space: Space) -> bool:
-    """True if the disk has no room for what the journal holds."""
+    """True if the disk has no room to take over the journal's contents."""
     return space.free_bytes < min(MAX_JOURNAL_BYTES, _spare_disk_bytes(space) // 2)
 
 

@@ -1,8 +1,8 @@
 """Reclaims disk space without an operator: compacts history before a member runs out of space, and
 defragments members whose files are mostly free pages.
 
-Each member watches its own disk, and asks the leader. The leader compacts, and lets only one member
-defragment at a time, because that ends with a restart.
+Each member watches its own disk, and asks the leader to act. The leader compacts, and lets only one member
+defragment at a time, because defragmenting ends with a restart.
 """
 
 import math
@@ -42,8 +42,8 @@ def is_fragmented(space: Space) -> bool:
 
 
 class SpaceReclamation:
-    """With `compacts` False, a retention is configured, and history is left to it. A member defragments once
-    it has been fragmented for `defragment_after_s`; 0 means never."""
+    """`compacts` is False if a retention is configured, which then alone decides what is compacted. A member
+    defragments once it has been fragmented for `defragment_after_s`; 0 means never."""
 
     def __init__(
         self,
@@ -77,13 +77,14 @@ class SpaceReclamation:
 
     async def defragment(self) -> None:
         """Defragment this member at an operator's request. Raises Status."""
-        # Operators do so right after compacting, and the defragmenter waits for that only briefly.
+        # Operators defragment right after compacting, and the defragmenter waits only briefly for a
+        # compaction to finish.
         await self._ask(ReclaimRequest(hurry=True))
         await self._defragmenter.defragment()
 
     async def finish_compaction(self) -> None:
-        """Have the running compaction finished at full speed, and wait until this member's size shows the
-        result. Raises Status."""
+        """Ask the leader to finish the running compaction at full speed, and wait until this member's size
+        shows the result. Raises Status."""
         with trio.move_on_after(PHYSICAL_WAIT_S):
             # The request is repeated, because the leader may change.
             await until_compacted(self._node, partial(self._ask, ReclaimRequest(hurry=True)))

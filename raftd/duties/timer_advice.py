@@ -13,7 +13,8 @@ from raftd.shared.log import get_logger
 log = get_logger()
 
 ROUND_TRIPS_MIN: Final = 4
-"""An election takes two round trips, and a failed one must time out well after that."""
+"""The election timeout must span at least this many round trips. An election takes two, and should time out
+only well after that."""
 ROUND_TRIPS_ADVISED: Final = 10
 SYNCS_ADVISED: Final = 2
 """The advised election timeout spans this many round trips, as in etcd, and this many slow syncs."""
@@ -31,8 +32,8 @@ def advised_timers_ms(round_trip_s: float, sync_s: float, election_timeout_ms: i
 
 
 def slow_sync_s(syncs: Histogram, before: list[int]) -> float:
-    """Return the upper bound of the bucket with the slowest syncs, ignoring outliers, since the histogram had
-    the cumulative counts `before`."""
+    """Return the duration of the slowest syncs since the histogram had the cumulative counts `before`. The
+    result is the upper bound of their bucket, and ignores outliers."""
     counts = [now - earlier for (_, now), earlier in zip(syncs.cumulative(), before, strict=True)]
     within = counts[-1] - max(SLOW_SYNCS_IGNORED, counts[-1] // 100)
     bounds_s = syncs.bounds_s

@@ -1,7 +1,7 @@
 """Exchanges health reports with the other members, and acts on the leader's judgement (`raftd.node.health`).
 
-The reports travel alongside the heartbeats, so they arrive wherever a member has a leader. They go to all
-members, so that a new leader can judge at once, but an idle cluster repeats them only now and then.
+The reports travel alongside the heartbeats, so they get through whenever heartbeats do. They go to all
+members, so that a new leader can judge at once. An unchanged report is repeated only every `REPEAT_S`.
 """
 
 from functools import partial
@@ -73,11 +73,12 @@ class HealthCheck:
     def _on_health_report(self, sender: int, report: HealthReport) -> None:
         before, _ = self._heard.get(sender, (HealthReport(), 0.0))
         self._heard[sender] = report, self._waits.now
-        if self._gist(report) != self._gist(before):
+        if self._urgent_fields(report) != self._urgent_fields(before):
             self._news.unpark()
 
-    def _gist(self, report: HealthReport) -> object:
-        """Return the part that must not wait for the next sample."""
+    def _urgent_fields(self, report: HealthReport) -> object:
+        """Return the fields of a report whose change needs a reaction at once, rather than at the next
+        sample."""
         is_late = report.recent_wait_ms >= self._wait_limit_s * 1000
         return is_late, report.ailment, report.reached, report.view.is_overdue, report.view.healthy
 
@@ -150,28 +151,31 @@ class HealthCheck:
         followers = {peer.node_id: peer for peer in status.followers if node.is_in_contact(peer)}
         reports = {member: heard for member, (heard, _) in self._heard.items() if member in followers}
         if {self._term, *(heard.term for heard in reports.values())} != {status.term}:
-            return False  # until their next samples, some waits are those for the former leader
+            # Until every member has sampled in this term, some waits may be the former leader's fault.
+            return False
         for member, heard in reports.items():
             health.note_report(member, heard.ailment, heard.ailment_name)
-        found = judge(
+        judgement = judge(
             reports | {node.node_id: self._own_report()}, node.voters, node.node_id, self._wait_limit_s
         )
-        self._views[node.node_id] = LeadersView(is_overdue=node.node_id in found.overdue)
-        health.note_majority_slow(found.is_majority_slow)
-        if found.successors:
-            node.step_down(max(sorted(found.successors), key=lambda member: followers[member].match_index))
+        self._views[node.node_id] = LeadersView(is_overdue=node.node_id in judgement.overdue)
+        health.note_majority_slow(judgement.is_majority_slow)
+        if judgement.successors:
+            node.step_down(
+                max(sorted(judgement.successors), key=lambda member: followers[member].match_index)
+            )
         healthy, conditions, names = health.healthy_voters(), health.conditions(), health.condition_names()
         for follower in status.followers:
             self._views[follower.node_id] = LeadersView(
                 last_index=0 if follower.state is ProgressState.SNAPSHOT else status.last_index,
                 commit_index=status.commit_index,
-                is_overdue=follower.node_id in found.overdue,
+                is_overdue=follower.node_id in judgement.overdue,
                 is_unheard=follower.node_id not in followers,
                 healthy=healthy,
                 ailments=conditions,
                 ailment_names=names,
             )
-        return found.is_leader_stalled
+        return judgement.is_leader_stalled
 
     def _act(self, health_state: HealthState) -> None:
         node, health = self._node, self._node.health
@@ -192,7 +196,7 @@ class HealthCheck:
         for member in self._links.peers:
             report = self._own_report(self._views.get(member))
             last, sent_at = before.get(member, (None, now))
-            # A member that has just started has heard nothing yet.
+            # After a new connection, send even an unchanged report: the peer may have just started.
             if report != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:
                 self._links.send_health_report(
                     member, report, is_to_leader=member == self._node.soft_state.leader

@@ -15,8 +15,8 @@ from raftd.shared.transport.client.path_probe import PROBE_S
 async def keep_probing(links: PeerLinks, member: int, on_result: Callable[[bool], None]) -> None:
     """Report whether large messages get through to a member, until cancelled.
 
-    A path that has just failed does not count. If all members shared its fault, the leader's connections are
-    about to recover too, and an election would be for nothing.
+    A path that has failed within `MEMORY_S` is still reported as broken. If its fault affected all members,
+    the leader's connections are about to recover too, and an election would be pointless.
     """
     failed_at = -math.inf
     while True:

@@ -24,13 +24,15 @@ from raftd.store import FlushJob
 
 SAMPLE_S: Final = 0.2
 MEMORY_S: Final = 5.0
-"""The window for the majority's longest wait. Disks that are all at their limit stall in turns."""
+"""The window for the majority's longest wait. It is long because disks that are all saturated take turns at
+stalling."""
 UPLOAD_BYTES_PER_S: Final = 64_000
-"""A forwarded write begins to age once a link of this speed would have carried it. No other member has that
-work to compare it with."""
+"""A forwarded write begins to age only after the time that a link of this speed would need to carry it. The
+allowance is needed because no other member has the same work for comparison."""
 
 _LAG: Final = (Work.ENTRIES, Work.COMMIT)
-"""This work arrives whether or not a member serves clients, so one that has caught up is well at once."""
+"""These kinds of work arrive whether or not a member serves clients. So a member that has caught up on them
+counts as healthy at once."""
 _DISK_CONDITIONS: Final = {Work.SYNC: HealthCondition.SLOW_DISK, Work.FLUSH: HealthCondition.STUCK_FLUSH}
 
 
@@ -42,21 +44,24 @@ class Waits:
         self.cause = HealthCondition.LAGGING
         """What the last long wait was for."""
         self.stalled: list[Work] = []
-        """The work that waits for the path to the leader, and of which nothing arrives."""
+        """The kinds of work that are waiting for the path to the leader, while no bytes are getting through
+        for them."""
         self._node = node
         self._links = links
         self._wait_limit_s = wait_limit_s
         self._history: deque[dict[Work, float]] = deque([{}], round(MEMORY_S / SAMPLE_S))
         """The ages at each sample, newest first."""
         self._recent: deque[dict[Work, float]] = deque([{}], round(RECENT_S / SAMPLE_S))
-        """The same, without the lag that this member has made up for."""
+        """Like `_history`, but only for `RECENT_S`, and without any lag that this member has since made
+        up."""
         self._backlogs: defaultdict[Work, Backlog] = defaultdict(Backlog)
         self._flush_step: tuple[FlushJob, int] | None = None
         self._flush_since = 0.0
         self._forwarded_since: float | None = None
         self._confirming = trio.CancelScope()
         self._moved: dict[Work, tuple[int, float]] = {}
-        """For work that crosses the path: the connection's bytes when they last grew, and that time."""
+        """For each kind of work that uses the path to the leader: the connection's byte count when it last
+        grew, and the time of that sample."""
 
     @property
     def recent_ms(self) -> int:
@@ -69,8 +74,9 @@ class Waits:
         return _longest_ms(self._history)
 
     def on_new_leader(self, *, is_to_blame: bool) -> None:
-        """Drop the work that was for the former leader. Unless this member `is_to_blame` for those waits,
-        they were that leader's, and must not excuse it now."""
+        """Drop the work that depended on the former leader. Unless this member `is_to_blame` for those waits,
+        also forget them: the former leader caused them, and they must not raise the limit by which it is
+        judged now."""
         self._drop_forwarded()
         self._backlogs.pop(Work.ENTRIES, None)
         if not is_to_blame:
@@ -81,7 +87,8 @@ class Waits:
         self._forwarded_since = None
 
     def sample(self, view: LeadersView | None, tasks: trio.Nursery) -> None:
-        """`view` is the current leader's, if this node follows one."""
+        """Measure the age of each kind of work. `view` is the current leader's view, if this node follows a
+        leader."""
         self.now += SAMPLE_S
         node, leader = self._node, self._node.soft_state.leader or 0
         committed = max(node.commit_index, view.commit_index if view else 0)
@@ -108,7 +115,8 @@ class Waits:
         return self._backlogs[work].age_s(finished, self.now)
 
     def _flush_age_s(self) -> float:
-        """A flush may be large, so each of its steps is a piece of work."""
+        """Return the age of the current step of an urgent flush. A whole flush may legitimately take long, so
+        each step counts as a separate piece of work."""
         flush, before = self._node.applier.flush, self._flush_step
         self._flush_step = (flush, flush.steps) if flush is not None and flush.is_urgent else None
         if before is None or before != self._flush_step:
@@ -116,14 +124,15 @@ class Waits:
         return self.now - self._flush_since
 
     def _entries_age_s(self, view: LeadersView) -> float:
-        if not view.last_index:  # it needs a snapshot instead
+        if not view.last_index:  # this member needs a snapshot instead of entries
             self._backlogs.pop(Work.ENTRIES, None)
         status = self._node.raft_status()
         received = status.last_index if status.last_term == status.term else status.commit_index
         return self._age_s(Work.ENTRIES, view.last_index, received)
 
     def _forwarded_age_s(self, leader: int, tasks: trio.Nursery) -> float:
-        """A forwarded write is this member's work until the leader has it. The commit is the others'."""
+        """Return how long a forwarded write has been on its way to the leader. The wait for its commit does
+        not count, because that depends on the other members."""
         if self._forwarded_since is None:
             sizes = [writes.size / len(writes) for writes in self._node.health.forwarding if len(writes)]
             if not sizes and self._links.can_forward_to(leader):
@@ -135,8 +144,9 @@ class Waits:
         return self.now - self._forwarded_since
 
     async def _confirm_arrival(self, leader: int, scope: trio.CancelScope) -> None:
-        """Send an echo behind the writes. If their connection breaks, they have not arrived, even if their
-        callers give up. So the next connection must carry as large a message in their place."""
+        """Send an echo request behind the forwarded writes; its reply proves that they have arrived. If the
+        connection breaks, the writes count as undelivered, even after their callers have given up. The next
+        connection must then carry a large echo in their place."""
         size_bytes = 0
         with scope:
             while True:
@@ -149,7 +159,8 @@ class Waits:
 
     def _detect_stall(self, ages: dict[Work, float], leader: int) -> None:
         """Update `stalled`."""
-        # While this node's disk or its tables are behind, flow control holds its entries back.
+        # While this node's disk or tables are behind, flow control holds entries back, so the path is not to
+        # blame.
         is_held_back = Work.SYNC in ages or self._node.applier.is_stalled
         totals = {Work.ENTRIES: self._links.data_bytes_from, Work.FORWARDED: self._links.forwarded_bytes}
         for work, bytes_of in totals.items():
@@ -165,7 +176,7 @@ class Waits:
         self.stalled = [work for work, (_, moved_at) in self._moved.items() if moved_at < stalled_before]
 
     def _name_cause(self, ages: dict[Work, float]) -> None:
-        """Update `cause`. A slow disk holds up the other work too, so it comes first."""
+        """Update `cause`. A slow disk takes precedence, because it holds up the other work too."""
         if (oldest_s := max(ages.values(), default=0.0)) >= self._wait_limit_s:
             of_disk = (
                 condition
