@@ -3,8 +3,10 @@ caught up, and keeps the cluster's format level current."""
 
 import math
 import random
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -26,7 +28,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, POLL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
-from raftd.shared.pb import peer_pb2
+from raftd.shared.pb.peer_pb2 import MemberChange, MemberChangeReply
 from raftd.shared.tasks.clock import current_time
 from raftd.shared.tasks.future import Future
 from raftd.store import ClusterIdentity, MemberRole
@@ -43,6 +45,9 @@ time, so that a refusal still reaches the caller."""
 ANNOUNCEMENT_LASTS_S: Final = 3 * REQUEST_TIMEOUT_S
 """How long the leader remembers the new URLs that a member has announced. The member repeats its announcement
 every REQUEST_TIMEOUT_S until the URLs are recorded."""
+
+type _Attempt = Callable[[MemberChange, float], Awaitable[MemberChangeReply | None]]
+"""One attempt to make a change before a deadline. It returns None if the change must be attempted again."""
 
 
 class MemberChanges:
@@ -64,7 +69,7 @@ class MemberChanges:
         self._asked_at: dict[int, float] = {}
         """When each member last asked to join. These requests are its only sign of life while it fetches its
         data."""
-        self._announced: dict[int, tuple[float, peer_pb2.MemberChange]] = {}
+        self._announced: dict[int, tuple[float, MemberChange]] = {}
         """For each member that has recently announced new URLs for itself: the time, and the announcement."""
         self._changing = trio.Lock()
         self._declaration = membership.cluster.declaration
@@ -95,7 +100,7 @@ class MemberChanges:
                 await self._node.soft_state_changed.wait()
             if not self._node.is_leader:
                 continue
-            if self._with_format() == self._membership.cluster:
+            if self._with_announced_format() == self._membership.cluster:
                 continue
             deadline = current_time() + REQUEST_TIMEOUT_S
             with suppress(Status):  # the next check tries again
@@ -103,12 +108,12 @@ class MemberChanges:
                     await self._wait_for_last_change(deadline)
                     await self._propose_format(deadline)
 
-    def _with_format(self) -> ClusterIdentity:
+    def _with_announced_format(self) -> ClusterIdentity:
         cluster, announced = self._membership.cluster, self._links.format_level
         return replace(cluster, payload_format=0 if announced == COMMANDS_FORMAT else announced)
 
     async def _propose_format(self, deadline: float) -> None:
-        after = self._with_format()
+        after = self._with_announced_format()
         if self._node.is_settled and after != self._membership.cluster:
             proposed = await self._propose(encode_membership(after), deadline)
             if isinstance(proposed, Proposed):
@@ -128,7 +133,7 @@ class MemberChanges:
                 continue
             for member_id in joining:
                 if member_id in self._caught_up():
-                    promote = peer_pb2.MemberChange(action=peer_pb2.MemberChange.PROMOTE, id=member_id)
+                    promote = MemberChange(action=MemberChange.PROMOTE, id=member_id)
                     try:
                         await self.execute(promote, current_time() + REQUEST_TIMEOUT_S)
                     except Status as failed:
@@ -139,47 +144,85 @@ class MemberChanges:
                             reason=failed.text,
                         )
 
-    async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+    async def execute(self, change: MemberChange, deadline: float) -> MemberChangeReply:
         """Make the change, or reply `not_leader`. Raises Status with an outcome."""
-        began_at = current_time() - change.age_ms / 1000
-        if change.action == change.REMOVE:
-            await self._wait_for_promotion(change, deadline)
+        attempt: _Attempt
+        match change.action:
+            case MemberChange.DECLARE:
+                attempt = partial(self._try_declaration, current_time() - change.age_ms / 1000)
+            case MemberChange.JOIN:
+                attempt = self._try_join
+            case MemberChange.REMOVE:
+                await self._wait_for_promotion(change, deadline)
+                attempt = self._try_removal
+            case _:
+                attempt = self._try_change
         async with self._changing:
             while self._node.is_leader:
                 await self._wait_for_last_change(deadline)
                 self._note_announcement(change)
-                if change.action == change.DECLARE and began_at < self._declared_at:
-                    return self._reply(0)  # the reply has the later declaration
-                before, term = self._membership.cluster, self._node.term
-                after, member_id = apply_change(before, change, self._cluster_view())
-                if change.action == change.JOIN:
-                    self._asked_at = {
-                        member: at for member, at in self._asked_at.items() if after.member(member)
-                    }
-                    self._asked_at[member_id] = current_time()
-                if after == before:
-                    return self._reply(member_id)
-                if change.action == change.REMOVE and member_id == self._node.node_id:
-                    await self._transfer_leadership(deadline)
-                    break
-                if set(before.voters) - set(after.voters):
-                    await self._test_remaining_voters(after, deadline, is_declared=change.generation > 0)
-                    if not self._leads_in(term):
-                        continue
-                match await self._propose(encode_membership(after), deadline):
-                    case Proposed() as proposed:
-                        await self._wait_until_applied(proposed, deadline)
-                        if change.action == change.DECLARE:
-                            self._declared_at = began_at
-                        _log_change(change, member_id, before, after)
-                        return self._reply(member_id)
-                    case Overloaded():
-                        raise errors.TOO_MANY_REQUESTS.not_done()
-                    case ChangeInProgress():
-                        await trio.sleep(config.READ_RETRY_S)
-        return peer_pb2.MemberChangeReply(not_leader=True)
+                if (reply := await attempt(change, deadline)) is not None:
+                    return reply
+        return MemberChangeReply(not_leader=True)
 
-    async def _wait_for_promotion(self, removal: peer_pb2.MemberChange, deadline: float) -> None:
+    async def _try_declaration(
+        self, began_at: float, change: MemberChange, deadline: float
+    ) -> MemberChangeReply | None:
+        """Record the declared members, unless a command that began after `began_at` has already declared its
+        own. The reply then shows the caller that later declaration."""
+        if began_at < self._declared_at:
+            return self._reply(0)
+        if (reply := await self._try_change(change, deadline)) is not None:
+            self._declared_at = began_at
+        return reply
+
+    async def _try_join(self, change: MemberChange, deadline: float) -> MemberChangeReply | None:
+        """Let a node join, and count its request as a sign of life."""
+        after, member_id = self._validate(change)
+        self._asked_at = {member: at for member, at in self._asked_at.items() if after.member(member)}
+        self._asked_at[member_id] = current_time()
+        return await self._replicate(change, after, member_id, deadline)
+
+    async def _try_removal(self, change: MemberChange, deadline: float) -> MemberChangeReply | None:
+        """Remove a member. A leader cannot remove itself, so it hands over, and the caller asks again."""
+        after, member_id = self._validate(change)
+        if member_id == self._node.node_id:
+            await self._transfer_leadership(deadline)
+            return MemberChangeReply(not_leader=True)
+        return await self._replicate(change, after, member_id, deadline)
+
+    async def _try_change(self, change: MemberChange, deadline: float) -> MemberChangeReply | None:
+        after, member_id = self._validate(change)
+        return await self._replicate(change, after, member_id, deadline)
+
+    def _validate(self, change: MemberChange) -> tuple[ClusterIdentity, int]:
+        """Return the membership after the change, and the id of the affected member. Raises Status."""
+        return apply_change(self._membership.cluster, change, self._cluster_view())
+
+    async def _replicate(
+        self, change: MemberChange, after: ClusterIdentity, member_id: int, deadline: float
+    ) -> MemberChangeReply | None:
+        """Propose the membership `after`, and wait until it is applied. Return None if nothing was proposed,
+        because the leadership has changed or Raft is not ready for another change."""
+        before, term = self._membership.cluster, self._node.term
+        if after == before:
+            return self._reply(member_id)
+        if set(before.voters) - set(after.voters):
+            await self._test_remaining_voters(after, deadline, is_declared=change.generation > 0)
+            if not self._leads_in(term):
+                return None
+        match await self._propose(encode_membership(after), deadline):
+            case Proposed() as proposed:
+                await self._wait_until_applied(proposed, deadline)
+                _log_change(change, member_id, before, after)
+                return self._reply(member_id)
+            case Overloaded():
+                raise errors.TOO_MANY_REQUESTS.not_done()
+            case ChangeInProgress():
+                await trio.sleep(config.READ_RETRY_S)
+        return None
+
+    async def _wait_for_promotion(self, removal: MemberChange, deadline: float) -> None:
         """Delay a removal that would leave too few reachable voters, for as long as a running member is about
         to be promoted."""
         with trio.move_on_after(WAIT_SHARE * max(0.0, deadline - current_time())):
@@ -197,7 +240,7 @@ class MemberChanges:
             for member in after.members
         )
 
-    def _note_announcement(self, change: peer_pb2.MemberChange) -> None:
+    def _note_announcement(self, change: MemberChange) -> None:
         now = current_time()
         # An update by an operator has no client URLs.
         if change.action == change.UPDATE and change.client_urls:
@@ -240,8 +283,8 @@ class MemberChanges:
         if refusal is not None and self._leads_in(term):
             raise refusal
 
-    def _reply(self, member_id: int) -> peer_pb2.MemberChangeReply:
-        return peer_pb2.MemberChangeReply(
+    def _reply(self, member_id: int) -> MemberChangeReply:
+        return MemberChangeReply(
             id=member_id,
             leader=self._node.node_id,
             members=encode_membership(self._membership.cluster),
@@ -328,7 +371,7 @@ class MemberChanges:
 
 
 def _log_change(
-    change: peer_pb2.MemberChange, member_id: int, before: ClusterIdentity, after: ClusterIdentity
+    change: MemberChange, member_id: int, before: ClusterIdentity, after: ClusterIdentity
 ) -> None:
     if change.action == change.DECLARE:
         log.always(
@@ -338,7 +381,7 @@ def _log_change(
         )
         return
     member = after.member(member_id) or before.member(member_id)
-    action = peer_pb2.MemberChange.Action.Name(change.action).lower()
+    action = MemberChange.Action.Name(change.action).lower()
     log.always(
         "the membership has changed",
         action=action,
