@@ -9,8 +9,8 @@ sync. As in an LSM tree, the two are decoupled:
                              +--------- every read sees these three as one state ---------+
 
 No client waits for a flush. A majority already has the entries in its logs, so a put waits for one sync, not
-two. (The core ensures that a single node does not commit before its own log is synced.) How much may
-accumulate is up to `raftd.store.files.pacing`.
+two. (The core ensures that a single node does not commit before its own log is synced.)
+`raftd.store.files.pacing` decides how much may accumulate between flushes.
 
 This module has no thread and no clock. `raftd.node.applier` drives it, from one thread at a time.
 """
@@ -40,7 +40,7 @@ from raftd.store.tables.write_transaction import WriteTransaction
 
 class AppliedState:
     """Invariants: entries are applied in log order, without gaps. At most one flush is in progress; if the
-    memtables fill up meanwhile, the caller applies nothing until it has ended (`is_stalled`)."""
+    memtables fill up meanwhile, the caller applies nothing until that flush has ended (`is_stalled`)."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -53,7 +53,7 @@ class AppliedState:
         self._applied_index = store.state.applied_index
         disk_share = max(store.space().disk_bytes // UNFLUSHED_DISK_DIVISOR, MIN_UNFLUSHED_BYTES)
         self._max_unflushed_bytes = min(disk_share, store.max_unflushed_bytes)
-        # What belongs to the next flush, beside the memtables:
+        # The next flush consists of the active memtables and of the following.
         self._frozen: list[TableChanges] = []
         self._frozen_rows = self._entry_bytes = self._background_rows = 0
         self._is_dirty = False
@@ -84,7 +84,8 @@ class AppliedState:
 
     @property
     def is_stalled(self) -> bool:
-        """True if nothing may be applied until a flush has ended, or has begun."""
+        """True if the memtables are full. Nothing more may be applied until their own flush has begun, which
+        may have to wait for the flush in progress."""
         return self._entry_bytes >= self._max_unflushed_bytes or self._unflushed_rows >= MAX_UNFLUSHED_ROWS
 
     def begin_flush_if_due(
@@ -107,7 +108,8 @@ class AppliedState:
 
     def _is_merge_due(self, now: float, has_background_work: bool) -> bool:
         buffer = self._store.change_buffer
-        # Background work runs only between flushes, and slow merges leave no gap. Its own flushes merge too.
+        # Merges are not scheduled during background work: that work runs only between flushes, and slow
+        # merges would leave it no gap. The flushes that it causes merge the change buffer too.
         is_time = not has_background_work and now >= min(self._merge_at, self._idle_at)
         return not buffer.is_empty and (buffer.is_suspended or is_time)
 
@@ -121,13 +123,15 @@ class AppliedState:
         return is_due or now >= self._flush_at or self._are_reads_slowed()
 
     def end_flush(self) -> None:
-        """Drop the rows of the flush that has been reported done from the memtables."""
+        """Call this when the flush has been reported as done. It drops the flushed rows from the
+        memtables."""
         assert self.flush is not None, "no flush is in progress"
         self.tables.mark_flushed(self.flush.changes)
         self.flush = None
 
     def close(self) -> FlushJob | None:
-        """Return the last flush, if anything is left for one. It may follow the one in progress."""
+        """Return the job for the final flush, or None if there are no unflushed changes. Another flush may
+        still be in progress."""
         last = self._freeze(is_urgent=True) if self._is_dirty else None
         for job in (self.flush, last):
             if job is not None:

@@ -11,14 +11,15 @@ from raftd.store.tables.write_transaction import WriteTransaction
 
 
 def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
-    """Insert rows, grouped by table, into the empty tables of a new directory. If that is cut short, the
+    """Insert rows, grouped by table, into the empty tables of a new directory. If this is interrupted, the
     store cannot be used any more, and the next start finds the directory empty."""
     mark_directory(store.files, FIRST_START_FILE)
     try:
         with store.storage_errors, store.change_buffer.suspended():
             for tables in rows:
                 store.write({table: ImmutableMemtable(new, {}, {}) for table, new in tables.items()})
-                store.flush(store.state.applied_index)  # LMDB keeps a transaction's pages in memory
+                # Flush each batch, because LMDB keeps a transaction's pages in memory.
+                store.flush(store.state.applied_index)
     except BaseException:
         store.abort()
         raise
@@ -42,8 +43,8 @@ def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:
 
 
 def update(store: Store, change: Callable[[WriteTransaction], object], applied_index: int = 0) -> None:
-    """Call `change`, and flush its changes atomically. `applied_index` is the last entry that it applies, if
-    it applies any."""
+    """Call `change`, and flush its changes atomically. If `change` applies log entries, `applied_index` is
+    the last of them."""
     transaction = store.begin_write()
     parts: list[TableChanges] = []
     transaction.hand_over = parts.append

@@ -2,7 +2,7 @@
 
 
 class NeedsWorker(Exception):
-    """An attempt on the event loop would block it, and has changed nothing."""
+    """An attempt on the event loop was given up because it would block the loop. It has changed nothing."""
 
 
 class OverBudget(NeedsWorker):
@@ -69,4 +69,5 @@ class Fenced(Exception):
 
 
 class DirectoryReplaced(Exception):
-    """The data directory's path leads elsewhere now. A restart continues with what is there."""
+    """The data directory's path now leads to another directory. After a restart, the node uses that
+    directory."""

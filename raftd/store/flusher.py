@@ -3,7 +3,7 @@
 Invariants:
 - A flush stores the rows and the applied index atomically. After a crash, later entries are applied again.
 - An entry is flushed only after this node's own log has it on disk.
-- A flush that finds no space is repeated, but only as long as entries can be applied without it.
+- A flush that finds no space is retried, but only while the memtables have room for more entries.
 """
 
 import queue
@@ -36,8 +36,8 @@ class Flusher:
         reports.end_threads.append(self.stop)
 
     def submit(self, job: FlushJob) -> None:
-        # Until the log jobs so far are written, the log on disk may still hold another leader's entries at
-        # the indexes that this flush covers.
+        # The flush must wait for all log jobs submitted so far. Until they are written, the log on disk may
+        # still hold another leader's entries at the indexes that this flush covers.
         self._jobs.put((job, self._log_progress.submitted))
 
     def stop(self) -> None:
@@ -65,7 +65,7 @@ class Flusher:
             self._write(job, partial(self._end_step, job, time.monotonic() + FLUSH_YIELD_S))
         except DiskFull as full:
             log.warning("the disk is full: the latest data stays in memory and in the log", reason=full.text)
-            self._repeat(job)
+            self._retry_until_space(job)
         self._reports.report([Flushed(job.applied_index)])
         return True
 
@@ -80,9 +80,10 @@ class Flusher:
         job.steps += 1
         self._priority.yield_until(0.0 if job.is_urgent else deadline)
 
-    def _repeat(self, job: FlushJob) -> None:
-        """Repeat a flush until it finds space. Raises `DiskFull` once no entry can be applied without it: a
-        member that applies nothing must not stay, least of all as the leader."""
+    def _retry_until_space(self, job: FlushJob) -> None:
+        """Retry a flush until it finds space. Raises `DiskFull` once no further entry can be applied without
+        this flush, because a member that applies nothing must not keep running, least of all as the
+        leader."""
         while True:
             is_last = job.blocks_applying.wait(FULL_DISK_RETRY_S)
             if self._reports.has_failed:

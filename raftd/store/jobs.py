@@ -29,7 +29,7 @@ class FlushJob:
     blocks_applying: threading.Event = field(default_factory=threading.Event)
     """Set once no further entry can be applied without this flush."""
     steps: int = 0
-    """Grows as the first attempt makes progress."""
+    """Counts the steps of the first attempt to write this flush, as a sign of progress."""
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ from raftd.store.jobs import Report
 
 class Reports:
     """Delivers the reports of all threads to the node, one at a time. An error is the last report: nothing
-    may be acknowledged after it, since a sync that follows a failed one can falsely succeed."""
+    may be acknowledged after an error, because after a failed sync the next sync can falsely succeed."""
 
     def __init__(self, done: Callable[[list[Report]], None]) -> None:
         self._done = done

@@ -1,5 +1,5 @@
-"""Reads what a closed, possibly damaged data directory still says about its member, and sets its
-data aside or schedules them to be wiped."""
+"""Reads what a closed, possibly damaged data directory still says about its member, and moves the data aside
+or schedules it to be wiped."""
 
 from contextlib import closing, suppress
 from pathlib import Path
@@ -31,7 +31,8 @@ def member_id_of(directory: Path) -> int | None:
 
 
 def member_id_in(directory: Path, file: str, key: bytes) -> int | None:
-    """Return the member id with which a record of a database's table `meta` begins, if it is readable."""
+    """Return the member id in the first field of the `meta` record `key` in a database file; None if the
+    record is unreadable."""
     with suppress(StoreRefused):
         member_id: int = unseal(key, _record(directory, file, META, key), 3)[0]
         return member_id

@@ -96,7 +96,8 @@ def stage_snapshot(
         copy.put_meta(transaction, SNAPSHOT_KEY, sealed_snapshot(index, term))
         copy.commit()
     except lmdb.Error as error:
-        if code_of(error) in LMDB_NO_SPACE:  # even if a sync has failed: the file is discarded
+        # Even a failed sync is harmless here, because the file is discarded.
+        if code_of(error) in LMDB_NO_SPACE:
             raise disk_full(directory.resolve(), error) from error
         raise StoreRefused(f"the snapshot cannot be used: {error}") from error
     finally:

@@ -191,7 +191,7 @@ class Store:
             opened.callback(data.close)
             store = cls(pinned, lock, mark, log, journal, data, kept_entries, max_unflushed_bytes)
             store._is_new = is_new
-            pinned.check()  # or the databases might be of two directories
+            pinned.check()  # otherwise the two databases might be from different directories
             store._load()
             end_first_start(directory)
             opened.pop_all()
@@ -332,7 +332,7 @@ class Store:
 
     def scattered_reads(self) -> AbstractContextManager[None]:
         """Return a context for work that reads rows all over the tables. It turns off the read-ahead, unless
-        they fit into the page cache, or a row has several pages."""
+        the tables fit into the page cache, or the average row is larger than a page."""
         size_bytes = self.data.size_bytes()
         rows = sum([checksum.keys for checksum in self.state.checksums.values()])
         is_wasteful = budgets.limit_bytes() // 2 < size_bytes < rows * SHARED_PAGE_BYTES
@@ -379,8 +379,8 @@ class Store:
     def space(self) -> Space:
         """Return how much space the tables take, and how much is left."""
         with self.storage_errors:
-            found = os.statvfs(self.files)
-            disk_bytes = found.f_blocks * found.f_frsize
+            usage = os.statvfs(self.files)
+            disk_bytes = usage.f_blocks * usage.f_frsize
             return Space(self.data.used_bytes(), self.data.size_bytes(), self.free_bytes(), disk_bytes)
 
     def write_log(self, writes: Sequence[tuple[HardState | None, Sequence[Entry]]]) -> None:
@@ -401,13 +401,15 @@ class Store:
             self._commit_unjournaled(sum([len(entries) for _, entries in writes]))
 
     def _commit_unjournaled(self, entry_count: int) -> None:
-        """Commit a write that has skipped the journal. That leaves `maintain_log` no open transaction to trim
-        in, so trim here, enough to keep up with the write's entries."""
+        """Commit a write that has skipped the journal. The commit leaves `maintain_log` no open transaction
+        to trim in, so trim here, by enough to keep up with the write's entries."""
         with self.storage_errors:
             for _ in range(1 + entry_count // TRIM_BATCH_ENTRIES):
                 self._trim_log()
         if not self._commit_or_postpone(self._log_writes.commit):
-            self.write_log(())  # the journal has its space already, and takes the changes along
+            # Fall back to the journal, whose space is preallocated. Its next record includes the postponed
+            # changes.
+            self.write_log(())
 
     @property
     def log_commit_due(self) -> float | None:
@@ -423,7 +425,8 @@ class Store:
         self._commit_or_postpone(self._log_writes.tidy)
 
     def _commit_or_postpone(self, commit: Callable[[], None]) -> bool:
-        """Return False if the disk is full, so that the log's changes stay in its open transaction."""
+        """Call `commit`. Return False if the disk is full; the log's changes then stay in its open
+        transaction."""
         try:
             with self.storage_errors:
                 commit()
@@ -453,8 +456,8 @@ class Store:
 
     def free_bytes(self) -> int:
         """Return the free bytes on the data directory's file system."""
-        found = os.statvfs(self.files)
-        return found.f_bavail * found.f_frsize
+        usage = os.statvfs(self.files)
+        return usage.f_bavail * usage.f_frsize
 
     def begin_write(self) -> WriteTransaction:
         """Return a write transaction, which the caller must close."""
@@ -472,7 +475,7 @@ class Store:
 
     def flush(self, applied_index: int, entry_bytes: int = 0, pause: Callable[[], None] = yield_gil) -> None:
         """Make the written changes durable, together with the applied index. The log must already have all
-        entries up to that index on disk. `entry_bytes` is the size of those since the last flush."""
+        entries up to that index on disk. `entry_bytes` is the size of the entries since the last flush."""
         assert applied_index <= self.position.last_index, (applied_index, self.position)
         self.state.applied_index = applied_index
         transaction = self.data.write_transaction()
@@ -515,8 +518,8 @@ class Store:
                 self._blocks[table] = Blocks.load(table, *cursors, rows)
 
     def _load(self) -> None:
-        """Load both databases, creating them if needed. The log's comes first, because it holds the
-        identity."""
+        """Load both databases, creating them if needed. The log's state is loaded before that of the tables,
+        because it holds the identity."""
         with self.storage_errors:
             self.data.lmdb.sync(True)
             sync_directory(self.files)

@@ -1,8 +1,8 @@
 """The data directory at the file system level: file names, owner, permissions and lock.
 
-An unsuitable directory is refused with a one-line error (security checklist 14): it belongs to another user
-than root, is unreadable, holds etcd's data, or is in use by another raftd. `Store.open` runs these checks
-before LMDB touches the directory.
+An unsuitable directory is refused with a one-line error (security checklist 14). It is unsuitable if it
+belongs to a user other than this one or root, is unreadable, holds etcd's data, or is in use by another
+raftd. `Store.open` runs these checks before LMDB touches the directory.
 """
 
 import errno
@@ -39,34 +39,35 @@ CORRUPT_FILE = "CORRUPT"
 """This file exists while the member has a CORRUPT alarm, meaning that its data differs from the other
 members'."""
 REPLACED_FILE = "replaced.db"
-"""A backup of the tables as they were before they were last replaced for differing from the majority's."""
+"""A backup of the tables, made when they were last replaced because they differed from the majority's."""
 FIRST_START_FILE = "FIRST-START"
 """This file exists while the first start is in progress."""
 FORMER_MEMBER_FILE = "FORMER-MEMBER"
-"""This file exists once a node has deleted a member's data in order to join its cluster again. It outlasts
-that deletion."""
+"""This file exists once a node has deleted a member's data in order to join its cluster again. It is not
+deleted with the data."""
 SPLIT_OFF_FILE = "SPLIT-OFF"
-"""This file exists once the member has raised `SplitOff`. It would otherwise serve again after each restart,
-until the others reach it."""
+"""This file exists once the member has raised `SplitOff`. Without the file, the member would serve again
+after each restart, until the other members reach it."""
 EXPECTED_ELSEWHERE_FILE = "EXPECTED-ELSEWHERE"
 """This file exists once a node has learnt that it has taken the place of another cluster's member
 (`raftd.lifecycle.former_cluster`)."""
 NO_DATA_FILE = "NO-DATA"
 """This file exists while the directory has neither a cluster nor a restored snapshot, so that `clientctl
-deliver` can tell without opening the databases."""
+deliver` can recognize an empty node without opening the databases."""
 RESTORED_MEMBERS_FILE = "RESTORED-MEMBERS"
-"""The value of --initial-cluster that `snapshot restore` was given; empty if it had none. It outlasts the
-deletion of a member's data."""
+"""Contains the value of --initial-cluster that `snapshot restore` was given; empty if there was none. It is
+not deleted with a member's data."""
 RESTORED_FROM_FILE = "RESTORED-FROM"
-"""The digest of the snapshot that was last restored here, in hexadecimal, a space and its path. It too
-outlasts that deletion."""
+"""Identifies the snapshot that was last restored here: its digest in hexadecimal, a space, and its path. It
+is not deleted with a member's data."""
 RETENTION_FILE = "retention"
 RETENTION_PART_FILE = "retention.part"
-"""The ages of revisions (`raftd.duties.retention_file`), and their next version while it is written."""
+"""The ages of revisions (`raftd.duties.retention_file`), and the temporary file in which they are
+rewritten."""
 NEW_CLUSTER_FILE = "NEW-CLUSTER"
 FORCE_REQUEST_FILE = "FORCE-NEW-CLUSTER"
-"""An operator creates one of these two files to let the next start found a cluster, or force one. They may
-belong to any user, and the node deletes them when it has acted on them."""
+"""An operator creates one of these two files to let the next start bootstrap a cluster, or force a new one.
+The files may belong to any user, and the node deletes them when it has acted on them."""
 
 _DATABASE_FILES = (LOG_FILE, DATA_FILE)
 _OWN_FILES = (
@@ -82,8 +83,8 @@ _OWN_FILES = (
     ),
 )
 _IGNORED = ("lost+found", ETCD_DIRECTORY, IMPORTED_DIRECTORY, NEW_CLUSTER_FILE, FORCE_REQUEST_FILE)
-"""Entries that the root of an empty file system contains, those of a restore by etcd's tools, and the
-operator's."""
+"""Directory entries that do not count as unrelated files: what the root of an empty file system contains,
+what a restore by etcd's tools leaves, and the operator's request files."""
 
 _PRIVATE = 0o077
 
@@ -128,12 +129,13 @@ def refused_on_error(directory: Path) -> Iterator[None]:
 def begin_first_start(directory: Path) -> None:
     """If the directory has no databases, mark it as being initialized until `end_first_start`.
 
-    A crash or power loss may leave half-written databases. If the mark is still there, they are deleted and
-    recreated. This is safe because no other node learns of a member before its first start completes.
+    A crash or power loss may leave half-written databases. If the marker file is still there at the next
+    start, the databases are deleted and recreated. This is safe because no other node learns of a member
+    before its first start completes.
     """
     with refused_on_error(directory):
         mark = directory / FIRST_START_FILE
-        # A journal without databases may hold acknowledged writes. Keep it: opening it then fails.
+        # A journal without databases may hold acknowledged writes, so keep it. Opening the store then fails.
         kept = (*_DATABASE_FILES, JOURNAL_FILE)
         if not file_exists(mark) and any(file_exists(directory / name) for name in kept):
             return
@@ -143,8 +145,8 @@ def begin_first_start(directory: Path) -> None:
 
 
 def end_first_start(directory: Path) -> None:
-    """Remove the mark, and sync the directory and its parent, since LMDB syncs only file contents. Does
-    nothing on later starts."""
+    """Remove the marker file, and sync the directory and its parent, since LMDB syncs only file contents.
+    Does nothing on later starts."""
     with refused_on_error(directory):
         mark = directory / FIRST_START_FILE
         if not file_exists(mark):
@@ -190,7 +192,8 @@ def sync_file(descriptor: int) -> None:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
         except OSError as error:
-            # Some network file systems have only `fsync`. After any other error, it could hide lost data.
+            # Some network file systems have only `fsync`. After any other error, falling back to `fsync`
+            # could hide that data was lost.
             if error.errno != errno.ENOTSUP:
                 raise
     os.fsync(descriptor)
@@ -221,8 +224,8 @@ def sync_directory(directory: Path) -> None:
 
 
 def _failed_sync(error: OSError) -> OSError:
-    """Return EIO for a sync that found no space, as on a thinly provisioned volume. Unlike a write that is
-    refused, it has lost data that the page cache still shows."""
+    """Return the error to raise for a failed sync. A lack of space, as on a thinly provisioned volume,
+    becomes EIO: unlike a refused write, a failed sync has lost data that the page cache still shows."""
     return OSError(errno.EIO, f"a sync failed: {error.strerror}") if error.errno in NO_SPACE else error
 
 
@@ -236,13 +239,13 @@ def refuse_etcd_data(directory: Path) -> None:
 
 
 def _check_directory(directory: Path) -> None:
-    found = directory.lstat()
-    if not stat.S_ISDIR(found.st_mode):
+    status = directory.lstat()
+    if not stat.S_ISDIR(status.st_mode):
         raise StoreRefused(f"data directory {directory} is not a directory")
-    # A container's volume belongs to root, and is opened to the container's group or to everybody.
-    is_volume = found.st_uid == 0 != os.geteuid() and os.access(directory, os.W_OK, effective_ids=True)
+    # A container's volume belongs to root, and is writable by the container's group or by everybody.
+    is_volume = status.st_uid == 0 != os.geteuid() and os.access(directory, os.W_OK, effective_ids=True)
     if not is_volume:
-        _check_owner(directory, found)
+        _check_owner(directory, status)
     names = os.listdir(directory)
     foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
     refuse_etcd_data(directory)
@@ -250,7 +253,7 @@ def _check_directory(directory: Path) -> None:
         # It may be a home directory or the root of a disk, so leave its permissions alone.
         event = "the data directory contains unrelated files"
         log.warning(event, directory=str(directory), file=foreign[0], files=len(foreign))
-    elif found.st_mode & _PRIVATE and not is_volume:
+    elif status.st_mode & _PRIVATE and not is_volume:
         directory.chmod(0o700)
 
 
@@ -259,18 +262,18 @@ def _check_files(directory: Path) -> None:
         path = directory / name
         if not os.path.lexists(path):
             continue
-        found = path.lstat()
-        if not stat.S_ISREG(found.st_mode):
+        status = path.lstat()
+        if not stat.S_ISREG(status.st_mode):
             raise StoreRefused(f"{path} is not a regular file")
-        _check_owner(path, found)
-        if found.st_mode & _PRIVATE:
+        _check_owner(path, status)
+        if status.st_mode & _PRIVATE:
             path.chmod(0o600)
 
 
-def _check_owner(path: Path, found: os.stat_result) -> None:
-    if found.st_uid != os.geteuid():
+def _check_owner(path: Path, status: os.stat_result) -> None:
+    if status.st_uid != os.geteuid():
         raise StoreRefused(
-            f"{path} belongs to user id {found.st_uid}, but raftd runs as user id {os.geteuid()}: "
+            f"{path} belongs to user id {status.st_uid}, but raftd runs as user id {os.geteuid()}: "
             "run it as the owner or change the owner"
         )
 

@@ -11,8 +11,8 @@ from raftd.store.errors import DiskFull
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 """The file system, or the user's quota on it, has run out of blocks or inodes."""
 LMDB_NO_SPACE: Final = (*NO_SPACE, errno.EIO)
-"""LMDB reports a short write as EIO. It also passes on the error of a failed sync, which may be any of
-these."""
+"""The errors with which LMDB may report a lack of space; a short write becomes EIO. These codes are
+ambiguous, because LMDB also passes on the error of a failed sync, which may be any of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,8 @@ def code_of(error: BaseException) -> int:
 
 
 def disk_full(directory: Path, cause: Exception) -> DiskFull:
-    """Return the error for a write to this directory, which need not exist yet, that found no space."""
+    """Return the error for a write that found no space in this directory. The directory need not exist
+    yet."""
     reason = cause.strerror if isinstance(cause, OSError) else str(cause)
     return DiskFull(
         f"no space in data directory {directory} ({reason}{_what_is_free(directory)}): "
@@ -49,9 +50,10 @@ def disk_full(directory: Path, cause: Exception) -> DiskFull:
 def _what_is_free(directory: Path) -> str:
     for path in (directory, *directory.parents):
         try:
-            found = os.statvfs(path)
+            usage = os.statvfs(path)
         except OSError:
             continue
-        inodes = f" and {found.f_favail} inodes" if found.f_files else ""  # not all have a fixed number
-        return f"; {found.f_bavail * found.f_frsize >> 10} KiB{inodes} are free"
+        # Some file systems have no fixed number of inodes.
+        inodes = f" and {usage.f_favail} inodes" if usage.f_files else ""
+        return f"; {usage.f_bavail * usage.f_frsize >> 10} KiB{inodes} are free"
     return ""

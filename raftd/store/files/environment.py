@@ -1,8 +1,8 @@
 """An LMDB environment with its options and tables. This is the only module that opens a database.
 
-A member has two, which commit independently: `log.mdb` for what must be on disk before it is acknowledged
-(log, term, vote, identity), and `data.mdb` for the state machine's tables, which can be caught up from the
-log.
+A member has two environments, which commit independently: `log.mdb` for what must be on disk before it is
+acknowledged (log, term, vote, identity), and `data.mdb` for the state machine's tables, which can be caught
+up from the log.
 
 Full durability cannot be turned off: without `sync` and `metasync`, or with `writemap`, a power loss could
 undo the last commit, and a vote with it. `lib_version` pins the 0.9 file format, which the environment
@@ -51,20 +51,20 @@ _FS_IOC_GETFLAGS, _FS_IOC_SETFLAGS, _FS_NOCOW_FL = 0x80086601, 0x40086602, 0x008
 
 
 def _allocate_readers_file(directory: Path, file: str) -> None:
-    """Give LMDB's reader table its blocks. LMDB would leave the file sparse and write it through a memory
-    map, which on a full disk kills the process with SIGBUS. So would copy-on-write, which needs a new block
-    for each write."""
+    """Allocate the disk blocks of LMDB's reader table. LMDB would leave the file sparse and write it through
+    a memory map, which on a full disk kills the process with SIGBUS. Copy-on-write is turned off for the same
+    reason: it needs a new block for each write."""
     with refused_on_error(directory):
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(directory / (file + READERS_SUFFIX), flags, 0o600)
         try:
             _write_in_place(descriptor)
-            # XFS refuses on a full disk even if there is nothing to allocate.
+            # On a full disk, XFS fails the call even if there is nothing to allocate.
             is_allocated = os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES >= _READERS_FILE_BYTES
             if hasattr(os, "posix_fallocate") and not is_allocated:
                 os.posix_fallocate(descriptor, 0, _READERS_FILE_BYTES)
         except OSError as error:
-            if error.errno in NO_SPACE:  # not every file system can allocate
+            if error.errno in NO_SPACE:  # other errors mean that the file system cannot preallocate
                 raise
         finally:
             os.close(descriptor)
@@ -80,15 +80,18 @@ def _write_in_place(descriptor: int) -> None:
         wanted = struct.pack("i", flags() | _FS_NOCOW_FL)
         fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
         if not flags() & _FS_NOCOW_FL:
-            # Btrfs obeys only for an empty file. The lock fails if another process has the database open.
+            # Btrfs sets the flag only on an empty file. The lock fails if another process has the database
+            # open.
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(descriptor, 0)
             fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
 
 
-def _bytes_of(found: _StatDict) -> int:
+def _bytes_of(statistics: _StatDict) -> int:
     """Return the size of a table's pages, given its statistics."""
-    return (found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"]) * found["psize"]
+    return (
+        statistics["branch_pages"] + statistics["leaf_pages"] + statistics["overflow_pages"]
+    ) * statistics["psize"]
 
 
 class _Timer:
@@ -156,7 +159,7 @@ class Environment:
             raise refusal(f"cannot open {self.path}: {error}") from error
         self._witness = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
         """A second descriptor of the file. Linux reports a failed writeback once to each descriptor, so this
-        one still has the error after LMDB's has taken it."""
+        descriptor still reports the error after LMDB's has consumed it."""
         self._file_size.pad_to((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
         flags = self.lmdb.flags()
         assert flags["sync"], flags
@@ -169,7 +172,8 @@ class Environment:
         self.buffered: Mapping[str, BufferedRows] = {}
         """The change buffer's rows as of the last commit, for the tables that have any."""
         self._next_buffered: dict[int, Mapping[str, BufferedRows]] = {}
-        """The same for the commit in progress, by its id. Readers may see it before `commit` returns."""
+        """The buffered rows of the commit in progress, by its transaction id. Readers may see that commit
+        before `commit` returns."""
         self._switching = threading.Lock()
 
     def begin_read(self) -> tuple[lmdb.Transaction[bytes], Mapping[str, BufferedRows]]:
@@ -261,7 +265,7 @@ class Environment:
 
     def check_durable(self) -> None:
         """After an error, check that the page cache shows only what the disk has. Raises OSError if a sync of
-        the file has failed, and lmdb.Error if the write of a meta page has."""
+        the file has failed, and lmdb.Error if writing a meta page has failed."""
         sync_data(self._witness)
         self.lmdb.begin().abort()
 

@@ -1,6 +1,7 @@
 """Recognizes a data directory that `etcdutl snapshot restore` has written and no etcd has used.
 
-Only then does its database hold all the data. Once etcd has run, its write-ahead log may have newer writes.
+Only in that state does etcd's database hold all the data. Once etcd has run, its write-ahead log may have
+newer writes.
 """
 
 import json
@@ -15,12 +16,12 @@ from raftd.shared.existence import file_exists
 
 ETCD_DIRECTORY: Final = "member"
 IMPORTED_DIRECTORY: Final = "member.imported"
-"""The name of etcd's directory after its import, under which etcd no longer finds it."""
+"""etcd's directory is renamed to this after its import, so that etcd no longer finds it."""
 ETCD_DATABASE: Final = "snap/db"
 
 _FIRST_LOG: Final = "0000000000000000-0000000000000000.wal"
 _LOG_BYTES_MAX: Final = 1 << 20
-"""More than the log of a restored directory takes: it has one entry for each member."""
+"""An upper bound on the log of a restored directory, which has only one entry for each member."""
 _ENTRY, _STATE, _SNAPSHOT = 2, 3, 5
 """Three of the record types of etcd's write-ahead log."""
 _PATH_TO_MEMBER: Final = (3, 4, 4)
@@ -29,8 +30,8 @@ JSON."""
 
 
 def is_fresh_restore(member: Path) -> bool:
-    """True if etcd's directory `member` is as a restore leaves it: its log has one hard state, which only the
-    snapshot's record follows. Raises OSError."""
+    """True if etcd's directory `member` is as a restore leaves it: its log has exactly one hard state,
+    followed only by the snapshot's record. Raises OSError."""
     if not (file_exists(member / "wal" / _FIRST_LOG) and file_exists(member / ETCD_DATABASE)):
         return False
     if [log.name for log in (member / "wal").iterdir() if log.suffix == ".wal"] != [_FIRST_LOG]:
@@ -41,7 +42,7 @@ def is_fresh_restore(member: Path) -> bool:
 
 def restored_members(member: Path) -> list[tuple[str, str]]:
     """Return the name and each peer URL of the members that a fresh restore was given. They are taken from
-    the log, because etcd 3.4 leaves those of the old cluster in the database. Raises OSError or
+    the log, because etcd 3.4 leaves the old cluster's members in the database. Raises OSError or
     ValueError."""
     members = []
     try:
@@ -62,7 +63,8 @@ def _type_of(record: bytes) -> int:
 
 
 def _records(member: Path) -> list[bytes]:
-    """Return the records of the first log; none if it is longer than that of a restore can be."""
+    """Return the records of the first log file; none if the file has more content than a restore could have
+    written."""
     with (member / "wal" / _FIRST_LOG).open("rb") as file:
         log = file.read(_LOG_BYTES_MAX)
     records: list[bytes] = []

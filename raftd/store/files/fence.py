@@ -1,4 +1,5 @@
-"""Fencing: after a storage error, a mark on disk keeps the member from starting until the next reboot.
+"""Fencing: after a storage error, a marker file (the *mark*) keeps the member from starting until the next
+reboot.
 
 After a failed sync, the page cache may hold data that the disk lacks, and the next sync reports success. A
 restarted process could then read back a vote that a power loss would erase. The mark therefore contains the
@@ -62,7 +63,7 @@ class FenceMark:
             try:
                 _write_durably(path, content)
             except OSError:
-                continue  # the caller reports it if all locations fail
+                continue  # the caller reports if all locations fail
             return path
         return None
 

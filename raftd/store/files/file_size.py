@@ -1,12 +1,12 @@
 """Records the length of a database file to detect truncation, and preallocates space.
 
 LMDB reads through a memory map, so reading past the end of a truncated file kills the process with SIGBUS at
-every start. An LMDB file never shrinks. A small sidecar file records its length after each commit that grew
-it, which allows a clear error instead. The sidecar is not synced: after a power loss its value may be too
-low, but never too high.
+every start. An LMDB file never shrinks. So a small sidecar file records the length after each commit that
+grew the database, and a truncation can be reported with a clear error. The sidecar is not synced: after a
+power loss its value may be too low, but never too high.
 
-Syncing a file that has grown also writes its inode and, on most file systems, their journal. Preallocating
-zeros spares the log's journal that cost: up to a third of the sync time.
+Syncing a file that has grown also writes its inode and, on most file systems, the file system's own journal.
+Preallocating zeros spares the log's journal that cost: up to a third of the sync time.
 """
 
 import os
@@ -23,7 +23,8 @@ from raftd.store.limits import PREALLOCATE_BYTES
 
 _WIDTH = 20
 PREALLOCATE_BELOW_BYTES: Final = 3 * PREALLOCATE_BYTES // 4
-"""More space is preallocated when less than this is left. It is the journal's reserve for a full disk."""
+"""More space is preallocated when less than this is left. The preallocated space is the journal's reserve for
+a full disk."""
 
 
 class FileSize:
@@ -47,7 +48,7 @@ class FileSize:
                 "member"
             )
         with refused_on_error(directory):
-            # The directory's path may lead to another member's files later.
+            # Keep the directory open, because its path may later lead to another member's files.
             self._directory = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
     @property
@@ -59,14 +60,14 @@ class FileSize:
         """Pad the file with zeros up to the last page that LMDB may read, so that lost pages show up as
         corruption and not as SIGBUS. A short file alone proves nothing, because LMDB does not write trailing
         free pages."""
-        with suppress(OSError):  # Then the first commit fails too, and reports it.
+        with suppress(OSError):  # if this fails, the first commit fails too, and reports it
             if self._length() < used_bytes:
-                with self._open() as file:  # the power-loss model only sees `ftruncate`
+                with self._open() as file:  # use `ftruncate`, which the tests' power-loss model can see
                     file.truncate(used_bytes)
 
     def record_length(self) -> None:
-        """Record the current length. Call this after a sync has made it durable. A full disk is no error,
-        because the commit has succeeded."""
+        """Record the current length. Call this after a sync has made the length durable. A full disk is
+        ignored here, because the commit itself has succeeded."""
         found_bytes = self._length()
         if found_bytes > self._known_bytes:
             try:

@@ -1,10 +1,11 @@
 """Spreads LMDB's commits evenly, so that they leave room for the log's syncs.
 
 A commit hands all its pages to the disk at once, and a sync of the log then waits in the same queue. A commit
-cannot be paused, but it can begin early, with little to write: after one *step* of bytes. Only a flood of
-small rows may accumulate further, because they share pages, and each flush would write those again.
+cannot be paused, but it can begin early, while there is little to write: after one *step* of bytes. Only a
+flood of small rows may accumulate beyond a step, because such rows share pages, and each flush would write
+the same pages again.
 
-Steps are drawn at random, so that the members take turns.
+The size of each step is random, so that the members do not all commit at the same time.
 """
 
 import random
@@ -26,16 +27,18 @@ def draw_step_bytes() -> float:
 
 
 class Pacing:
-    """Decides when a flush is due by its size. The flush thread calls `note`, and any thread may ask."""
+    """Decides when enough has accumulated for a flush. The flush thread calls `note`; any thread may call
+    `is_due`."""
 
     def __init__(self) -> None:
         self._step_bytes = draw_step_bytes()
         self.limit_bytes = float(FIRST_FLUSH_BYTES)
-        """What the disk has lately flushed within `COMMIT_TARGET_S`."""
+        """The number of bytes that the disk has recently been able to flush within `COMMIT_TARGET_S`."""
 
     def is_due(self, size_bytes: int, rows: int, age_s: float, deleted_rows: int = 0) -> bool:
-        """True if a flush should begin for entries of this size, which have changed `rows` in `age_s`.
-        Of those, a compaction or a range deletion has removed `deleted_rows`."""
+        """True if a flush should begin. The unflushed entries have `size_bytes`, and have changed `rows` rows
+        over the last `age_s`. `deleted_rows` of these rows were removed by a compaction or a range
+        deletion."""
         if size_bytes < self._step_bytes and rows < STEP_ROWS:
             return False
         are_large = size_bytes >= max(self._step_bytes, float((rows - deleted_rows) * SHARED_PAGE_BYTES))
@@ -45,7 +48,7 @@ class Pacing:
     def note(self, size_bytes: int, duration_s: float) -> None:
         """Record a flush that has made this many bytes of entries durable."""
         self._step_bytes = draw_step_bytes()
-        # The time of a small flush is that of its syncs, so it says nothing about the disk's throughput.
+        # A small flush spends its time on syncs, so its duration says nothing about the disk's throughput.
         if size_bytes >= MIN_STEP_BYTES // 2 and duration_s > 0:
             fitting_bytes = max(float(MIN_STEP_BYTES), size_bytes * COMMIT_TARGET_S / duration_s)
             # A throttled volume absorbs a short burst at once, so only large flushes raise the limit.

@@ -1,5 +1,5 @@
-"""Keeps hold of a data directory, whose path may come to mean another one: a volume is mounted late, or the
-directory is moved."""
+"""Holds a data directory open, because its path may later lead to another directory: a volume is mounted
+late, or the directory is moved."""
 
 import os
 from pathlib import Path
@@ -9,8 +9,8 @@ from raftd.store.files.directory import prepare_directory, refused_on_error, res
 
 
 class PinnedDirectory:
-    """An open directory. `path` is its name, for messages. `files` leads to this very directory whatever
-    happens to that name; on a system without /proc it is only the name."""
+    """An open directory. `path` is its name, for messages. `files` is a path that leads to this same
+    directory whatever happens to that name; on a system without /proc, `files` equals `path`."""
 
     def __init__(self, path: Path) -> None:
         """Create the directory if needed, check it and open it. Raises `StoreRefused`."""
@@ -40,4 +40,5 @@ class PinnedDirectory:
         except FileNotFoundError, NotADirectoryError, PermissionError:
             return False
         except OSError:
-            return path == self._given  # a failing disk, which the next write fences
+            # The disk is failing, and the next write will fence the member.
+            return path == self._given

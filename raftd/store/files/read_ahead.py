@@ -1,8 +1,9 @@
 """Turns off Linux's read-ahead for a database while scattered rows are read.
 
 For each page that is not cached, the kernel reads 128 KiB to several MiB around it. That suits a scan, and a
-database that fits into memory. Otherwise it evicts the pages in use, and takes all of a volume's throughput.
-LMDB's own option would slow the scans too, since it cannot be changed while the database is open.
+database that fits into memory. In other cases the read-ahead evicts the pages in use, and takes all of a
+volume's throughput. LMDB's own option for turning it off would slow the scans too, since the option cannot be
+changed while the database is open.
 """
 
 import ctypes
@@ -19,7 +20,7 @@ class ReadAhead:
 
     def __init__(self, path: Path) -> None:
         self._lock = threading.Lock()
-        self._blocks = 0
+        self._disabled_count = 0
         self._maps: list[tuple[int, int]] = []
         with suppress(OSError):
             name = bytes(path.resolve())
@@ -30,7 +31,8 @@ class ReadAhead:
 
     @contextmanager
     def disabled(self) -> Iterator[None]:
-        """Read only the pages that are needed, on all threads. Blocks may overlap."""
+        """Within this context, all threads read only the pages that they need. Several such contexts may
+        overlap."""
         self._count(1)
         try:
             yield
@@ -39,7 +41,7 @@ class ReadAhead:
 
     def _count(self, change: int) -> None:
         with self._lock:
-            self._blocks += change
+            self._disabled_count += change
             for start, end in self._maps:
-                advice = mmap.MADV_RANDOM if self._blocks else mmap.MADV_NORMAL
+                advice = mmap.MADV_RANDOM if self._disabled_count else mmap.MADV_NORMAL
                 ctypes.CDLL(None).madvise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), advice)

@@ -1,12 +1,14 @@
 """Classifies disk errors: the disk is full, the member must be fenced, or its data is corrupt.
 
-A write that finds no space leaves only bytes that nothing refers to: LMDB's pages before their meta page, or
-a journal record that was never acknowledged. A failed sync may leave the page cache showing what the disk
-lacks. LMDB reports both alike, so the files are asked which it was (`Environment.check_durable`). The free
-space is no evidence: whoever filled the disk may have freed it again, and a full disk may fail too.
+A write that finds no space is harmless, because it leaves only bytes that nothing refers to: LMDB's pages
+without their meta page, or a journal record that was never acknowledged. A failed sync is not: it may leave
+the page cache showing data that the disk lacks. LMDB reports both alike, so `Environment.check_durable` tests
+the files to tell them apart. The free space is no evidence: whoever filled the disk may have freed the space
+again, and a full disk may also be failing.
 
-A real EIO of a page write is therefore reported as a full disk. Storage that runs out of space only in a sync
-or an overwrite, such as a thin volume, NFS or a copy-on-write file system, may fence the member.
+As a consequence, a real EIO from a page write is reported as a full disk. Conversely, storage that runs out
+of space only in a sync or an overwrite, such as a thin volume, NFS or a copy-on-write file system, may fence
+the member.
 """
 
 import errno
@@ -26,15 +28,16 @@ FATAL_STORE_ERRORS = (lmdb.Error, OSError, StoreRefused, DiskFull, Fenced)
 
 
 def is_fatal_store_error(error: BaseException) -> bool:
-    """True if a background task has failed because of the store. A plain OSError may come from any file or
-    socket, and the store's own become `DiskFull` or `Fenced`."""
+    """True if a background task has failed because of the store. A plain OSError does not count: it may come
+    from any file or socket, and the store converts its own into `DiskFull` or `Fenced`."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_fatal_store_error, error.exceptions))
     return isinstance(error, FATAL_STORE_ERRORS) and not isinstance(error, OSError)
 
 
 OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-"""These say nothing about the disk: the node stops, and may start again at once."""
+"""These errors say nothing about the disk, so the node stops without being fenced, and may start again at
+once."""
 
 
 class StorageErrors:
@@ -62,8 +65,9 @@ class StorageErrors:
             return error
         if code_of(error) in OUT_OF_RESOURCES:
             return error
-        # LMDB swallows the error of a bad root page when it opens a table, and only invalidates the
-        # transaction. A failed write does that too, but its transaction is not used again.
+        # When LMDB opens a table with a bad root page, it swallows the error and only invalidates the
+        # transaction, so BadTxnError means damage. A failed write also invalidates its transaction, but such
+        # a transaction is not used again.
         if isinstance(error, DAMAGE) or (isinstance(error, lmdb.BadTxnError) and self._fenced is None):
             return Damaged(f"a database in {self._directory} is damaged: {error}")
         with self._lock:
@@ -85,7 +89,7 @@ class StorageErrors:
 
     def _is_lack_of_space(self, error: lmdb.Error | OSError) -> bool:
         if isinstance(error, OSError):
-            return error.errno in NO_SPACE  # our own syncs never report these
+            return error.errno in NO_SPACE  # our own syncs report a lack of space as EIO
         if code_of(error) not in LMDB_NO_SPACE:
             return False
         try:

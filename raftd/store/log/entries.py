@@ -78,8 +78,8 @@ def trim_entries(changes: Changes, position: LogPosition, last: int) -> None:
 
 def reset_to_snapshot(changes: Changes, position: LogPosition, index: int, term: int) -> bool:
     """Align the log with a snapshot that ends at this entry. A log that contains the entry is kept; any other
-    is cleared and continues after it. Return True if it was cleared. Updates `position`, which the caller
-    stores."""
+    log is cleared, and continues after that entry. Return True if the log was cleared. Updates `position`,
+    which the caller stores."""
     if index <= position.base_index:
         return False  # the log has advanced since the snapshot
     record = changes.get(LOG, log_key(index))

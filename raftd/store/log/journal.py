@@ -8,9 +8,9 @@ replayed.
 
 Each record starts on a new block, so no write touches acknowledged data. The journal ends at the first
 position without a valid record of its generation: a record torn by a power loss was never acknowledged. But
-if a later record exists, the invalid one was once complete, and is reported as corrupt.
+if a valid record follows, the invalid record was once complete, and is reported as corrupt.
 
-A damaged last record cannot be told from one that a power loss has torn.
+A damaged last record cannot be distinguished from a record that a power loss has torn.
 """
 
 import errno
@@ -45,7 +45,7 @@ class Journal:
         self.begin(0)
 
     def begin(self, generation: int) -> None:
-        """Start a generation at offset 0. The database must contain all earlier ones."""
+        """Start a generation at offset 0. The database must contain all earlier generations."""
         self._generation = generation
         self._number = 0
         self.used_bytes = 0
@@ -67,11 +67,11 @@ class Journal:
         sync_data(self._descriptor)
 
     def needs_preallocation(self, wanted_bytes: int) -> bool:
-        """True if records after that many bytes might make the file longer."""
+        """True if the file has too little preallocated space beyond `wanted_bytes`."""
         return self._file_size.needs_preallocation(wanted_bytes)
 
     def preallocate(self, wanted_bytes: int) -> None:
-        """Extend the file by one step, if it needs that. Raises OSError."""
+        """Extend the file by one step if `needs_preallocation`. Raises OSError."""
         self._file_size.preallocate(wanted_bytes)
 
     def read(self, generation: int) -> list[bytes]:

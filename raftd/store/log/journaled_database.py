@@ -33,10 +33,10 @@ class Changes:
     """An open write transaction that records the changes made through it."""
 
     def __init__(self, environment: Environment, transaction: lmdb.Transaction[bytes]) -> None:
-        self.made: list[tuple[str, bytes, bytes | None]] = []
-        """Table, key, and the record or None for a deletion."""
+        self.recorded: list[tuple[str, bytes, bytes | None]] = []
+        """Each change so far: the table, the key, and the record or None for a deletion."""
         self.size_bytes = 0
-        """The size of those records."""
+        """The total size of the records that were put."""
         self._handles = environment.handles
         self._transaction = transaction
 
@@ -46,17 +46,17 @@ class Changes:
     def put(self, table: str, key: bytes, record: bytes) -> None:
         """Store a record. Keys of the table `log` must be put in ascending order."""
         self._transaction.put(key, record, append=table == LOG, db=self._handles[table])
-        self.made.append((table, key, record))
+        self.recorded.append((table, key, record))
         self.size_bytes += len(record)
 
     def delete(self, table: str, key: bytes) -> bool:
         """Delete a record. Return False if it did not exist."""
-        self.made.append((table, key, None))
+        self.recorded.append((table, key, None))
         return self._transaction.delete(key, db=self._handles[table])
 
-    def repeat(self, made: Iterable[Sequence[Any]]) -> None:
-        """Make recorded changes again. Those from the journal are lists, not tuples."""
-        for table, key, record in made:
+    def repeat(self, recorded: Iterable[Sequence[Any]]) -> None:
+        """Make recorded changes again. Changes decoded from the journal are lists, not tuples."""
+        for table, key, record in recorded:
             if record is None:
                 self.delete(table, key)
             else:
@@ -97,9 +97,11 @@ class Writing(Changes):
 
 
 class JournaledEnvironment:
-    """An LMDB environment with a journal. Its transaction belongs to the thread that began it. After an
-    error, only `abort` (on that thread) and `close` may be called, or `postpone_commit` if `tidy` or `commit`
-    found no space."""
+    """An LMDB environment with a journal. Its transaction belongs to the thread that began it.
+
+    After an error, only `abort` (on that thread) and `close` may be called. The exception is a lack of space
+    in `tidy` or `commit`, from which `postpone_commit` recovers.
+    """
 
     def __init__(self, environment: Environment, journal: Journal) -> None:
         self._environment = environment
@@ -111,7 +113,7 @@ class JournaledEnvironment:
         self.commit_due: float | None = None
         """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
         self.is_commit_postponed = False
-        """True from a commit that found no space until one succeeds."""
+        """True after a commit has found no space, until a commit succeeds."""
         self._step_bytes = draw_step_bytes()
 
     def recover(self) -> None:
@@ -153,14 +155,14 @@ class JournaledEnvironment:
         return Writing(self._environment, self._write_transaction(), lambda _: self.commit(), self.abort)
 
     def _postpone(self, changes: Changes) -> None:
-        self._postponed += changes.made
+        self._postponed += changes.recorded
         self._uncommitted_bytes += changes.size_bytes
 
     def _append(self, changes: Changes) -> None:
-        made, self._postponed = self._postponed + changes.made, []
+        recorded, self._postponed = self._postponed + changes.recorded, []
         self._uncommitted_bytes += changes.size_bytes
         with self._environment.timed:
-            self._journal.append(pack(made))
+            self._journal.append(pack(recorded))
         if self._journal.used_bytes >= MAX_JOURNAL_BYTES:
             self.commit()
 
@@ -172,15 +174,16 @@ class JournaledEnvironment:
             (is_large and not self.is_commit_postponed) or time.monotonic() >= self.commit_due
         ):
             self.commit()
-        # The journal is the reserve for a full disk, so it grows even if early commits keep it from filling.
+        # The journal's file is the reserve for a full disk, so it must grow to its full size even if early
+        # commits keep the journal from filling.
         wanted_bytes = max(self._journal.used_bytes, min(self._committed_bytes, JOURNAL_BYTES))
         if self._journal.needs_preallocation(wanted_bytes):
             with self._environment.timed:
                 self._journal.preallocate(wanted_bytes)
 
     def postpone_commit(self) -> None:
-        """Rebuild the transaction that a failed commit has discarded. The journal has kept its changes, and
-        takes more until it is full."""
+        """Rebuild the transaction that a failed commit has discarded. The journal still has the transaction's
+        changes, and accepts more until it is full."""
         self.abort()
         changes = Changes(self._environment, self._write_transaction())
         for body in self._journal.read_appended():

@@ -1,9 +1,9 @@
 """Cluster membership, and its encoding in log entries: one at index 1 of every log, and one for each change.
 
-An initial member's id is the random id of its data directory. A member added later gets a random id, which
-the first directory to join adopts. A wiped directory therefore cannot return under its old identity. The
-cluster id is a hash of the token and the initial members' ids, so two clusters started from the same command
-line still differ. --force-new-cluster draws a new one.
+An initial member's id is the random id of its data directory. A member that is added later gets a random id,
+and the first directory that joins as that member adopts the id. A wiped directory therefore cannot return
+under its old identity. The cluster id is a hash of the token and the initial members' ids, so two clusters
+started from the same command line still differ. --force-new-cluster draws a new cluster id.
 """
 
 import hashlib
@@ -42,7 +42,8 @@ class Member:
     directory_id: int = 0
     """The random id of the data directory that joined as this member; 0 if it equals the member's id."""
     expected_name: str = ""
-    """The name under which it was added, until it joins. It is only shown: any name may join."""
+    """The name under which the member was added, until it joins. It is only displayed: a node of any name may
+    join."""
 
     @property
     def has_joined(self) -> bool:
@@ -67,8 +68,8 @@ class ClusterIdentity:
     removed: tuple[int, ...] = ()
     """The ids of the last `MAX_REMOVED` removed members, which must not return."""
     payload_format: int = 0
-    """The cluster's format level: the newest format of log entries that all members read when they were last
-    seen. 0 if it is not known."""
+    """The cluster's format level: the newest format of log entries that all members could read when they were
+    last seen. 0 if it is not known."""
     declaration: Declaration | None = None
 
     def __post_init__(self) -> None:
@@ -144,9 +145,14 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
 
 
 def _member(
-    number: int, name: str, peer_urls: list[str], client_urls: list[str], role: int = 0, directory_id: int = 0
+    member_id: int,
+    name: str,
+    peer_urls: list[str],
+    client_urls: list[str],
+    role: int = 0,
+    directory_id: int = 0,
 ) -> Member:
-    return Member(number, name, tuple(peer_urls), tuple(client_urls), MemberRole(role), directory_id)
+    return Member(member_id, name, tuple(peer_urls), tuple(client_urls), MemberRole(role), directory_id)
 
 
 def _declaration(generation: int, members: list[list[str]]) -> Declaration:

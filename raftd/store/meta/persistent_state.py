@@ -25,9 +25,10 @@ SNAPSHOT_KEY = b"snapshot"
 
 @dataclass(frozen=True, slots=True)
 class DirectoryIdentity:
-    """The identity of a directory. `member_id` is random, made with the directory, never 0 and never changed;
-    `name` and `token` are None until `Store.claim`, `cluster_id` until `Store.bootstrap`. The latter is the
-    cluster that the directory first belonged to; after --force-new-cluster, the membership has another id."""
+    """The identity of a directory. `member_id` is random, made with the directory, never 0 and never changed.
+    `name` and `token` are None until `Store.claim`, and `cluster_id` is None until `Store.bootstrap`.
+    `cluster_id` is the cluster that the directory first belonged to; after --force-new-cluster, the
+    membership has another id."""
 
     member_id: int
     name: str | None = None
@@ -74,7 +75,7 @@ def read_snapshot(sealed: bytes | None) -> tuple[int, int] | None:
 
 
 @dataclass(slots=True)
-class AppliedState:
+class FlushedState:
     """The member that owns the tables, their applied index, and each table's checksum."""
 
     member_id: int
@@ -91,11 +92,11 @@ class AppliedState:
         return seal(STATE_KEY, [self.member_id, self.applied_index, checksums])
 
 
-def empty_state(member_id: int, tables: Sequence[str]) -> AppliedState:
-    return AppliedState(member_id, 0, {table: TableChecksum() for table in tables})
+def empty_state(member_id: int, tables: Sequence[str]) -> FlushedState:
+    return FlushedState(member_id, 0, {table: TableChecksum() for table in tables})
 
 
-def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
+def read_state(sealed: bytes | None, tables: Sequence[str]) -> FlushedState:
     """Decode the applied state. A table that the record lacks is new and empty; a table that this release
     does not know is an error."""
     member_id, applied_index, stored = unseal(STATE_KEY, sealed, 3)

@@ -19,26 +19,26 @@ class AppliedView(FlushedTables):
     """A snapshot of the tables that includes all applied entries, flushed or not. One thread at a time may
     read it, and it must be closed. All methods may raise CorruptRecord."""
 
-    __slots__ = ("_frozen", "_made", "_overlays")
+    __slots__ = ("_frozen", "_overlays", "_taken")
 
     def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
         """All changes in the memtables must have been frozen."""
         super().__init__(environment)
         self._frozen = {table: memtable.frozen_rows[:] for table, memtable in memtables.items()}
         self._overlays = {table: memtable.overlays for table, memtable in memtables.items()}
-        self._made: dict[str, Overlay] = {}
+        self._taken: dict[str, Overlay] = {}
 
     def close(self) -> None:
-        while self._made:
-            table, overlay = self._made.popitem()
+        while self._taken:
+            table, overlay = self._taken.popitem()
             self._overlays[table].release(overlay)
         super().close()
 
     def _overlay(self, table: str) -> Overlay:
-        if table not in self._made:
+        if table not in self._taken:
             missing = partial(self._missing_in_lmdb, table)
-            self._made[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), missing)
-        return self._made[table]
+            self._taken[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), missing)
+        return self._taken[table]
 
     def get(self, table: str, key: bytes) -> Any:
         rows = self._overlay(table).rows

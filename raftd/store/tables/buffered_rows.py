@@ -1,7 +1,7 @@
-"""One table's rows in the change buffer, as of one LMDB commit, and how readers lay them over the table.
+"""One table's rows in the change buffer, as of one LMDB commit, and how readers merge them with the table.
 
 A *change* is one byte for its kind, followed by the row's new record. `raftd.store.tables.change_buffer`
-makes them.
+creates the changes.
 """
 
 from bisect import bisect_right
@@ -45,7 +45,7 @@ class BufferedRows:
         self._starts = [b""]
         self._buckets: list[dict[bytes, bytes]] = [{}]
         self._growths = [0]
-        """For each bucket, the rows that it creates minus those that it deletes."""
+        """For each bucket: the number of rows that its changes create, minus the number that they delete."""
 
     def copy(self) -> BufferedRows:
         rows = BufferedRows()
@@ -86,7 +86,7 @@ class BufferedRows:
                     yield key, bucket[key]
 
     def growth_between(self, start: bytes, end: bytes | None) -> int:
-        """Return the number of rows in a range, minus that in the table's own pages."""
+        """Return by how many rows the changes make a range larger than it is in the table's own pages."""
         if end is not None and end <= start:
             return 0
         first = self._number_of(start)
@@ -104,7 +104,7 @@ class BufferedRows:
         charge: Callable[[int], None],
     ) -> Iterator[_Columns]:
         """Given batches of a range from the table's own pages, yield the range's current rows. `charge` is
-        told of the work, and may raise."""
+        called with the amount of work, and may raise."""
         for keys, values in batches:
             if reverse:
                 changes, end = self.between(keys[-1], end), keys[-1]

@@ -1,16 +1,16 @@
 """The change buffer: scattered changes of a large table wait here until they can share its pages.
 
-LMDB rewrites a page for each row that changes in it. With random keys, every put would cost a cloud's volume
-one of its few thousand writes per second, and the log's syncs would queue behind them. So, as InnoDB does, a
-flush only appends such changes to a table of their own. It then *merges* the next slice of the buffer, in key
-order, into a bounded number of the table's pages. One pass over the keys is a *sweep*. The more is written,
-the more rows have gathered for each page when the sweep reaches it.
+LMDB rewrites a whole page for each row that changes in it. With random keys, every put would cost a cloud
+volume one of its few thousand writes per second, and the log's syncs would queue behind those writes. So, as
+InnoDB does, a flush only appends such changes to a table of their own. The flush then *merges* the next slice
+of the buffer, in key order, into a bounded number of the table's pages. One pass over the keys is a *sweep*.
+The more is written, the more rows have gathered for each page when the sweep reaches it.
 
 Buffered rows are flushed like all others: they are durable, and every reader sees them, from a copy in memory
 (`raftd.store.tables.buffered_rows`). Only the table checksums and blocks leave them out.
 
-The price is about 12 MB for each such table, five flushes per second while any rows are left, and a merge of
-all before a defragmentation or a follower's snapshot.
+The cost is about 12 MB of memory for each buffered table, five flushes per second while the buffer has any
+rows, and a merge of the whole buffer before a defragmentation or a follower's snapshot.
 """
 
 import math
@@ -38,15 +38,16 @@ _Run = list[tuple[bytes, Any]]
 _NUMBER_BYTES: Final = 8
 _SAMPLED_KEYS: Final = 8
 _SHARING_DISTANCE_MAX: Final = 16
-"""Changes that are more rows apart seldom share a page."""
+"""Changes that are more than this many rows apart seldom share a page."""
 _SAMPLES_MAX: Final = 64
-"""For one set of rows. Each LMDB call releases the GIL too briefly for the event loop to take it, yet
-restarts the interval after which the loop would demand it. So samples in close succession starve the loop."""
+"""The most samples for one set of rows. Each LMDB call releases the GIL too briefly for the event loop to
+take it, yet restarts the interval after which the loop would demand the GIL. So many samples in close
+succession would starve the loop."""
 
 
 class _TableBuffer:
-    """One table's buffered rows, and the numbered records in `CHANGE_BUFFER` from which a start rebuilds
-    them."""
+    """One table's buffered rows, and the numbered records in `CHANGE_BUFFER` from which they are rebuilt at
+    startup."""
 
     def __init__(self, table: str) -> None:
         self.table = table
@@ -55,13 +56,15 @@ class _TableBuffer:
         self._position = b""
         """Where the sweep continues."""
         self._end = b""
-        """Where it ends. That is fixed when it begins, or it would follow ascending keys forever."""
+        """Where the sweep ends. This is fixed when the sweep begins, or it would follow ascending keys
+        forever."""
         self._records: list[bytes] = []
         self._older_records = 0
-        """How many of them were written before the sweep began, and so are obsolete when it ends."""
+        """How many of `_records` were written before the sweep began, and so are obsolete when the sweep
+        ends."""
         self._recorded_changes = 0
         self._older_changes = 0
-        """How many changes are in all records, and in the older ones."""
+        """The number of changes in all records, and in the older records."""
         self._has_sweep_ended = False
         self._next_number = 0
 
@@ -88,12 +91,13 @@ class _TableBuffer:
         return keys
 
     def take_records(self, changes_per_row_max: int) -> ImmutableMemtable:
-        """Return the changes of `CHANGE_BUFFER` that bring it up to date."""
+        """Return the changes to the table `CHANGE_BUFFER` that bring it up to date with this buffer."""
         if not self.rows.count:
             return ImmutableMemtable({}, dict.fromkeys(self._records), {})
         is_rewrite = self._recorded_changes > changes_per_row_max * self.rows.count
         if is_rewrite:
-            # Keys that keep arriving just ahead of the sweep can hold it up for any time.
+            # Do not wait for the sweep to end: keys that keep arriving just ahead of it can hold it up
+            # indefinitely.
             self._unrecorded = dict(self.rows.between(b"", None))
             self._mark_records_as_older()
         self._recorded_changes += len(self._unrecorded)
@@ -129,7 +133,7 @@ class ChangeBuffer:
 
     @property
     def is_empty(self) -> bool:
-        """As of the last flush."""
+        """True if the last flush has left no rows in the buffer."""
         return not self._environment.buffered
 
     @property
@@ -138,7 +142,7 @@ class ChangeBuffer:
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
-        """Write all rows in place meanwhile, and merge at full speed."""
+        """Within this context, all rows are written in place, and the buffer is merged at full speed."""
         self._suspensions += 1
         try:
             yield
@@ -146,7 +150,7 @@ class ChangeBuffer:
             self._suspensions -= 1
 
     def load(self, transaction: lmdb.Transaction[bytes]) -> Mapping[str, BufferedRows]:
-        """Return to the buffer of the last flush, and return its rows. Raises CorruptRecord."""
+        """Reset the buffer to its state at the last flush, and return its rows. Raises CorruptRecord."""
         self._tables = {}
         with transaction.cursor(self._environment.handles[CHANGE_BUFFER]) as cursor:
             for key, record in cursor:
@@ -159,7 +163,7 @@ class ChangeBuffer:
         return self._copies()
 
     def write(self, table: str, memtable: ImmutableMemtable, pause: Pause) -> None:
-        """Buffer those of a table's changes that are small and scattered, and write the others in place."""
+        """Buffer a table's small and scattered changes, and write the other changes in place."""
         capacity = self._capacity(table)
         if not capacity and table not in self._tables:
             self._write_in_place(table, memtable, pause)
@@ -178,14 +182,14 @@ class ChangeBuffer:
                         else:
                             in_place.update(chunk)
         if buffer.rows.count:
-            # An older change in the buffer would hide the new row.
+            # Merge any buffered change of these keys first, because it would hide the new row.
             for keys in in_batches(chain(rest.inserted, rest.changed), ROWS_PER_CALL):
                 self._merge(buffer, keys, pause)
         self._write_in_place(table, rest, pause)
 
     def merge(self, pause: Pause) -> Mapping[str, BufferedRows]:
-        """End a flush: merge the next slices, and record the buffer's changes. Return its rows, for the
-        readers of this commit."""
+        """End a flush: merge the next slices, and record the buffer's changes. Return the buffer's rows, for
+        the readers of this commit."""
         pages = sum([min(buffer.rows.count, self._pages(table)) for table, buffer in self._tables.items()])
         share = self.limits.merged_pages / max(pages, 1)
         for table, buffer in list(self._tables.items()):
@@ -199,7 +203,7 @@ class ChangeBuffer:
         return self._copies()
 
     def _merge(self, buffer: _TableBuffer, keys: Sequence[bytes], pause: Pause) -> None:
-        """Move those of the keys that are buffered into the table's own pages."""
+        """Move any buffered changes of these keys into the table's own pages."""
         rows = ImmutableMemtable({}, {}, {})
         for key in keys:
             if (change := buffer.rows.get(key)) is not None:
@@ -212,8 +216,9 @@ class ChangeBuffer:
     def _scattered(self, cursor: lmdb.Cursor, runs: list[_Run], pause: Pause) -> set[int]:
         """Return the numbers of the runs that would cost too many pages if they were written in place.
 
-        Changes that together span fewer rows than a small table has share its few pages. The deletions of a
-        compaction often do: they fall among the versions that it has kept so far, one for each key.
+        Changes that together span no more rows than a small table has share few pages, so they do not count
+        as scattered. The deletions of a compaction are often like that: they fall among the versions that the
+        compaction has kept so far, one for each key.
         """
         distance = self.limits.scattered_distance
         apart = {number for number, run in enumerate(runs) if _are_apart(cursor, run, distance, pause)}
@@ -264,15 +269,15 @@ def _runs_to_sample(rows: Mapping[bytes, Any]) -> Iterator[_Run]:
 def _buffer_small_rows(
     buffer: _TableBuffer, cursor: lmdb.Cursor, rows: Sequence[tuple[bytes, Any]], source: ImmutableMemtable
 ) -> list[tuple[bytes, Any]]:
-    """Buffer rows of `source`. Return those that would take much memory, or keep much space from being
-    freed."""
+    """Buffer rows of `source`. Return the rows that were not buffered, because they would take much memory or
+    keep much space from being freed."""
     large: list[tuple[bytes, Any]] = []
     records, _ = encode_rows(*columns(rows))
     for (key, value), record in zip(rows, records, strict=True):
         stored_bytes = 0
         if (older := buffer.rows.get(key)) is not None:
             is_stored = not older.startswith(CREATED)
-        elif key in source.inserted or key in source.crcs:  # the latter are small
+        elif key in source.inserted or key in source.crcs:  # rows with a cached CRC are small
             is_stored = source.crcs.get(key) is not None and key not in source.inserted
         else:
             stored_bytes = len(cursor.get(key) or b"")

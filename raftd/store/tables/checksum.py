@@ -1,7 +1,7 @@
-"""The table checksum: a table's row count and the sum of its rows' CRCs, which reveal missing rows.
+"""The table checksum: a table's row count and the sum of its rows' CRCs, which together reveal missing rows.
 
-Per-row CRCs cannot do that, because a lost page takes them with it. The checksum is updated whenever rows are
-written to LMDB, stored with the applied index, and checked by `raftd.store.verify`.
+The rows' own CRCs cannot reveal that, because they vanish with a lost page. The checksum is updated whenever
+rows are written to LMDB, stored with the applied index, and checked by `raftd.store.verify`.
 """
 
 from dataclasses import dataclass, field

@@ -65,8 +65,8 @@ class ImmutableMemtable:
 
     @property
     def _caches_crcs(self) -> bool:
-        """True if the CRCs of the changed rows are worth caching. Of a very large batch, few rows change
-        again soon."""
+        """True if the CRCs of the changed rows are worth caching. In a very large batch they are not, because
+        few of its rows change again soon."""
         return len(self.changed) <= CACHED_BATCH_ROWS_MAX
 
     def _insert(
@@ -91,8 +91,8 @@ class ImmutableMemtable:
     def _encode_changes(
         self, cursor: lmdb.Cursor, checksum: TableChecksum, pause: Callable[[], None]
     ) -> tuple[list[tuple[bytes, bytes]], list[tuple[bytes, None]], list[tuple[bytes, None]]]:
-        """Return the records to write, the keys among them that LMDB lacks, and the keys to delete. The
-        records replace the stored ones in the checksum's hash."""
+        """Return the records to write, the keys among them that LMDB lacks, and the keys to delete. In the
+        checksum's hash, the new records are substituted for the stored ones."""
         # Encode in insertion order, which is the objects' order in memory, and sort afterwards.
         rows: list[tuple[bytes, bytes]] = untracked([])
         new: list[tuple[bytes, None]] = untracked([])
@@ -101,7 +101,8 @@ class ImmutableMemtable:
         while keys := list(islice(key_iterator, ROWS_PER_CALL)):
             pause()
             values = list(islice(value_iterator, ROWS_PER_CALL))
-            # Most chunks have no None, which `all` shows at the speed of C. A 0 only costs the closer look.
+            # Most chunks have no None, which `all` shows at C speed. Any other false value, such as 0, only
+            # causes a needless second pass.
             if not all(values):
                 deleted += [(key, None) for key, value in zip(keys, values, strict=True) if value is None]
                 keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
@@ -140,8 +141,8 @@ class ImmutableMemtable:
         return zip(keys, records, strict=True)
 
     def _delete(self, cursor: lmdb.Cursor, checksum: TableChecksum, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Delete rows, and return the keys of those that existed. Some rows were created and deleted since
-        the last flush."""
+        """Delete rows, and return the keys of the rows that existed in LMDB. LMDB never had a row that was
+        both created and deleted since the last flush."""
         if not checksum.crcs.keys().isdisjoint(keys):
             for key in keys:
                 checksum.crcs.pop(key, None)

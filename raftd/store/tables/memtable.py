@@ -24,8 +24,8 @@ class Memtable:
 
     `inserted` holds new rows, which LMDB lacks and which were never looked up there. `known` caches other
     rows that were read or written, with None for a missing row; `changed` is the subset that was written.
-    `frozen` holds the immutable memtables that await a flush, oldest first. Any row in none of these is
-    current in LMDB.
+    `frozen` holds the immutable memtables that await a flush, oldest first. For any other row, LMDB has the
+    current value.
     """
 
     __slots__ = (
@@ -49,14 +49,16 @@ class Memtable:
         """The CRCs of the LMDB records read since the last `freeze`, for the flush thread."""
         self.frozen: list[ImmutableMemtable] = []
         self.frozen_rows: list[ImmutableRows] = []
-        """The rows of `frozen`, for other threads, because `mark_flushed` empties the objects in `frozen`."""
+        """The rows of `frozen`, for other threads. They cannot use `frozen` itself, because `mark_flushed`
+        empties its objects."""
         self.overlays = Overlays()
         self._uncached = 0
         """How many of the oldest `frozen` memtables have changed rows that may be missing from `known`."""
         self._not_in_known = [self.inserted]
         """The dictionaries of unflushed rows that `known` may lack, newest first."""
         self.index: UnflushedIndex | None = None
-        """None until a range is read after a flush, so that writes alone pay nothing for it."""
+        """Created at the first range read after a flush, so that a workload of only writes does not pay for
+        it."""
 
     @property
     def changed_rows(self) -> int:
@@ -118,7 +120,7 @@ class Memtable:
         self._update(rows)
 
     def delete_all(self, rows: dict[bytes, None]) -> None:
-        """Delete existing rows, wherever they are."""
+        """Delete existing rows, whether or not they are in `inserted`."""
         if self.index is not None:
             self.index.deletions += rows
         for key in self.inserted.keys() & rows.keys():

@@ -104,7 +104,7 @@ def count_between(
     rows: lmdb.Cursor, blocks: lmdb.Cursor, start: bytes, end: bytes | None, charge: Callable[[int], None]
 ) -> int:
     """Return the number of rows with start ≤ key < end (None: unbounded). Only the partial blocks at both
-    ends are counted row by row. `charge` is told of the work as it proceeds, and may raise."""
+    ends are counted row by row. `charge` is called with the amount of work as it proceeds, and may raise."""
     between: list[tuple[bytes, bytes]] = []
     if blocks.set_range(start or FIRST):
         for key, record in blocks.iternext():

@@ -66,7 +66,7 @@ class Overlay:
         return _between(self._keys, start, end)
 
     def growth_between(self, start: bytes, end: bytes | None) -> int:
-        """Return the range's row count minus its row count in LMDB."""
+        """Return by how many rows the unflushed changes make a range larger than it is in LMDB."""
         return len(_between(self._missing_in_lmdb, start, end)) - len(_between(self._deleted, start, end))
 
     def has_same_keys_as_flushed(self, first: bytes, last: bytes) -> bool:
@@ -87,7 +87,7 @@ class Overlays:
     def take(self, frozen: Sequence[ImmutableRows], commit: int, missing_in_lmdb: MissingInLmdb) -> Overlay:
         """Return the overlay of these rows. The caller must `release` it."""
         with self._lock:
-            # Remove it from the cache first, so that it is dropped if extending it fails.
+            # Remove the overlay from the cache first, so that it is dropped if extending it fails.
             overlay, self._latest = self._latest, None
             if overlay is None or overlay.commit != commit or overlay.parts > len(frozen):
                 overlay = Overlay(commit)

@@ -55,7 +55,8 @@ class FlushedTables:
         return list(map(by_key.get, keys))
 
     def _buffered_records(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Return the records of those keys that are in the change buffer, with None for a deleted row."""
+        """Return the buffered record of each key that is in the change buffer, with None for a deleted
+        row."""
         buffered = self._buffered.get(table)
         if buffered is None:
             return {}
@@ -83,7 +84,8 @@ class FlushedTables:
             if not _seek_first(cursor, start, end, reverse):
                 return
             if not reverse and end is not None:
-                # A node of the key trie (`raftd.kv.schema.key_encoding`) often has a single row.
+                # A shortcut for a range of one row, which is common for a node of the key trie
+                # (`raftd.kv.schema.key_encoding`).
                 key, record = cursor.item()
                 if key >= end:
                     return
@@ -128,12 +130,12 @@ class FlushedTables:
         """Account for work that is about to be done. A subclass may raise to stop it."""
 
     def _missing_in_lmdb(self, table: str, keys: list[bytes]) -> list[bytes]:
-        """Return those of the sorted keys that LMDB does not have."""
+        """Given sorted keys, return the ones that LMDB does not have."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
             if changed := self._buffered_records(table, keys):
                 return [key for key in keys if not (changed[key] if key in changed else cursor.set_key(key))]
             if not keys or not cursor.set_range(keys[0]):
-                return keys  # the table grows at its end
+                return keys  # all are beyond the last row, as when a table grows at its end
             return list(filterfalse(cursor.set_key, keys))
 
     def get_record(self, table: str, key: bytes) -> bytes | None:

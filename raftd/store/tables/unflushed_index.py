@@ -17,21 +17,22 @@ _HALF_OPEN: Final = (True, False)
 
 
 class UnflushedIndex:
-    """The memtable only appends to `pending`. Before a range is read, those keys are passed to `update`,
-    which looks them up. After a bulk load that would take long, so a large backlog is only sorted
+    """The memtable only appends to `pending`. Before a range is read, the pending keys are passed to
+    `update`, which looks them up. After a bulk load that would take long, so a large backlog is only sorted
     (`sort_pending`), and a reader takes just the keys in its range.
 
-    Invariant: for a key that is not in `pending`, `deletions` or `_runs`, `_created` has it if it exists and
-    LMDB lacks it, and `_deleted` has it if it is the other way round. `_is_flushed` has the keys of both.
+    Invariant, for each key that is not in `pending`, `deletions` or `_runs`: the key is in `_created` if its
+    row exists now but not in LMDB, and in `_deleted` if its row exists only in LMDB. `_is_flushed` has the
+    keys of both lists.
     """
 
     def __init__(self, pending: list[bytes]) -> None:
         self.pending = pending
         """Keys that may have been created or deleted since the last `update`."""
         self.deletions: list[bytes] = []
-        """More such keys, which were deleted in bulk. Only a count needs them."""
+        """Further pending keys, which were deleted in bulk. Only a count needs to process them."""
         self._runs: list[list[bytes]] = []
-        """More such keys, in sorted runs."""
+        """Further pending keys, in sorted runs."""
         self._created = SortedList()
         self._deleted = SortedList()
         self._is_flushed: dict[bytes, bool] = {}
@@ -43,10 +44,11 @@ class UnflushedIndex:
             self.deletions = []
 
     def sort_pending(self, end: bytes | None) -> int:
-        """Move pending keys into a sorted run, before a range up to `end` is read. Return how many.
+        """Move pending keys into a sorted run, before a range up to `end` is read. Return the number of keys
+        moved.
 
-        That pays if there are many, or if they were appended beyond the range, as new versions are while a
-        compaction reads old ones.
+        Sorting pays if there are many pending keys, or if they all lie beyond the range, as new versions do
+        while a compaction reads old ones.
         """
         if len(self.pending) >= SORTED_RUN_KEYS_MIN:
             run = sorted(self.pending[-SORT_CHUNK_KEYS:])
@@ -118,7 +120,7 @@ class UnflushedIndex:
                 start = keys[-1] + b"\0"
 
     def growth_between(self, start: bytes, end: bytes | None) -> int:
-        """Return the number of rows in a range, minus that in LMDB."""
+        """Return by how many rows the unflushed changes make a range larger than it is in LMDB."""
         return _count(self._created, start, end) - _count(self._deleted, start, end)
 
 

@@ -12,8 +12,9 @@ _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrac
 
 
 def untracked[C: dict[bytes, Any] | list[Any]](container: C) -> C:
-    """Return the container, which must never hold a reference to itself, however indirect. It is freed as
-    usual when its last reference goes. Python may track a dictionary again when rows are added to it."""
+    """Hide the container from the garbage collector, and return it. The container must never hold a reference
+    to itself, however indirect. It is freed as usual when its last reference goes. Python may track a
+    dictionary again when rows are added to it."""
     if gc.is_tracked(container):  # much cheaper than the call
         _untrack(container)
     return container

@@ -80,7 +80,7 @@ class WriteTransaction(FlushedTables):
         """Returns False if reading LMDB has lately had to wait for the disk."""
         self._rows_max = _NO_BUDGET
         self._unchecked_rows = 0
-        """The work since `is_cached` was last due."""
+        """The work, in rows, since the page cache was last checked."""
         self._undo_log: list[_Write] | None = None
         """The writes of the attempt that is running."""
         self.tombstones_skipped = 0
@@ -89,11 +89,11 @@ class WriteTransaction(FlushedTables):
     # Work with a budget.
 
     def attempt[T](self, rows_max: int, work: Callable[[], T]) -> T:
-        """Return `work()`, unless that touches more than `rows_max` rows of this transaction, waits for the
-        disk, or raises `NeedsWorker`. Then undo its writes, and raise `NeedsWorker`.
+        """Return `work()`, unless the work touches more than `rows_max` rows of this transaction, waits for
+        the disk, or raises `NeedsWorker`. In those cases, undo its writes and raise `NeedsWorker`.
 
-        This is how the event loop can take on any read or entry without knowing its size: nobody can tell
-        from a request how many keys its range or lease has. Large rows count as several.
+        This lets the event loop try any read or entry without knowing its size: a request does not show how
+        many keys its range or lease has. A large row counts as several rows.
         """
         undo_log: list[_Write] = []
         self._undo_log = undo_log
@@ -157,9 +157,9 @@ class WriteTransaction(FlushedTables):
             return self._get_all(table, keys)
         values: list[Any] = []
         for first in range(0, len(keys), LARGE_ROWS_AT_ONCE):
-            some = self._get_all(table, keys[first : first + LARGE_ROWS_AT_ONCE])
-            self._charge_sizes(some)
-            values += some
+            batch = self._get_all(table, keys[first : first + LARGE_ROWS_AT_ONCE])
+            self._charge_sizes(batch)
+            values += batch
         return values
 
     def _charge_sizes(self, values: Sequence[Any]) -> None:
@@ -192,10 +192,11 @@ class WriteTransaction(FlushedTables):
                     return (), ()
         records: list[Any] = []
         for first in range(0, len(keys), _LOOKUPS_PER_CHECK):
-            some = keys[first : first + _LOOKUPS_PER_CHECK]
-            records += map(self._get, some, repeat(None), repeat(handle))
-            # The budget charges these keys less than lone lookups, but each may be on a page of its own.
-            self._unchecked_rows += ROWS_PER_LOOKUP * len(some)
+            batch = keys[first : first + _LOOKUPS_PER_CHECK]
+            records += map(self._get, batch, repeat(None), repeat(handle))
+            # The budget charges less for these keys than for separate lookups, but each key may be on a page
+            # of its own.
+            self._unchecked_rows += ROWS_PER_LOOKUP * len(batch)
             if self._unchecked_rows >= ROWS_PER_CACHE_CHECK:
                 self._check_cache()
         if changed:
@@ -226,8 +227,8 @@ class WriteTransaction(FlushedTables):
         return FlushedTables.count_between(self, table, start, end) + growth
 
     def _index(self, table: str, start: bytes, end: bytes | None, *, counts: bool = False) -> UnflushedIndex:
-        """Return a table's index, brought up to date for a range. What is indexed stays so if the budget runs
-        out."""
+        """Return a table's index, brought up to date for a range. If the budget runs out, the keys indexed so
+        far stay indexed."""
         self._charge(ROWS_PER_LOOKUP)
         memtable = self.memtables[table]
         index = memtable.index or memtable.start_index()
@@ -235,7 +236,8 @@ class WriteTransaction(FlushedTables):
         if counts or table not in DELETED_IN_BULK:
             index.include_deletions()
         while count := index.sort_pending(end):
-            # Only a backlog justifies retrying a read. Every attempt may find a few newly appended keys.
+            # Only a large backlog justifies retrying a read, because every attempt may find a few newly
+            # appended keys.
             self.has_sorted_keys |= count >= SORTED_RUN_KEYS_MIN
             yield_gil()
             self._charge(count // SORTED_KEYS_PER_ROW)
