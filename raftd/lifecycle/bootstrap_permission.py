@@ -1,9 +1,10 @@
 """Reads and maintains the files that say whether a node without a cluster may bootstrap one.
 
-With `--initial-cluster-state new`, an empty node always may, as in etcd. A machine that is configured once
-and boots many times has `existing` instead, and bootstraps a cluster only from a restored data directory, or
-from one in which somebody has created the file NEW-CLUSTER. Bootstrapping consumes both, and both are
-lost with the volume, so a node that later finds its volume empty waits.
+With `--initial-cluster-state new`, an empty node may always bootstrap, as in etcd. A machine that is
+configured once and boots many times has `existing` instead. It bootstraps a cluster only from a restored data
+directory, or from a directory in which somebody has created the file NEW-CLUSTER. Bootstrapping uses up
+either permission, and both are lost with the volume, so a node that later finds its volume empty waits to
+join.
 
 All functions block.
 """
@@ -26,7 +27,7 @@ from raftd.store.files.directory import (
 def step_for(configuration: NodeConfiguration, store: Store, peers: Peers = Peers.NO_CLUSTER) -> Step:
     """Return how a node without a log enters its cluster, given what its peers have answered."""
     if store.identity.cluster_id is not None:
-        return Step.JOIN  # it has been admitted, and is waiting for its data
+        return Step.JOIN  # the node has been admitted, and is waiting for its data
     start = FirstStart(
         is_state_new=configuration.initial_cluster_state == "new",
         lists_others=len(configuration.members) > 1,
@@ -40,7 +41,7 @@ def step_for(configuration: NodeConfiguration, store: Store, peers: Peers = Peer
 
 
 def is_former_member(store: Store) -> bool:
-    """True if the directory belongs to no cluster, but has."""
+    """True if the directory once belonged to a cluster, and now belongs to none."""
     return store.identity.cluster_id is None and file_exists(store.files / FORMER_MEMBER_FILE)
 
 
@@ -53,7 +54,7 @@ def how_to_bootstrap(store: Store) -> str:
 
 
 def record_state(store: Store) -> None:
-    """Bring the directory's marks up to date when the node starts. Raises StoreRefused."""
+    """Bring the directory's marker files up to date when the node starts. Raises StoreRefused."""
     if store.identity.cluster_id is not None:
         end_bootstrap(store)
     elif not restored_from(store):

@@ -1,9 +1,11 @@
-"""Serves a node's clients, except while it is too sick even to pass their calls on (`raftd.node.health`).
+"""Serves a node's clients, except while the node is too sick even to pass their calls on
+(`raftd.node.health`).
 
-The ports then speak only HTTP/1.1, for health checks and metrics, and refuse JSON calls. To gRPC clients they
-appear closed, like those of a dead member. Refusing each call would not be enough: gRPC's load balancing
-keeps sending calls to a server for as long as it accepts connections, and stock clients do not retry writes.
-Each connection is told the reason in HTTP/1.1, which raftd's own clients read.
+While the node refuses clients, its ports speak only HTTP/1.1, for health checks and metrics, and refuse JSON
+calls. To gRPC clients the ports appear closed, like those of a dead member. Refusing each call would not be
+enough: gRPC's load balancing keeps sending calls to a server for as long as the server accepts connections,
+and stock clients do not retry writes. Each connection is told the reason in HTTP/1.1, which raftd's own
+clients read.
 """
 
 from functools import partial
@@ -66,11 +68,12 @@ class ClientPorts:
                             log.warning(_REFUSING_CLIENTS)
                             await trio.sleep(config.SHUTDOWN_SETTLE_S)
                         await self.hand_over_watches()
-                        # Unlike a write, a read is better repeated elsewhere than drained.
+                        # Unlike a write, a waiting read is better retried at another member than drained
+                        # here.
                         node.reads.refuse_waiting(self._out_of_rotation_error())
                 finally:
                     gateway.stop(DRAIN_S, self._why_closed())
-                serving.cancel_scope.cancel()  # drains
+                serving.cancel_scope.cancel()  # cancelling makes the ports drain their calls
 
     async def hand_over_watches(self) -> None:
         """Let watchers know where to resume."""

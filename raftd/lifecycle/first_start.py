@@ -52,8 +52,9 @@ _RUNNING_REMEDY: Final = (
 async def without_leftover_flags(
     configuration: NodeConfiguration, store: Store, dial: Dial
 ) -> NodeConfiguration:
-    """If an empty directory's recovery flag cannot act, and the other members show that it is left over,
-    return the configuration without it. Raises StoreRefused."""
+    """Return the configuration without its recovery flag, if the flag has no data to act on in an empty
+    directory, and the other members show that it is left over from an earlier recovery. Raises
+    StoreRefused."""
     cannot_act = await trio.to_thread.run_sync(step_for, configuration, store) is Step.REFUSE_FLAG
     if cannot_act and await _step_after_asking(configuration, store, dial) is Step.JOIN:
         return replace(configuration, restore=None, force_new_cluster=False, initial_cluster_state="existing")
@@ -105,7 +106,7 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
 
 
 def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable[Member]) -> None:
-    """Warn if this node could found a second cluster after losing its data, because it would not ask all
+    """Warn if this node could bootstrap a second cluster after losing its data, because it would not ask all
     members first."""
     if unlisted := configuration.unlisted(member.name for member in members):
         log.warning(
@@ -131,7 +132,7 @@ async def enter_cluster(
     is_existing |= handshake.has_seen_cluster
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
-    daemon.ready()  # or starting the members one by one would block forever
+    daemon.ready()  # report ready now, or starting the members one by one would block forever
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
     elif refusal := await unless_stopped(
@@ -145,13 +146,13 @@ async def enter_cluster(
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
 
 
-async def unless_stopped[R](daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:
-    """Return the result of `do`, or None if a shutdown is requested first."""
+async def unless_stopped[R](daemon: Daemon, work: Callable[[], Awaitable[R]]) -> R | None:
+    """Return the result of `work`, or None if a shutdown is requested first."""
     result: R | None = None
 
     async def do_and_end() -> None:
         nonlocal result
-        result = await do()
+        result = await work()
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
@@ -164,8 +165,8 @@ async def unless_stopped[R](daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R
 async def _form(
     configuration: NodeConfiguration, store: Store, handshake: BootstrapHandshake, dial: Dial, daemon: Daemon
 ) -> FormationRefused | None:
-    """Form the cluster. If the others already have one that this node is to join, return their refusal. Any
-    other refusal raises FormationRefused."""
+    """Form the cluster. If the other members already have a cluster that this node should join, return their
+    refusal. Any other refusal raises FormationRefused."""
     try:
         cluster = await handshake.form(
             lambda missing: daemon.status(f"forming the cluster: waiting for {', '.join(missing)}")
@@ -174,7 +175,7 @@ async def _form(
         return exists_already
     except OtherOrigin as refusal:
         if not await trio.to_thread.run_sync(restored_from, store):
-            raise  # only the tokens differ
+            raise  # this node was not restored, so the tokens differ
         step = await _step_after_asking(configuration, store, dial)
         if step is Step.JOIN:
             return refusal
@@ -188,8 +189,8 @@ async def _form(
 
 
 async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial: Dial) -> None:
-    """Join as the member that was added for this node or that it replaces, and fetch a snapshot from the
-    leader."""
+    """Join the cluster, as the member that was added for this node or as a replacement, and fetch a snapshot
+    from the leader."""
     members = [url for name, url in configuration.members.items() if name != configuration.name]
     if store.identity.cluster_id is not None:
         members += [url for member in other_members(store) for url in member.peer_urls]

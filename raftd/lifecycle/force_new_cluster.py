@@ -5,8 +5,8 @@ This begins a new lineage (`raftd.shared.lineage`), in two atomic steps. `force_
 an entry with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates
 them, the next start takes the second step.
 
-Instead of editing a service's flags twice, an operator can *request* this by creating the file
-FORCE-NEW-CLUSTER in the data directory just before a start.
+Instead of adding the flag to a service and removing it again, an operator can *request* the same by creating
+the file FORCE-NEW-CLUSTER in the data directory just before a start.
 """
 
 import secrets
@@ -59,11 +59,12 @@ log = get_logger()
 FORCE_RETRY_S: Final = 3600.0
 """A refused --force-new-cluster may be tried again for this long, unless the machine reboots."""
 REQUEST_LASTS_S: Final = 600.0
-"""An older request is dropped. One that was forgotten on a running node must not act after a power cut."""
+"""A request file that is older than this is ignored and deleted. A file that was forgotten on a running node
+must not take effect after a power cut."""
 
 
 def is_force_requested(store: Store) -> bool:
-    """True if the data directory has a recent request. An older one is dropped. Blocks."""
+    """True if the data directory has a recent request file. An older file is deleted. Blocks."""
     try:
         age_s = time.time() - (store.files / FORCE_REQUEST_FILE).stat().st_mtime
     except FileNotFoundError:
@@ -75,13 +76,13 @@ def is_force_requested(store: Store) -> bool:
 
 
 def drop_request(store: Store) -> None:
-    """Use up the request, if there is one. Blocks."""
+    """Delete the request file, if there is one. Blocks."""
     unmark_directory(store.files, FORCE_REQUEST_FILE)
 
 
 async def force_on_request(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
-    """Act on a request. One that is refused is used up, so the next start is an ordinary one. Raises
-    StoreRefused."""
+    """Act on a request file. If the request is refused, the file is deleted, so that the next start is an
+    ordinary one. Raises StoreRefused."""
     try:
         if store.identity.cluster_id is not None:
             await trio.to_thread.run_sync(allow_next_use, store)
@@ -101,8 +102,8 @@ async def _bootstrap_alone(configuration: NodeConfiguration, store: Store, dial:
             "again, and choose the survivor that `clientctl doctor` names"
         )
     others = {name: url for name, url in configuration.members.items() if name != configuration.name}
-    found = await clusters_at(others, configuration.name, dial)
-    if running := sorted(name for name, cluster_id in found.items() if cluster_id):
+    cluster_ids = await clusters_at(others, configuration.name, dial)
+    if running := sorted(name for name, cluster_id in cluster_ids.items() if cluster_id):
         raise StoreRefused(
             f"a cluster is still running on {', '.join(running)}, so forcing would create a second one: "
             "stop the nodes there, and restore them too"
@@ -117,8 +118,8 @@ async def ask_and_force(configuration: NodeConfiguration, store: Store, dial: Di
     """Find out which members have come back empty, and then call `force_new_cluster`."""
     others = await trio.to_thread.run_sync(other_members, store) if store.has_log else ()
     me = _own_member(configuration, store)
-    asking = BootstrapHandshake(configuration.initial_cluster_token, me, configuration.members, dial)
-    await trio.to_thread.run_sync(force_new_cluster, store, await asking.empty_members(others))
+    handshake = BootstrapHandshake(configuration.initial_cluster_token, me, configuration.members, dial)
+    await trio.to_thread.run_sync(force_new_cluster, store, await handshake.empty_members(others))
 
 
 def _own_member(configuration: NodeConfiguration, store: Store) -> Member:
@@ -131,9 +132,9 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     """Make this member the only one of a new cluster. Call this before the node runs.
 
     The whole log then counts as committed, because some of it may have been acknowledged. The other members
-    are refused from now on. Does nothing if the flag is left over from an earlier start, even one at which it
-    had nothing to do. Raises StoreRefused if a majority is reachable, not counting the members
-    whose nodes are `empty`.
+    are refused from now on. Does nothing if the flag is left over from an earlier start, even if the flag had
+    no effect at that start. Raises StoreRefused if a majority is reachable; members whose nodes are `empty`
+    do not count.
     """
     mark = store.files / FORCED_NEW_CLUSTER_FILE
     if file_exists(mark) and not _is_retry(mark):
@@ -154,7 +155,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
         _append_fork(store, cluster, me)
     (store.files / SPLIT_OFF_FILE).unlink(missing_ok=True)
-    spend_flag(store)  # last, so that a crash does not spend a flag that has had no effect
+    spend_flag(store)  # do this last, so that a crash cannot use up a flag that has had no effect
 
 
 def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
@@ -175,14 +176,15 @@ def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
 
 
 def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> bool:
-    """If the unapplied `entries` end with that of `force_new_cluster`, apply them all, begin the new lineage
-    and return True."""
+    """If the unapplied `entries` end with the entry that `force_new_cluster` appended, apply them all, begin
+    the new lineage and return True."""
     if not (cluster_id := _fork_in(store, entries)):
         return False
     parent_id = stored_cluster(store).cluster_id
     state_machine = StateMachine()
     with store.read() as reader:
-        # Only the applied entries are known to be committed. The parent may have overwritten the others.
+        # The fork is at the applied revision, because only the applied entries are known to be committed. The
+        # parent cluster may have overwritten the later ones.
         lineage = read_lineage(reader, parent_id).forked(cluster_id, state_machine.current_revision(reader))
 
     def apply(transaction: WriteTransaction) -> None:
@@ -200,8 +202,8 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
 
 
 def _fork_in(store: Store, entries: Sequence[Entry]) -> int:
-    """Return the new cluster id if the unapplied `entries` end with that of `force_new_cluster`, or else
-    0."""
+    """Return the new cluster id if the unapplied `entries` end with the entry that `force_new_cluster`
+    appended; otherwise 0."""
     if not entries or entries[-1].kind is not EntryKind.MEMBERSHIP:
         return 0
     cluster_id = decode_membership(entries[-1].payload, LOG, entries[-1].index).cluster_id
@@ -219,8 +221,9 @@ def allow_next_use(store: Store) -> None:
 
 
 def _is_retry(mark: Path) -> bool:
-    """True if the flag was refused a moment ago, so that an operator is trying again. A flag that is left in
-    the configuration of a stopped node must not act after the next power cut."""
+    """True if the flag was refused recently and since the last boot, which means that an operator is trying
+    again. A flag that is left in the configuration of a stopped node must not take effect after the next
+    power cut."""
     boot, _, refused_at = mark.read_text("ascii", "replace").partition(" ")
     is_this_boot = boot == boot_id() and refused_at.isdecimal()
     return is_this_boot and 0 <= time.monotonic() - int(refused_at) < FORCE_RETRY_S

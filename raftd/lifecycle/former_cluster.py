@@ -1,9 +1,9 @@
 """Keeps clients away from a node that has bootstrapped a cluster in the place of another cluster's member.
 
-The first node of a cluster that has grown may still have flags that name only itself. If it loses its volume,
-it bootstraps a new cluster, and only the calls of its former peers reveal the mistake. Those calls end when
-the member is removed, but clients may still list the node, so a marker file makes the decision permanent.
-`raftd.lifecycle.start_rules` has the rule.
+The first node of a cluster that has grown may still have flags that name only itself. If that node loses its
+volume, it bootstraps a new cluster, and only the calls from its former peers reveal the mistake. Those calls
+end when the member is removed, but clients may still list the node. So a marker file makes the decision to
+refuse clients permanent. `raftd.lifecycle.start_rules` has the rule.
 """
 
 import math
@@ -31,11 +31,12 @@ from raftd.store.store import BOOTSTRAP_INDEX
 log = get_logger()
 
 LISTEN_S: Final = 3 * CHECK_S
-"""Members redial a peer after CHECK_S at most."""
+"""How long a new lone node listens for former peers. Members redial a peer after CHECK_S at most."""
 
 
 class FormerCluster:
-    """Takes both sides of a call between two clusters. The constructor blocks."""
+    """Handles calls between members of different clusters, both as the caller and as the callee. The
+    constructor blocks."""
 
     def __init__(self, core: Core, recovery: Recovery | None) -> None:
         self._core = core
@@ -69,7 +70,7 @@ class FormerCluster:
 
     def _expectation_of(self, member_id: int) -> Expectation:
         member = self._core.membership.cluster.member(member_id)
-        # It is asked at each attempt to dial, so it sees the leader often enough while a member is missing.
+        # This runs at each attempt to dial, so while a member is missing it samples the leader often enough.
         now, has_leader = current_time(), self._core.node.has_leader
         self._has_leader_since = min(self._has_leader_since, now) if has_leader else math.inf
         return Expectation(
@@ -91,15 +92,20 @@ class FormerCluster:
         return answer is Answer.STOP_CALLER
 
     def _conflict(self, cluster_id: int, expected: Expectation | None) -> Conflict:
-        node, configuration, said = self._core.node, self._core.configuration, expected or Expectation()
-        was_serving = current_time() - said.leader_age_s < self._bootstrapped_at
-        may_be_leftover = configuration.restore is not None and may_be_left_over(configuration, said)
-        is_from_caller = any(it.parent == cluster_id for it in self._core.lineage.ancestors)
+        node, configuration, expectation = (
+            self._core.node,
+            self._core.configuration,
+            expected or Expectation(),
+        )
+        was_serving = current_time() - expectation.leader_age_s < self._bootstrapped_at
+        may_be_leftover = configuration.restore is not None and may_be_left_over(configuration, expectation)
+        is_from_caller = any(ancestor.parent == cluster_id for ancestor in self._core.lineage.ancestors)
         return Conflict(
-            member_ran_here=None if expected is None else _is_expected(configuration, said),
-            caller_has_leader=said.has_leader,
+            member_ran_here=None if expected is None else _is_expected(configuration, expectation),
+            caller_has_leader=expectation.has_leader,
             is_lone=self._is_lone,
-            is_empty=node.is_settled and node.revision <= 1,  # until then, writes may be only in the log
+            # Until the node is settled, writes may be only in the log.
+            is_empty=node.is_settled and node.revision <= 1,
             is_recovered=self._recovery is not None,
             has_replaced_caller=is_from_caller and not was_serving and not may_be_leftover,
         )

@@ -65,13 +65,14 @@ async def replaced(
     )
     if own is None and member_id:
         me = Member(member_id, configuration.name, configuration.peer_urls, configuration.client_urls)
-        asking = BootstrapHandshake(configuration.initial_cluster_token, me, configuration.members, dial)
-        request.cluster_id = await asking.own_cluster()
+        handshake = BootstrapHandshake(configuration.initial_cluster_token, me, configuration.members, dial)
+        request.cluster_id = await handshake.own_cluster()
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     try:
         reply = await ask_members(request, others, dial, EVENT)
         log.warning("this member is restarting without its old data", member=f"{reply.id:x}")
-        if not request.cluster_id:  # so the leader could not tell whether a recovery has left this node out
+        # Without a cluster id, the leader could not tell whether a recovery has left this node out.
+        if not request.cluster_id:
             await trio.to_thread.run_sync(_keep_data, directory, f"kept-{reply.id:x}")
     except Removed as removed:
         if not may_rejoin(configuration):
@@ -82,7 +83,8 @@ async def replaced(
 
 
 def _keep_data(directory: Path, name: str) -> None:
-    mark_directory(directory, FORMER_MEMBER_FILE)  # first, or after a crash the node could found a cluster
+    # Mark the directory first, or after a crash the node could bootstrap a cluster.
+    mark_directory(directory, FORMER_MEMBER_FILE)
     if set_aside(directory, name):
         log.warning(
             "the old data may contain writes that the cluster is missing, so it has been kept in the data "

@@ -1,4 +1,5 @@
-"""Notices a `data-dir` in the configuration file that a flag overrides, as the systemd unit's does."""
+"""Detects that a flag, such as the one in the systemd unit, overrides `data-dir` in the configuration
+file."""
 
 import os
 from pathlib import Path
@@ -13,18 +14,18 @@ log = get_logger()
 
 
 def refuse_overlooked_data(configuration: NodeConfiguration) -> None:
-    """Warn if the file names another directory than the one in use. Raise StoreRefused if the node would
-    start empty although that directory has data, or cannot be read. Blocks."""
+    """Warn if the configuration file names a different directory than the one in use. Raise StoreRefused if
+    the node would start empty although the named directory has data, or cannot be read. Blocks."""
     given, name = configuration.given.get("data-dir"), configuration.given.get("name")
     if given is None or given.overrides is None or not given.overrides.value:
         return
-    used, named, setting = configuration.directory, Path(given.overrides.value), given.overrides.where
-    if os.path.realpath(named) == os.path.realpath(used):
+    in_use, named, setting = configuration.directory, Path(given.overrides.value), given.overrides.where
+    if os.path.realpath(named) == os.path.realpath(in_use):
         return
-    log.warning("an option has no effect", option=setting, reason=f"{given.name} {used} overrides {named}")
+    log.warning("an option has no effect", option=setting, reason=f"{given.name} {in_use} overrides {named}")
     is_another_nodes_file = name and name.overrides and name.overrides.value != name.value
-    with refused_on_error(used):
-        if is_another_nodes_file or _has_data(used):
+    with refused_on_error(in_use):
+        if is_another_nodes_file or _has_data(in_use):
             return
     try:
         if not (_has_data(named) or _has_data(named / configuration.name)):
@@ -34,7 +35,7 @@ def refuse_overlooked_data(configuration: NodeConfiguration) -> None:
         finding = f"cannot be read ({error.strerror})"
     raise StoreRefused(
         f"{setting} points to {named}, which {finding}, but {given.name} overrides it with the empty "
-        f"directory {used}: mount or move the data to {used}, or remove the setting to start without the "
+        f"directory {in_use}: mount or move the data to {in_use}, or remove the setting to start without the "
         "data"
     )
 

@@ -17,8 +17,9 @@ from raftd.store.bulk_load import rewrite, update
 
 
 def save(directories: Iterable[Path], file: Path) -> tuple[int, int]:
-    """Work on a copy beside `file`, so that the member's files stay as they are. They are in two directories
-    if a move was interrupted. Raises StoreRefused, DiskFull, Fenced or OSError."""
+    """Write the snapshot to `file`. This works on a copy of the member's files beside `file`, so that the
+    originals stay as they are. The originals are spread over two directories if a move was interrupted.
+    Raises StoreRefused, DiskFull, Fenced or OSError."""
     with TemporaryDirectory(dir=file.parent) as copy:
         for path in (path for directory in directories for path in directory.glob("*") if path.is_file()):
             shutil.copyfile(path, Path(copy, path.name))
@@ -36,7 +37,8 @@ def save(directories: Iterable[Path], file: Path) -> tuple[int, int]:
 
 
 def _apply_log(store: Store) -> tuple[int, int]:
-    """The whole log counts as committed, because any of it may have been acknowledged."""
+    """Apply the whole log, and return the term and index of its last entry. All of the log counts as
+    committed, because any entry may have been acknowledged."""
     recovered, state_machine = store.recover(), StateMachine()
     if not (entries := recovered.entries):
         return recovered.base_term, recovered.base_index

@@ -34,7 +34,7 @@ async def require_users(
         with suppress(Status):
             had_quorum = not node.quorum.is_lost
             policy = await latest_policy(current_time() + REQUEST_TIMEOUT_S)
-            # Without a quorum, that is this node's own policy, which may be out of date.
+            # Without a quorum, `policy` is only this node's own, which may be out of date.
             if not policy.enabled and had_quorum and not node.quorum.is_lost:
                 raise ConfigurationError(
                     configuration.respelled(

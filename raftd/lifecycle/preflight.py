@@ -17,7 +17,7 @@ def file_problems(configuration: NodeConfiguration) -> Iterator[str]:
     """Yield a line for each problem with the certificates and the data directory. Blocks."""
     yield from map(configuration.respelled, certificate_problems(configuration))
     try:
-        with suppress(OSError):  # such a directory is reported once the configuration is valid
+        with suppress(OSError):  # an unreadable directory is reported once the configuration is valid
             refuse_etcd_data(configuration.directory)
     except StoreRefused as refused:
         yield str(refused)

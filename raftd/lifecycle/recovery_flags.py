@@ -1,7 +1,7 @@
-"""Tells a --restore or --force-new-cluster that is left over from an earlier recovery from a deliberate one.
+"""Decides whether --restore or --force-new-cluster is deliberate, or left over from an earlier recovery.
 
 The files that record a flag's use are lost with the volume. The other members still know whether their
-cluster has come from a recovery, and from which snapshot file.
+cluster has come from a recovery, and from which snapshot file, so this module asks them.
 """
 
 import os
@@ -20,7 +20,7 @@ log = get_logger()
 
 
 def recovery_flag(configuration: NodeConfiguration) -> RecoveryFlag:
-    """Blocks."""
+    """Return the recovery flag that this node was started with. Blocks."""
     if configuration.force_new_cluster:
         return RecoveryFlag.FORCE
     if configuration.restore is None:
@@ -39,27 +39,30 @@ def recovery_of(store: Store) -> Recovery | None:
     return Recovery(snapshot_name=os.path.basename(recorded_source(store).path))
 
 
-def may_be_left_over(configuration: NodeConfiguration, told: IdentifyReply | Expectation) -> bool:
-    """True if this node's recovery flag may have produced the cluster of the member that has `told` this."""
-    if not told.HasField("recovery"):
+def may_be_left_over(configuration: NodeConfiguration, message: IdentifyReply | Expectation) -> bool:
+    """True if this node's recovery flag may have produced the cluster of the member that sent `message`."""
+    if not message.HasField("recovery"):
         return False
-    # A member that has joined later knows no file, and each machine may keep the file in another directory.
-    known_name, path = told.recovery.snapshot_name, configuration.restore
+    # A member that has joined later knows no file. Only the names are compared, because each machine may keep
+    # the file in a different directory.
+    known_name, path = message.recovery.snapshot_name, configuration.restore
     return not known_name or path is None or known_name == os.fsencode(path.name)
 
 
 async def ask_peers(configuration: NodeConfiguration, dial: Dial) -> Peers:
     """Ask the other members in --initial-cluster whether a recovery flag of this node is left over."""
     others = {name: url for name, url in configuration.members.items() if name != configuration.name}
-    members = [it for it in (await enquire(others, configuration.name, dial)).values() if it.cluster_id]
+    members = [
+        reply for reply in (await enquire(others, configuration.name, dial)).values() if reply.cluster_id
+    ]
     if any(may_be_left_over(configuration, reply) for reply in members):
         return Peers.RECOVERED
     return Peers.OTHER_ORIGIN if members else Peers.NO_CLUSTER
 
 
 def record_leftovers(configuration: NodeConfiguration, store: Store) -> None:
-    """Record what the lost volume knew: that this node's recovery flags have been used. Until it is admitted,
-    it can still take part in a deliberate restore. Raises StoreRefused. Blocks."""
+    """Record again what was lost with the volume: that this node's recovery flags have been used. Until the
+    node is admitted, it can still take part in a deliberate restore. Raises StoreRefused. Blocks."""
     if configuration.force_new_cluster:
         spend_flag(store)
     if configuration.restore is not None and not recorded_source(store).path:

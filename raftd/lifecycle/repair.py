@@ -24,15 +24,15 @@ class Damage:
     lost: str = ""
     """Why this member must be replaced under a new id; empty if it need not be."""
     is_removed: bool = False
-    """The cluster has removed this member, which is to start over."""
+    """True if the cluster has removed this member, and the node should start over."""
 
     @property
     def needs_restart(self) -> bool:
         return bool(self.reason or self.lost or self.is_removed)
 
     def take(self, error: Exception, store: Store) -> bool:
-        """Record what the next start must do about an error. Return False if it is no damage. Raises
-        StoreRefused if the only member's tables are damaged. Blocks."""
+        """Record what the next start must do about an error. Return False if the error does not mean damaged
+        data. Raises StoreRefused if the tables of the cluster's only member are damaged. Blocks."""
         if ExceptionGroup("", [error]).subgroup(SplitOff) is not None:
             mark_directory(store.files, SPLIT_OFF_FILE)
         loss = any_damage_in(error)
@@ -52,8 +52,8 @@ def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
     """Return the error for damaged data if the flags list no member that could supply a replacement.
     `members` are the members recorded in the data."""
     if len(members) > 1:
-        # It does not replace itself now: after a crash, it would bootstrap a cluster with its wiped
-        # directory.
+        # The node does not replace itself with these flags: after a crash, it would bootstrap a new cluster
+        # from its wiped directory.
         listed = ",".join(f"{member.name}={member.peer_urls[0]}" for member in members if member.name)
         return StoreRefused(
             f"{reason}; the other members can supply the data: restart with --initial-cluster {listed} and "
@@ -83,7 +83,7 @@ def table_damage_in(error: BaseException) -> CorruptRecord | None:
     """Return the error if it consists only of corrupt or missing records in the state machine's tables.
     Damage to the log does not qualify, because the log holds what this member has acknowledged."""
     if isinstance(error, BaseExceptionGroup):
-        found = [table_damage_in(each) for each in error.exceptions]
+        found = [table_damage_in(inner) for inner in error.exceptions]
         return found[0] if all(found) else None
     return error if isinstance(error, CorruptRecord) and error.table in TABLES else None
 
@@ -91,7 +91,7 @@ def table_damage_in(error: BaseException) -> CorruptRecord | None:
 def any_damage_in(error: BaseException) -> Damaged | None:
     """Return the error if it consists only of damage to this member's data, of any kind."""
     if isinstance(error, BaseExceptionGroup):
-        found = [any_damage_in(each) for each in error.exceptions]
+        found = [any_damage_in(inner) for inner in error.exceptions]
         return found[0] if all(found) else None
     return error if isinstance(error, Damaged) else None
 

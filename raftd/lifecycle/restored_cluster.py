@@ -1,9 +1,9 @@
-"""Makes a node start from what `snapshot restore` has prepared, with the members that it was given, or not at
-all.
+"""Makes sure that a node starts from the data that `snapshot restore` has prepared, and with the members that
+the restore was given. Otherwise the node refuses to start.
 
-etcd's recovery guide passes the members only to the restore command, and kubeadm's manifests list only some.
-If the node's flags decided, each node would bootstrap a cluster of its own from the same data. Once the
-cluster exists, the flags apply again, because they are all that a node has after the loss of its volume.
+etcd's recovery guide passes the members only to the restore command, and kubeadm's manifests list only some
+of them. If the node's flags decided, each node would bootstrap a cluster of its own from the same data. Once
+the cluster exists, the flags apply again, because they are all that a node has after the loss of its volume.
 """
 
 import os
@@ -26,9 +26,9 @@ log = get_logger()
 
 
 def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
-    """Raise StoreRefused if no data directory is configured, and there is restored data in the tools' default
-    directory, which is not where this node would look. A new node also refuses if it cannot tell, or would
-    start empty beside etcd's data. Blocks."""
+    """Raise StoreRefused if no data directory is configured, and there is restored data in the restore tools'
+    default directory, where this node would not look. A new node is also refused if that directory cannot be
+    read, or if the node would start empty beside etcd's data. Blocks."""
     if configuration.data_dir is not None and not configuration.is_default("data-dir"):
         return
     for directory in (Path(f"{configuration.name}.{suffix}").absolute() for suffix in ("etcd", "raftd")):
@@ -68,14 +68,16 @@ def _is_new(configuration: NodeConfiguration) -> bool:
 
 def awaits_bootstrap(store: Store) -> bool:
     """True if `snapshot restore` has filled the directory, and it has no cluster yet. Blocks."""
-    # The file outlasts the data of a former member, whose tables --restore may have filled again.
+    # The marker file survives the deletion of a former member's data, and --restore may have filled the
+    # tables again.
     is_marked = file_exists(store.files / RESTORED_MEMBERS_FILE) and not is_former_member(store)
     return store.identity.cluster_id is None and is_marked and bool(restored_from(store))
 
 
 def for_bootstrap(configuration: NodeConfiguration, store: Store) -> NodeConfiguration:
-    """Return the configuration with which the node enters its cluster: with the restore's members, if it is
-    still to be bootstrapped. Raises StoreRefused. Blocks."""
+    """Return the configuration with which the node enters its cluster. If a restored cluster has yet to be
+    bootstrapped, the configuration has the members that the restore was given. Raises StoreRefused.
+    Blocks."""
     if not awaits_bootstrap(store):
         return configuration
     # Replacing the member of a running cluster would discard the restore.
@@ -89,8 +91,8 @@ async def check_initial_members(given: NodeConfiguration, initial: NodeConfigura
     if initial.members == given.members:
         return
     left_out = {name: url for name, url in given.members.items() if name not in initial.members}
-    found = await clusters_at(left_out, given.name, dial)
-    if running := sorted(name for name, cluster_id in found.items() if cluster_id):
+    cluster_ids = await clusters_at(left_out, given.name, dial)
+    if running := sorted(name for name, cluster_id in cluster_ids.items() if cluster_id):
         raise StoreRefused(
             f"data directory {given.directory} was restored without {', '.join(running)}, where a cluster "
             "is still running: stop it, or remove those members from --initial-cluster"
@@ -101,8 +103,8 @@ async def check_initial_members(given: NodeConfiguration, initial: NodeConfigura
 
 
 def with_restored_address(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
-    """If the flags advertise no peer URL, keep the one with which the member was bootstrapped, unless the
-    node has moved. Its listen URL, such as 0.0.0.0, may be of no use to the others. Blocks."""
+    """If the flags advertise no peer URL, keep the URL with which the member was bootstrapped, unless the
+    node has moved. Its listen URL, such as 0.0.0.0, may be of no use to the other members. Blocks."""
     if configuration.initial_cluster or configuration.initial_advertise_peer_urls:
         return configuration
     members = _read_members(directory)

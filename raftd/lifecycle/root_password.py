@@ -1,7 +1,8 @@
 """Enables authentication with --root-password, before a node serves its first client.
 
-It takes the steps that an operator would. Several members may take them concurrently: each step is
-idempotent, and once authentication is enabled, the remaining ones are refused because they have no user.
+This takes the same steps that an operator would. Several members may take them concurrently: each step is
+idempotent, and once authentication is enabled, the remaining steps are refused because they are sent without
+a user.
 """
 
 from collections.abc import Awaitable, Callable
@@ -29,9 +30,9 @@ Change = Callable[[str, Message, float], Awaitable[object]]
 
 
 async def enable_authentication(node: Node, change: Change, password: str) -> None:
-    """Return once authentication is enabled on this node. If it is not yet, that needs a quorum."""
+    """Return once authentication is enabled on this node. Enabling it needs a quorum."""
     warn_at = current_time() + REQUEST_TIMEOUT_S
-    # Outside the calls' deadlines, which hashing alone can use up under a tight CPU limit.
+    # Hash before the calls begin, because under a tight CPU limit hashing alone can use up a call's deadline.
     hashed = "" if node.policy.enabled else await Passwords().hashed(password)
     while not node.policy.enabled:
         try:

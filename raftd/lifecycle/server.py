@@ -64,7 +64,8 @@ class Server:
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
-        task_owner.set(object())  # not the node, which the context would keep in memory after a restart
+        # The owner must not be the node itself, which the context would keep in memory after a restart.
+        task_owner.set(object())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self.core.store, self.node)
@@ -77,7 +78,7 @@ class Server:
             start_supervised(nursery, self._track_membership, self._publish_urls, report_status)
             async with trio.open_nursery() as serving:
                 if self._config.root_password or urls_that_need_users(self._config):
-                    # That may take long, and must not delay a shutdown.
+                    # Waiting for authentication may take long, and must not delay a shutdown.
                     serving.start_soon(self._serve_with_users, serving, daemon, monitoring)
                 else:
                     await self._serve_clients(serving, daemon, monitoring)
@@ -93,14 +94,14 @@ class Server:
                 else:
                     self.node.is_removed = True
                     await self._answer_removal()
-                serving.cancel_scope.cancel()  # drains
+                serving.cancel_scope.cancel()  # cancelling makes the ports drain their calls
             nursery.cancel_scope.cancel()
 
     async def _serve_with_users(self, serving: trio.Nursery, daemon: Daemon, monitoring: Monitoring) -> None:
         password = self._config.root_password
         if not self.node.policy.enabled and (password or len(self.membership.members) > 1):
             daemon.status(f"joining the cluster, to {'enable' if password else 'check'} authentication")
-            daemon.ready()  # or starting the members one by one would block forever
+            daemon.ready()  # report ready now, or starting the members one by one would block forever
         if password:
             await enable_authentication(self.node, self.services.auth.change, password)
         else:
@@ -121,14 +122,14 @@ class Server:
         return self.node.is_removed and is_proof
 
     async def _answer_removal(self) -> None:
-        """Let the reply to this member's removal go out. Draining is too late for that, because a proxy
-        disconnects as soon as its streams end."""
+        """Wait until the reply to this member's removal has been sent. It cannot be left to the draining,
+        because a proxy disconnects as soon as its streams end."""
         with trio.move_on_after(SHUTDOWN_STEP_S):
             await self.services.members.wait_for_removals()
         await trio.sleep(config.SHUTDOWN_SETTLE_S)
 
     async def _announce_readiness(self) -> None:
-        """Log etcd's line, for which tools wait, as soon as there is a leader."""
+        """As soon as there is a leader, log etcd's "ready" line, which some tools wait for."""
         while not self.node.soft_state.leader:
             await self.node.soft_state_changed.wait()
         log.info("ready to serve client requests", name=self._config.name)
@@ -177,7 +178,8 @@ class Server:
             with trio.move_on_after(HANDOVER_S):
                 while self.node.soft_state.leader in (None, self.node.node_id):
                     await self.node.attempt_transfer(successor)
-                    successor = None  # the preferred member may have stalled, so a retry takes any
+                    # The preferred member may have stalled, so a retry accepts any successor.
+                    successor = None
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
         await self._ports.hand_over_watches()
 

@@ -5,9 +5,9 @@ inputs against these invariants:
 - Somebody else's mistake never stops a node that holds data.
 - A member that has lost its volume rejoins its cluster, even if it still has the flags of a recovery.
 
-`first_step` is for a data directory without a cluster. Its peers may be down then, so `answer_to_caller`
-decides later what happens if the node has bootstrapped in the place of another cluster's member.
-docs/reference/membership.md has both as tables.
+`first_step` decides for a data directory without a cluster. The node's peers may be down at that time, so
+`answer_to_caller` decides later what happens if the node has bootstrapped in the place of another cluster's
+member. docs/reference/membership.md has both rules as tables.
 """
 
 from dataclasses import dataclass
@@ -29,7 +29,8 @@ class Peers(Enum):
     NO_CLUSTER = auto()
     """None of them has a cluster, or none has been asked yet."""
     SAME_ORIGIN = auto()
-    """They have a cluster that began from the same snapshot as this directory, or like it from none."""
+    """They have a cluster that began from the same snapshot as this directory, or neither began from a
+    snapshot."""
     RECOVERED = auto()
     """They have a cluster that this node's recovery flag may have produced."""
     OTHER_ORIGIN = auto()
@@ -43,7 +44,8 @@ class FirstStart:
     lists_others: bool
     flag: RecoveryFlag
     is_restored: bool
-    """`snapshot restore` has filled the directory. Unlike --restore, that is lost with the volume."""
+    """`snapshot restore` has filled the directory. Unlike the flag --restore, this fact is lost with the
+    volume."""
     is_permitted: bool
     """The directory has the file NEW-CLUSTER."""
     is_former_member: bool
@@ -66,7 +68,7 @@ def first_step(start: FirstStart) -> Step:
     if start.flag is not RecoveryFlag.NONE and start.peers is Peers.RECOVERED:
         return Step.JOIN
     if start.flag in (RecoveryFlag.FORCE, RecoveryFlag.RESTORE_WITHOUT_FILE):
-        return Step.REFUSE_FLAG  # or an empty cluster would replace the lost one
+        return Step.REFUSE_FLAG  # otherwise an empty cluster would replace the lost one
     if start.is_former_member or not (start.is_state_new or start.is_restored or start.is_permitted):
         return Step.JOIN if start.lists_others else Step.REFUSE_ALONE
     if start.peers is Peers.NO_CLUSTER:
@@ -80,8 +82,9 @@ class Conflict:
     """What a node knows when a member of another cluster dials it."""
 
     member_ran_here: bool | None
-    """The caller expects a member that has started with one of this node's client URLs, or with its name and
-    at this address. None if the caller runs 0.5.0, which does not say."""
+    """True if the member that the caller expects has started with one of this node's client URLs, or with
+    this node's name and at this address. None if the caller runs 0.5.0, which does not say what it
+    expects."""
     caller_has_leader: bool
     is_lone: bool
     """This node's cluster has never had another member."""
@@ -90,8 +93,8 @@ class Conflict:
     is_recovered: bool
     """This node's cluster has come from a restore, or was forced."""
     has_replaced_caller: bool
-    """That recovery began from the caller's data while the caller's cluster had no leader, and not because of
-    a --restore that may be left over."""
+    """This node's recovery began from the caller's data while the caller's cluster had no leader, and was not
+    caused by a --restore that may be left over."""
 
 
 class Answer(Enum):
@@ -99,7 +102,7 @@ class Answer(Enum):
     STOP_SERVING = auto()
     """Refuse clients, also after a restart, and keep the data."""
     STOP_CALLER = auto()
-    """Tell the caller that a restore has left it out. It exits, and keeps its data."""
+    """Tell the caller that a restore has left it out. The caller exits, and keeps its data."""
 
 
 def answer_to_caller(conflict: Conflict) -> Answer:
@@ -110,5 +113,6 @@ def answer_to_caller(conflict: Conflict) -> Answer:
         return Answer.KEEP_SERVING  # a mistaken `member add` or `member update`
     if conflict.caller_has_leader:
         return Answer.STOP_CALLER if conflict.has_replaced_caller else Answer.STOP_SERVING
-    # The caller may lack only this member. But a recovery or a cluster of several was set up on purpose.
+    # The caller may lack only this member for a quorum, so a lone node yields. A recovered cluster, or one of
+    # several members, was set up on purpose and keeps serving.
     return Answer.STOP_SERVING if conflict.is_lone and not conflict.is_recovered else Answer.KEEP_SERVING

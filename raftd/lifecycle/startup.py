@@ -83,7 +83,7 @@ from raftd.store.snapshot import is_ready
 log = get_logger()
 
 UNFLUSHED_QUOTA_DIVISOR: Final = 16
-"""Space is measured only in flushed tables, so at most the quota divided by this stays unflushed."""
+"""Space is measured only in flushed tables, so the unflushed data is limited to the quota divided by this."""
 MAX_NAMED_PROBLEMS: Final = 3
 """How many problems of a damaged directory are listed in its one-line error."""
 LEAVE_STORE_S: Final = 30.0
@@ -96,7 +96,7 @@ class _Ending(Enum):
     STOPPED = auto()
     FAILED = auto()
     RESTART = auto()
-    """It must start again, to install or fetch a snapshot or to rejoin."""
+    """The node must start again, to install or fetch a snapshot or to rejoin."""
 
 
 async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
@@ -135,7 +135,7 @@ async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, has_ende
         try:
             await trio.to_thread.run_sync(directory.check, abandon_on_cancel=True)
         except DirectoryReplaced:  # `_run_in` reports it
-            if not has_ended.is_set():  # else the directory was closed meanwhile
+            if not has_ended.is_set():  # otherwise the check failed only because the directory was closed
                 daemon.shutdown_requested.set()
             return
 
@@ -190,8 +190,8 @@ async def _run_once(
 
 
 async def _check_client_addresses(configuration: NodeConfiguration, store: Store) -> None:
-    """Close the store and raise OSError if one is in use. They are bound only after the cluster has formed,
-    and by then the other members have stored them."""
+    """If a client address is in use, close the store and raise OSError. The addresses are bound only after
+    the cluster has formed, which would be too late: the other members have stored them by then."""
     try:
         for url in configuration.served_client_urls:
             await check_free(address_of(url))
@@ -202,7 +202,8 @@ async def _check_client_addresses(configuration: NodeConfiguration, store: Store
 
 async def _has_left_store(node: Node, timeout_s: float) -> bool:
     """Wait until no thread of a stopped node uses the store. Return False after `timeout_s`."""
-    for _ in range(int(timeout_s / POLL_S)):  # counted, so that a pause of the process uses up no time
+    # Count the polls, so that a pause of the process uses up no time.
+    for _ in range(int(timeout_s / POLL_S)):
         if node.has_left_store:
             break
         await trio.sleep(POLL_S)
@@ -295,15 +296,15 @@ def _recover(store: Store, bump_revision: int | None) -> Recovered:
     if bump_revision is None or is_force_requested(store):
         bump_revision = BUMP_REVISION_AUTO
     has_forked = finish_fork(store, recovered.entries, bump_revision)
-    drop_request(store)  # only now, so that a crash does not lose the bump
+    drop_request(store)  # delete the request only now, so that a crash does not lose the bump
     return store.recover() if has_forked else recovered
 
 
 async def _serve_peers(
     configuration: NodeConfiguration, security: Security, store: Store, daemon: Daemon, damage: Damage
 ) -> Server | None:
-    """Serve as a member. Return the server once it has stopped, or None if there was none because the cluster
-    has not formed or data had to be fetched. Damage stops the node and is recorded in `damage`."""
+    """Serve as a member. Return the server once it has stopped, or None if no server was started because the
+    cluster has not formed or data had to be fetched. Damage stops the node and is recorded in `damage`."""
     servers: list[Server] = []
     try:
         await _serve_as_member(configuration, security, store, daemon, damage, servers)
@@ -357,7 +358,8 @@ async def _serve_as_member(
             await enter_cluster(initial, store, me, handshake, security.dial, daemon)
         if store.has_log and not damage.reason:
             recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
-            handshake.recovery = await trio.to_thread.run_sync(recovery_of, store)  # now with its fork
+            # `_recover` may have added a fork.
+            handshake.recovery = await trio.to_thread.run_sync(recovery_of, store)
             server = Server(configuration, security, store, recovered, peer_service, handshake.recovery)
             servers.append(server)
             has_restarted, daemon.program = daemon.program is not None, server

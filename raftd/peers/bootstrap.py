@@ -2,8 +2,8 @@
 
 An empty node does not vote until *all* members of --initial-cluster have answered, because the cluster id is
 a hash over their ids. A node whose data was wiped comes back with a new id, which the cluster refuses, so it
-cannot pose as its former self. A node that knows of a cluster never answers as an empty one, or a majority of
-empty nodes could form a second cluster with it.
+cannot pose as its former self. A node that knows of a cluster never answers as an empty node, or a majority
+of empty nodes could form a second cluster with it.
 """
 
 import math
@@ -39,7 +39,7 @@ Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 _EXISTS = (Reason.CLUSTER_EXISTS, Reason.WAITING_TO_REJOIN)
 """The refusals that `BootstrapHandshake.identify` sends once the cluster exists."""
 _EMPTY = (Reason.WAITING_TO_REJOIN, Reason.OTHER_INITIAL_CLUSTER)
-"""Those that it sends only while its node has no data."""
+"""The refusals that `BootstrapHandshake.identify` sends only while its node has no data."""
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
 
@@ -81,8 +81,9 @@ def canonical(initial_cluster: Mapping[str, str]) -> str:
 async def clusters_at(
     urls: Mapping[str, str], own_name: str, dial: Dial, failures: dict[str, Status] | None = None
 ) -> dict[str, int]:
-    """Ask the nodes at these peer URLs which cluster they belong to. Return the ids of those that answer, by
-    their names in `urls`; 0 for a node without a cluster. `failures` gets why the others do not answer."""
+    """Ask the nodes at these peer URLs which cluster they belong to. Return the cluster id of each node that
+    answers, by its name in `urls`; 0 for a node without a cluster. The errors of the other nodes are added to
+    `failures`."""
     return {name: reply.cluster_id for name, reply in (await enquire(urls, own_name, dial, failures)).items()}
 
 
@@ -132,7 +133,8 @@ class BootstrapHandshake:
         self._keeps_restore = may_bootstrap and bool(restored_from)
         self.token = token
         self.first_revision = first_revision
-        """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
+        """The highest first revision that this node knows any initial member to have proposed
+        (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True if this empty node has been a member, or a peer has told it that the cluster exists."""
         self.recovery: peer_pb2.Recovery | None = None
@@ -147,22 +149,24 @@ class BootstrapHandshake:
         self._cluster: Cluster | None = None
         self._initial_membership = b""
         self._reasons: dict[str, str] = {}
-        """The last reason for which each peer could not be asked."""
+        """For each peer that could not be asked: the latest reason."""
 
     def joined(self, cluster: Cluster, initial_membership: ClusterIdentity | None = None) -> None:
-        """From now on, answer peers as a member of `cluster`. `initial_membership` is its first membership,
-        if this node knows that."""
+        """From now on, answer peers as a member of `cluster`. `initial_membership` is the membership with
+        which the cluster was bootstrapped, if this node knows it."""
         self._cluster = cluster
-        # The initial members of a restored cluster need each other's proposals, so none can simply adopt the
-        # result.
+        # Do not offer the membership of a restored cluster: its initial members need each other's proposals
+        # for the first revision, so none of them can simply adopt the result.
         if initial_membership is not None and self._token == self.token:
             self._initial_membership = encode_membership(initial_membership)
 
     def dialled_as(self, member_id: str) -> None:
-        """Note that a member has opened a stream to this address. If it expects another id here, a cluster
-        exists, even if --initial-cluster lists none of the members that still have its data."""
+        """Note that a member has opened a stream to this address. If the caller expects another id here, then
+        a cluster exists, even if --initial-cluster lists none of the members that still have the cluster's
+        data."""
         if self._keeps_restore:
-            return  # joining that cluster may discard the restore, so `form` asks where it has come from
+            # Joining that cluster may discard the restore, so let `form` ask about the cluster's origin.
+            return
         if member_id.isdecimal() and member_id != str(self._me.id) and len(self._initial_cluster) > 1:
             self.has_seen_cluster = True
 
@@ -183,7 +187,8 @@ class BootstrapHandshake:
                 if refusal.reason in _EXISTS
                 else "the request came from a node of another cluster"
             )
-            # A node that waits to rejoin cannot tell whether the caller has data: the last member asks too.
+            # A node that is waiting to rejoin does not warn, because it cannot tell whether the caller has
+            # data: the last remaining member asks too.
             if refusal.reason is not Reason.WAITING_TO_REJOIN:
                 log.warning(event, peer=request.name, reason=refusal.text)
             raise refusal
@@ -244,10 +249,11 @@ class BootstrapHandshake:
         return None
 
     async def form(self, on_waiting: Callable[[list[str]], None] = lambda _: None) -> ClusterIdentity:
-        """Query the other members until all have answered, and return the cluster. `on_waiting` gets the
-        names of those that do not answer, whenever they change. Raises FormationRefused.
+        """Query the other members until all have answered, and return the cluster. `on_waiting` is called
+        with the names of the missing members whenever that list changes. Raises FormationRefused.
 
-        A node may be rebuilt while the others wait, so only two equal rounds of answers in a row count."""
+        A node may be rebuilt while the others wait, so the answers count only once two rounds in a row
+        agree."""
         others = [name for name in self._initial_cluster if name != self._me.name]
         for name in others:
             address = address_of(self._initial_cluster[name])
@@ -258,8 +264,8 @@ class BootstrapHandshake:
         while True:
             replies = await self._ask_all(others)
             if encoded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
-                # The responder has checked that this directory is a member. Another initial member may be
-                # gone.
+                # Adopt the cluster without waiting for the other initial members, one of which may be gone.
+                # The responder has checked that this directory is a member.
                 return decode_membership(encoded, META, "")
             ids = {name: reply.member_id for name, reply in replies.items()}
             missing = [name for name in others if name not in replies] or self._awaited_members(replies)
@@ -277,12 +283,14 @@ class BootstrapHandshake:
                 await self._wait_for_any(missing)
 
     def _awaited_members(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> list[str]:
-        """Return the members that only join, if the others could not elect the leader that they wait for."""
+        """Return the members that will only join and not bootstrap, if there are so many that the rest could
+        not elect a leader for them to join."""
         joiners = [name for name, reply in replies.items() if reply.only_joins]
         return joiners if 2 * len(joiners) >= len(self._initial_cluster) else []
 
     async def _wait_for_any(self, names: list[str]) -> None:
-        """Wait a moment, or until one of these members answers. The next round reports a refusal."""
+        """Wait a moment, or until one of these members answers. A refusal is left for the next round to
+        report."""
         with trio.move_on_after(INTERVAL_S), suppress(FormationRefused):
             while True:
                 await trio.sleep(RETRY_S)
@@ -333,7 +341,7 @@ class BootstrapHandshake:
         return cluster
 
     async def empty_members(self, members: Iterable[Member]) -> set[int]:
-        """Return the ids of those members in whose place a node without their data answers."""
+        """Return the ids of the members at whose address a node without their data answers."""
         empty: set[int] = set()
 
         async def ask(member: Member) -> None:
@@ -352,7 +360,8 @@ class BootstrapHandshake:
         return empty
 
     async def own_cluster(self) -> int:
-        """Return the id of the cluster that has this node's member; 0 if no other member confirms one."""
+        """Return the id of the cluster that this node's member belongs to; 0 if no other member confirms
+        one."""
         with suppress(FormationRefused):
             replies = await self._ask_all(name for name in self._initial_cluster if name != self._me.name)
             return max((reply.cluster_id for reply in replies.values()), default=0)
@@ -370,8 +379,8 @@ class BootstrapHandshake:
         )
 
     async def _ask_all(self, names: Iterable[str]) -> dict[str, peer_pb2.IdentifyReply]:
-        """Ask these members once, and return the replies of those that answer. Raises FormationRefused,
-        unless one of them has bootstrapped a cluster with this node."""
+        """Ask these members once, and return the replies of those that answer. Raises FormationRefused if a
+        member refuses, unless another member has already bootstrapped a cluster with this node."""
         replies: dict[str, peer_pb2.IdentifyReply] = {}
         refusals: list[FormationRefused] = []
 
@@ -381,7 +390,8 @@ class BootstrapHandshake:
                     replies[name] = reply
             except FormationRefused as refusal:
                 refusals.append(refusal)
-                # The others may still name a cluster to adopt, but a dead one must not hold up the refusal.
+                # Wait briefly for the other members, which may still name a cluster to adopt. A dead member
+                # must not hold up the refusal.
                 nursery.cancel_scope.deadline = current_time() + INTERVAL_S
 
         async with trio.open_nursery() as nursery:

@@ -32,8 +32,8 @@ async def ask_to_join(
     cluster_id: int = 0,
 ) -> peer_pb2.MemberChangeReply:
     """Ask the members at these addresses in turn until one admits this node: as a member that was added, or
-    in place of the member of its name, once that has been silent for `replace_after_s`. `cluster_id` is that
-    of its data, if it has any. Raises like `ask_members`."""
+    in place of the member with the same name, once that member has been silent for `replace_after_s`.
+    `cluster_id` is the cluster of this node's data, if it has any. Raises like `ask_members`."""
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.JOIN,
         name=me.name,
@@ -64,22 +64,24 @@ async def ask_members(
                     )
                     return reply
             except Status as failed:
-                # With another code, the leader has refused the member that forwarded this request.
+                # With any other code, the removed member is the one that forwarded this request, not this
+                # node.
                 if failed.reason is Reason.MEMBER_REMOVED and failed.code == errors.NOT_FOUND:
                     raise Removed(failed.text) from None
                 if failed.reason is Reason.DATA_OF_OTHER_LINEAGE:
                     raise StoreRefused(failed.text) from None
                 # Transient errors have many different texts, so deduplicate them by address.
-                what = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address
-                if what not in logged:
-                    logged.add(what)
+                log_key = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address
+                if log_key not in logged:
+                    logged.add(log_key)
                     log.warning(event, member=address, reason=failed.text)
         await trio.sleep(INTERVAL_S)
 
 
 def check_removal(removed: Removed, own: ClusterIdentity | None) -> None:
     """Raise StoreRefused unless a removal proves that the cluster has all of this node's writes. `own` is the
-    membership in its data; None if that is lost, so that the cluster could not tell whether it was forced."""
+    membership in this node's data. It is None if that record is lost; the cluster then could not tell whether
+    it was forced without this node."""
     if own is None or own.payload_format < FORKS_LEVEL:
         raise StoreRefused(
             f"{removed.text}: move its data directory aside, and start it with an empty one"

@@ -58,8 +58,8 @@ _MEMBERS_KEY = "raftd-members"
 """The index of the sender's latest membership entry."""
 
 _ADDRESS_KEY = "raftd-address"
-"""The sender's address. A member that was down while its leader was added learns of that only from a
-snapshot, and needs the address to fetch it."""
+"""The sender's address. A member that was down while its current leader was added learns of that leader only
+from a snapshot, and needs the address to fetch the snapshot."""
 
 _PAYLOAD_KEY = "raftd-payload"
 """The newest entry format that the sender can read. If absent, it is `COMMANDS_FORMAT`."""
@@ -68,8 +68,8 @@ OLDEST_LEVEL: Final = PRUNING_FORMAT
 """The format in which entries are written. A peer that can read only older ones is refused."""
 
 FORKS_LEVEL: Final = 8
-"""A cluster whose stored format level is lower may have been forced by a release that kept the cluster id, so
-that a member which it has left out seems to be removed."""
+"""If a cluster's stored format level is lower than this, the cluster may have been forced by a release that
+kept the cluster id. A member that was left out then looks as if it had been removed."""
 
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
@@ -113,7 +113,7 @@ class PeerTraffic:
 
 @dataclass(slots=True, eq=False)
 class _Accepted:
-    """An open stream that a peer has dialed. `process` is the random id of the process that did so."""
+    """An open stream that a peer has dialed. `process` is the random id of the peer's process."""
 
     plane: Plane
     call: Call
@@ -129,20 +129,21 @@ class _Peer:
     address: str
     name: str = ""
     former_address: str = ""
-    """The address before the last membership change. It is tried too, because the new one may be wrong, and
-    the correction would arrive over these links."""
+    """The address before the last membership change. It is tried too, because the new address may be wrong,
+    and the correction would arrive over these links."""
     reached_address: str = ""
     """The address at which the peer was last reached."""
     announced_address: str = ""
     """The address that the peer announced; used only until a membership entry provides one."""
     dialled: dict[Plane, MessageStream] = field(default_factory=dict)
     accepted: dict[Plane, MessageStream] = field(default_factory=dict)
-    """For each plane, the one of `all_accepted` that was opened or used last."""
+    """For each plane, the stream of `all_accepted` that was opened or used last."""
     all_accepted: list[_Accepted] = field(default_factory=list)
-    """A plane has several if the peer's machine has crashed and left a stream behind, or has a clone."""
+    """A plane has several streams if the peer's machine has crashed and left a stream behind, or has been
+    cloned."""
     reversed_planes: set[Plane] = field(default_factory=set)
-    """The planes on which its last request came on this node's own stream. It has then lost the one that it
-    dialed, even if the news of that cannot arrive."""
+    """The planes on which the peer's last request came over the stream that this node dialed. That means that
+    the peer has lost the stream that it dialed, even if this node has not seen that stream end."""
     runs_twice: bool = False
     """True while streams are open from two processes that have been seen to be alive at the same time."""
     channel: Channel | None = None
@@ -160,7 +161,7 @@ class _Peer:
     traffic: PeerTraffic = field(default_factory=PeerTraffic)
     priority: int = 0
     arrivals: int = 0
-    """The number of times that it has connected."""
+    """The number of times that the peer has connected."""
     payload_format: int | None = None
     """The newest entry format that the peer can read; None until it has connected."""
 
@@ -172,7 +173,7 @@ class _Peer:
         """Record a sign of life of one of the processes that claim to be this peer."""
         first_opened_at = {stream.process: stream.opened_at for stream in reversed(self.all_accepted)}
         own_opened_at = first_opened_at.get(process, math.inf)
-        # The last messages of a process that has crashed may arrive just after its successor's first.
+        # The last messages of a crashed process may arrive just after the first messages of its successor.
         latest = current_time() - CHECK_S
         if not self.runs_twice and any(own_opened_at < at < latest for at in first_opened_at.values()):
             self.runs_twice = True
@@ -193,10 +194,10 @@ class PeerLinks:
     """The streams to all peers.
 
     `receive(sender, messages)` is called with incoming messages, `broken(peer)` when a peer's control stream
-    ends, and `restored(peer)` when a data stream to it opens. `admit(peer)` announces a peer whose membership
-    entry this node does not have yet, and `ahead(index)` that a peer has applied a later such entry than this
-    node. `names` are the names in the peers' certificates. `configured` maps names to the addresses that this
-    node was started with.
+    ends, and `restored(peer)` when a data stream to the peer opens. `admit(peer)` announces a peer whose
+    membership entry this node does not have yet. `ahead(index)` announces that a peer has applied a later
+    membership entry than this node has. `names` are the names in the peers' certificates. `configured` maps
+    names to the addresses that this node was started with.
     """
 
     def __init__(
@@ -217,7 +218,8 @@ class PeerLinks:
         self.on_health_report: Callable[[int, peer_pb2.HealthReport], None] = lambda sender, report: None
         self.expectation_of: Callable[[int], peer_pb2.Expectation] = lambda peer: peer_pb2.Expectation()
         self.is_caller_left_out: Callable[[int, peer_pb2.Expectation | None], bool] = _is_never_left_out
-        """Called with the cluster id and the expectation of another cluster's member that opens a stream."""
+        """Called when a member of another cluster opens a stream, with that member's cluster id and
+        expectation."""
         self._process = token_hex(8)
         self.arrivals = 0
         """The number of times that a peer has connected."""
@@ -241,7 +243,8 @@ class PeerLinks:
         self.is_removed = trio.Event()
         """Set when a peer reports that this node was removed from the cluster."""
         self.is_left_out = False
-        """True if a recovery has left this node out. It may then have writes that the new cluster lacks."""
+        """True if a recovery has left this node out. This node may then have writes that the new cluster
+        lacks."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send or drop each message; never waits."""
@@ -259,7 +262,7 @@ class PeerLinks:
             self._offer(to, is_bulk, is_reply, encode(messages), len(messages))
 
     def send_health_report(self, to: int, report: peer_pb2.HealthReport, *, is_to_leader: bool) -> None:
-        """Send or drop them, on the stream that heartbeats or their replies take."""
+        """Send or drop a health report, on the stream that heartbeats or their replies take."""
         self._offer(to, False, is_to_leader, peer_pb2.Batch(vitals=report).SerializeToString(), 0)
 
     def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
@@ -322,7 +325,7 @@ class PeerLinks:
         return stream.drained_bytes() + stream.connection_bytes if isinstance(stream, DialedStream) else 0
 
     def running_twice(self) -> list[int]:
-        """Return the peers as which two processes are running."""
+        """Return the peers for which two processes are running."""
         return [peer.node_id for peer in self._peers.values() if peer.runs_twice]
 
     def traffic(self) -> dict[int, PeerTraffic]:
@@ -379,8 +382,8 @@ class PeerLinks:
 
     @property
     def format_level(self) -> int:
-        """The newest entry format that all members are known to read. One that has not connected since this
-        node started is at the cluster's format level."""
+        """The newest entry format that all members are known to read. A member that has not connected since
+        this node started is assumed to be at the cluster's format level."""
         return min(
             [PAYLOAD_FORMAT, *[peer.payload_format or self._format_level for peer in self._peers.values()]]
         )
@@ -434,7 +437,7 @@ class PeerLinks:
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = POLL_S if has_answered else min(2 * delay_s, CHECK_S)
             with trio.move_on_after(delay_s):
-                await peer.appeared.wait()  # it has dialed us, so redial at once
+                await peer.appeared.wait()  # the peer has dialed this node, so redial at once
 
     async def _receive_replies(self, peer: _Peer, stream: MessageStream, measured: Channel | None) -> None:
         """Deliver a dialed stream's messages, and measure round trips on the channel `measured`. Raises
@@ -511,7 +514,7 @@ class PeerLinks:
         try:
             with peer.while_known():
                 await call.pass_all(partial(self._deliver_requests, peer, stream))
-            self._check_sender(call)  # it may have been removed
+            self._check_sender(call)  # the peer may have been removed
         except StreamEnded:
             return
         finally:
@@ -546,7 +549,8 @@ class PeerLinks:
             raise self._refuse(
                 f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions are incompatible"
             )
-        if fields["sender"] in self._removed:  # after --force-new-cluster, it has the former cluster id
+        # After --force-new-cluster, a sender that was left out still has the former cluster id.
+        if fields["sender"] in self._removed:
             if fields["cluster"] != self._identity.cluster_id:
                 raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
             raise self._refuse(removed_text(fields["sender"]), Reason.MEMBER_REMOVED)
@@ -591,7 +595,7 @@ class PeerLinks:
 
     def _deliver_replies(self, peer: _Peer, batches: Sequence[bytes]) -> None:
         """Deliver messages from a stream that this node dialed. They show that the peer no longer refuses
-        it."""
+        this node."""
         peer.refusal = None
         self._deliver(peer, batches, is_dialled=True)
 
@@ -605,7 +609,7 @@ class PeerLinks:
 
     def _deliver(self, peer: _Peer, batches: Sequence[bytes], *, is_dialled: bool) -> None:
         if peer.is_too_old:
-            return  # we refuse its streams, but it still answers on those that this node dials
+            return  # this node refuses the peer's streams, but the peer still answers on this node's streams
         for batch in batches:
             peer.traffic.received_bytes += len(batch)
             try:
@@ -637,7 +641,8 @@ class PeerLinks:
         self, leader: int, request: peer_pb2.LeasesRequest, deadline: float
     ) -> peer_pb2.LeasesReply:
         """Send keepalives or TTL queries to the leader. Raises Status."""
-        # Until the leader has redialled a restarted member, its entries fill that member's data connection.
+        # Prefer the control connection: until the leader has redialed a restarted member, the leader's
+        # entries fill that member's data connection.
         plane = Plane.CONTROL if len(request.ids) <= CONTROL_LEASES_MAX else Plane.DATA
         reply: peer_pb2.LeasesReply = await self._call(leader, "Leases", request, deadline, plane)
         return reply
@@ -660,7 +665,8 @@ class PeerLinks:
     async def reclaim(
         self, member: int, request: peer_pb2.ReclaimRequest, deadline: float
     ) -> peer_pb2.ReclaimReply:
-        """Ask the leader to compact or for a turn to defragment, or any member if it stays. Raises Status."""
+        """Ask the leader to compact or for a turn to defragment, or ask any member whether it is about to
+        restart. Raises Status."""
         reply: peer_pb2.ReclaimReply = await self._call(member, "Reclaim", request, deadline)
         return reply
 

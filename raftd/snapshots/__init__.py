@@ -5,7 +5,7 @@ to install it. `defragmenter` does the same with a copy of the node's own tables
 by `raftd.store.snapshot`; `snapshot save` is in `raftd.backup`.
 
 LMDB makes the copy itself, without holding the GIL, so members must have the same byte order and format.
-Restarting means that there is only one code path that loads state, at the cost of the follower's clients
-going elsewhere for two seconds. A follower that starts over gets the same copy again, so that it cannot make
-the leader copy its tables endlessly.
+Because the follower restarts, only one code path loads state; the cost is that the follower's clients go
+elsewhere for two seconds. A follower that starts its download over gets the same copy again, so that it
+cannot make the leader copy its tables endlessly.
 """

@@ -48,7 +48,7 @@ def check_disk_space(store: Store) -> None:
 
 @contextmanager
 def refused_if_full(store: Store) -> Iterator[None]:
-    """Raise Status if a copy runs out of space or inodes. The member does not depend on it, and keeps
+    """Raise Status if a copy runs out of space or inodes. The member does not depend on the copy, and keeps
     running."""
     try:
         yield
@@ -61,7 +61,8 @@ def refused_if_full(store: Store) -> Iterator[None]:
 
 
 def write_all(file: BinaryIO, data: bytes) -> None:
-    """Write to an unbuffered file, which takes only a part when the disk fills up. Raises OSError."""
+    """Write all of `data` to an unbuffered file. A single write may take only a part when the disk fills up.
+    Raises OSError."""
     rest = memoryview(data)
     while rest:
         rest = rest[file.write(rest) :]

@@ -32,13 +32,13 @@ _AWAY = errors.Error(
 COMPACTION_WAIT_S: Final = 30.0
 """How long a defragmentation waits for a compaction to finish."""
 PEERS_WAIT_S: Final = 60.0
-"""How long it waits for the other members to be connected."""
+"""How long a defragmentation waits for the other members to be connected."""
 
 
 async def until_compacted(node: Node, meanwhile: Callable[[], Awaitable[object]] | None = None) -> None:
     """Wait until the compaction in progress has freed its pages on this member, calling `meanwhile` now and
     then. Raises Status."""
-    # This member may be behind the one that acknowledged the compaction.
+    # Catch up first, because this member may be behind the one that acknowledged the compaction.
     await run_read(node.read, Read(read_nothing, internal=True))
     # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
     while node.tables.compaction_pending:
@@ -76,7 +76,7 @@ class Defragmenter:
         are connected.
 
         An automatic defragmentation passes `has_turn`, which asks the leader whether it is still this
-        member's turn. If it is not when the copy has been written, the copy is discarded.
+        member's turn. If the turn has passed by the time the copy is written, the copy is discarded.
         """
         with trio.move_on_after(COMPACTION_WAIT_S):  # operators defragment right after compacting
             await until_compacted(self._node)

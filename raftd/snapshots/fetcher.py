@@ -26,7 +26,7 @@ from raftd.store.snapshot import discard_part, stage_snapshot
 log = get_logger()
 
 SNAPSHOT_WINDOW_BYTES: Final = 24 * MIB
-"""The flow-control window of a fetch. It sustains that rate at round trips of 300 ms."""
+"""The flow-control window of a fetch. It sustains the sender's rate limit at round trips of 300 ms."""
 SNAPSHOT_SILENCE_S: Final = 600.0
 """The fetch is retried if the leader sends nothing for this long. Before the first part, the leader writes a
 copy, which takes a few seconds per GiB."""
@@ -72,14 +72,15 @@ class SnapshotFetcher:
             except (Status, StreamEnded, StoreRefused, DiskFull, OSError) as error:
                 self._report(error)
                 await trio.sleep(INTERVAL_S)
-                self._needed = trio.Event()  # the leader asks again if it is still needed
+                self._needed = trio.Event()  # Raft requests the snapshot again if it is still needed
 
     async def _fetch_and_stage(self) -> None:
         try:
             await self._fetch(self._leader)
             await self._stage()
         except StoreRefused, DiskFull, OSError:
-            # The log may need the space, and after a failed sync the file may not hold what it shows.
+            # Discard the partial file: the log may need the space, and after a failed sync the disk may not
+            # hold what the page cache shows.
             self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
             await trio.to_thread.run_sync(discard_part, self._store.files)
             raise

@@ -27,8 +27,8 @@ from raftd.store import Store
 log = get_logger()
 
 COPY_TTL_S: Final = 600.0
-"""A copy that has not been read for this long is deleted, even if a follower has yet to catch up, because it
-keeps the log from being trimmed."""
+"""A copy that has not been read for this long is deleted, even if a follower has yet to catch up, because the
+copy keeps the log from being trimmed."""
 SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
 """The rate limit per follower, which leaves bandwidth for other traffic."""
 UNUSED_CHECK_S: Final = 2.0
@@ -73,8 +73,8 @@ class CopySender:
                 await self._withdraw(self._offered)
 
     def _is_unused(self, offered: _Offered) -> bool:
-        """True if no follower is reading the copy, and either all are replicating again or it has timed
-        out."""
+        """True if no follower is reading the copy, and either all followers are replicating again or the copy
+        has timed out."""
         if offered.readers:
             return False
         followers = self._node.raft_status().followers

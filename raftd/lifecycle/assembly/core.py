@@ -79,7 +79,7 @@ def build_core(
     cluster = membership.cluster
     with store.read() as reader:
         lineage = read_lineage(reader, cluster.cluster_id)
-    # The links and the admission call back into `node`, but not before it runs.
+    # The links and the admission refer to `node`, which is created below. They do not call it before it runs.
     address = address_of(configuration.peer_urls[0])
     links = PeerLinks(
         PeerIdentity(node_id, cluster.cluster_id, address, configuration.leader_priority),
@@ -156,7 +156,7 @@ def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: Cluste
 
 
 def _load(node: Node, store: Store) -> dict[str, object]:
-    """Return what else may explain a slow request."""
+    """Return the figures about this node's load that are logged with a slow request."""
     return {
         "role": node.soft_state.role.value if node.has_leader else "no leader",
         "commands_pending": len(node.proposals),

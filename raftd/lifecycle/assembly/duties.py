@@ -26,7 +26,7 @@ from raftd.watch.publisher import Publisher
 
 
 class Duties(NamedTuple):
-    """Each has a method `run`, which the server keeps running."""
+    """A node's background parts. Each has a method `run`, which the server keeps running."""
 
     compactor: Compactor
     leases: Leases

@@ -56,7 +56,7 @@ class Services(NamedTuple):
 
 
 class _Calls(NamedTuple):
-    """The paths that reads and writes of clients take, which the services share."""
+    """The parts through which clients' reads and writes pass, and which the services share."""
 
     streams: SessionStreams
     session_writes: SessionWrites
