@@ -6,7 +6,7 @@ import sys
 from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 # ruff: noqa: E402
-refuse_on_windows("raftd", SystemExit)  # before the imports that would fail there
+refuse_on_windows("raftd", SystemExit)  # this must precede the imports, which would fail on Windows
 refuse_without_lmdb("raftd", SystemExit)
 
 from raftd.kv.schema.log_entry import NewerFormat

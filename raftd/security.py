@@ -22,8 +22,9 @@ from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
 
 
 class Security(DaemonCertificates):
-    """`clients` and `peers` guard the two ports, and `plaintext_clients` the client URLs without TLS. The
-    constructor reads files, and raises CertificateRefused."""
+    """Holds the node's certificates and guards. `clients` and `peers` guard the two ports, and
+    `plaintext_clients` guards the client URLs without TLS. The constructor reads files, and raises
+    CertificateRefused."""
 
     def __init__(self, configuration: NodeConfiguration) -> None:
         token = configuration.initial_cluster_token

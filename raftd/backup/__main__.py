@@ -42,15 +42,16 @@ if __name__ == "__main__":
     parser.add_argument("--skip-hash-check", action="store_true")
     parser.add_argument("--bump-revision", type=int)
     parser.add_argument("--initial-cluster", default="")
-    given = parser.parse_args()
-    gc.freeze()  # or collections, and the exit, would search all modules for garbage
+    arguments = parser.parse_args()
+    # Keep the garbage collector from scanning all imported modules, during the restore and at exit.
+    gc.freeze()
     try:
         main(
-            given.snapshot,
-            given.directory,
-            has_digest=not given.skip_hash_check,
-            bump_revision=given.bump_revision,
-            initial_cluster=given.initial_cluster,
+            arguments.snapshot,
+            arguments.directory,
+            has_digest=not arguments.skip_hash_check,
+            bump_revision=arguments.bump_revision,
+            initial_cluster=arguments.initial_cluster,
         )
     except (StoreRefused, DiskFull, Fenced) as refused:
         sys.exit(str(refused))

@@ -47,7 +47,9 @@ def policy_in(rows: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Policy:
         int.from_bytes(head.get(_REVISION, b"\1"), "big"),
         {user.name.decode(): User(user.password, tuple(sorted(user.roles))) for user in users},
         {
-            role.name.decode(): tuple(Permission(p.permType, p.key, p.range_end) for p in role.keyPermission)
+            role.name.decode(): tuple(
+                Permission(granted.permType, granted.key, granted.range_end) for granted in role.keyPermission
+            )
             for role in roles
         },
     )

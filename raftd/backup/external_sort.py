@@ -1,7 +1,8 @@
 """An external merge sort, for more records than fit into memory.
 
-It writes sorted runs in blocks, reads the blocks of all runs in the order of their first records, and yields
-whatever precedes the next block. Sorting in SQLite took over a third of a restore's time.
+The sort writes sorted runs to a file, in blocks. The merge reads the blocks of all runs in the order of their
+first records, and yields the records that sort before the next unread block. This replaces sorting in SQLite,
+which took over a third of a restore's time.
 """
 
 from bisect import bisect_left
@@ -12,11 +13,12 @@ from raftd.shared.bulk import in_batches
 from raftd.shared.encoding.msgpack_packer import pack, unpack
 
 RUN_BYTES: Final = 16 << 20
-"""The memory for the records that are sorted at once."""
+"""The memory limit for one run, which is the set of records that are sorted at once."""
 BLOCKS_PER_RUN: Final = 512
-"""The merge holds up to two blocks of each run: as much as one run for every 4 GiB of records."""
+"""The merge keeps up to two blocks of each run in memory, which adds up to `RUN_BYTES` for every 4 GiB of
+records."""
 _OBJECT_BYTES: Final = 48
-"""What Python adds to a record."""
+"""Python's memory overhead for each record."""
 
 
 class _Block(NamedTuple):
@@ -26,7 +28,7 @@ class _Block(NamedTuple):
 
 
 class ExternalSort:
-    """Sorts byte strings in `file`, an empty temporary one. Methods block, and may raise OSError."""
+    """Sorts byte strings using `file`, an empty temporary file. Methods block, and may raise OSError."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -45,7 +47,7 @@ class ExternalSort:
         self._write_run()
         merged: list[bytes] = []
         for blocks in in_batches(sorted(self._blocks), self._runs):
-            # No unread block has a lower record than this one.
+            # No unread block contains a record lower than the first record of these blocks.
             complete = bisect_left(merged, blocks[0].first_record)
             yield from merged[:complete]
             del merged[:complete]

@@ -46,12 +46,15 @@ from raftd.store.files.etcd_directory import (
 log = get_logger()
 
 _ETCD_DEFAULT_PEER_URL: Final = "http://localhost:2380"
-"""etcd's tools name a single member at this URL if they are given none."""
+"""The peer URL that etcd's tools give to a single member when the user specifies none."""
 
 
 def restore(store: Store, path: Path, bump_revision: int | None = None, lineage_id: int = 0) -> None:
-    """Fill the tables from the snapshot, unless that was done at an earlier start. `lineage_id` is that of
-    the member's data, if it has any. Raises StoreRefused, also if it has other data."""
+    """Fill the tables from the snapshot, unless that was done at an earlier start.
+
+    `lineage_id` is the lineage of the member's existing data, if any. Raises StoreRefused if the snapshot
+    cannot be restored, or if the member has data that did not come from this snapshot.
+    """
     if store.identity.cluster_id is None:
         if fill_from(store, path, bump_revision=bump_revision):
             log.info("restored", snapshot=str(path))
@@ -59,7 +62,7 @@ def restore(store: Store, path: Path, bump_revision: int | None = None, lineage_
         log.warning(
             "--restore has no effect: it was already applied when this node first started", snapshot=str(path)
         )
-    elif not store.has_log:  # the check is repeated once its data has arrived
+    elif not store.has_log:  # the check is repeated once the member has received its data
         log.warning("--restore has no effect: this member gets its data from its cluster", snapshot=str(path))
     else:
         raise StoreRefused(
@@ -74,26 +77,28 @@ def _was_restored(store: Store, path: Path, bump_revision: int | None, lineage_i
     known_digest, known_path = recorded_source(store)
     try:
         digest = stored_digest(path)
-    except OSError:  # 0.3.0 has recorded no path
+    except OSError:  # release 0.3.0 did not record the path
         return known_path == bytes(path.absolute()) if known_path else bool(restored_from(store))
     if known_digest == digest.hex().encode():
         return True
     if known_path == bytes(path.absolute()) and lineage_of(path) == lineage_id:
         return True
     with store.read() as reader:
-        present = reader.get(STATE, RESTORED_KEY)
-    return present in (bumped_digest(digest, bump) for bump in (bump_revision or 0, 0, BUMP_REVISION_AUTO))
+        restored_digest = reader.get(STATE, RESTORED_KEY)
+    return restored_digest in (
+        bumped_digest(digest, bump) for bump in (bump_revision or 0, 0, BUMP_REVISION_AUTO)
+    )
 
 
 class Source(NamedTuple):
-    """The snapshot file that a directory was restored from. What is not known is empty."""
+    """The snapshot file that a directory was restored from. A field is empty if its value is unknown."""
 
     hex_digest: bytes
     path: bytes
 
 
 def recorded_source(store: Store) -> Source:
-    """Raises StoreRefused."""
+    """Return the snapshot file that `record_source` has recorded. Raises StoreRefused."""
     with refused_on_error(store.directory):
         file = store.files / RESTORED_FROM_FILE
         hex_digest, _, path = (file.read_bytes() if file_exists(file) else b"").partition(b" ")
@@ -101,7 +106,7 @@ def recorded_source(store: Store) -> Source:
 
 
 def record_source(store: Store, digest: bytes, path: Path) -> None:
-    """Raises StoreRefused."""
+    """Record which snapshot file the directory was restored from. Raises StoreRefused."""
     _write(store, RESTORED_FROM_FILE, b"%b %b" % (digest.hex().encode(), bytes(path.absolute())))
 
 
@@ -124,7 +129,8 @@ def import_etcd_restore(store: Store) -> None:
         raise StoreRefused(
             f"{store.directory / ETCD_DIRECTORY} is damaged: {error}; restore it again"
         ) from None
-    # Each member's file was written separately, so only their contents are sure to be equal.
+    # Each member's database file was written separately, so the files may differ even though their data is
+    # the same. That is why the digest covers only the data.
     _fill(store, member / ETCD_DATABASE, content_digest, 0)
     record_members(store, ",".join(f"{name}={url}" for name, url in members))
     with refused_on_error(store.directory):
@@ -134,8 +140,8 @@ def import_etcd_restore(store: Store) -> None:
 
 
 def record_members(store: Store, initial_cluster: str) -> None:
-    """Record the members that a restore into this directory was given. The node will then found that
-    cluster, even if the directory has belonged to another. Raises StoreRefused."""
+    """Record the member list that was passed to the restore. The node will then bootstrap a cluster with
+    these members, even if the directory once belonged to another cluster. Raises StoreRefused."""
     is_default = initial_cluster.partition("=")[2] == _ETCD_DEFAULT_PEER_URL
     _write(store, RESTORED_MEMBERS_FILE, b"" if is_default else initial_cluster.encode())
     unmark_directory(store.files, FORMER_MEMBER_FILE)
@@ -151,29 +157,34 @@ def _write(store: Store, name: str, content: bytes) -> None:
 
 
 def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int | None = None) -> bool:
-    """Restore a snapshot into the tables of a member that has no cluster yet. Return False if it was restored
-    before. With `has_digest` False, the file's digest is not checked. For `bump_revision` see
-    `restored_rows`; None is `auto`, except for a snapshot of etcd. Raises StoreRefused or DiskFull."""
+    """Restore a snapshot into the tables of a member that has no cluster yet. Return False if the snapshot
+    was already restored.
+
+    If `has_digest` is False, the file's digest is not checked. For `bump_revision`, see `restored_rows`; None
+    means `auto` for a snapshot of raftd, and no bump for a snapshot of etcd. Raises StoreRefused or DiskFull.
+    """
     return _fill(store, path, partial(checked_digest, is_stored=has_digest), bump_revision)
 
 
 def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_revision: int | None) -> bool:
     try:
         file_digest = digest_of(path)
-        if bump_revision is None:  # a migration loses no revision, and is verified by its hash
+        # A migration from etcd needs no bump: it loses no revision, and is verified by comparing hashes.
+        if bump_revision is None:
             bump_revision = 0 if is_of_etcd(path) else BUMP_REVISION_AUTO
         digest = bumped_digest(file_digest, bump_revision)
         with store.read() as reader:
-            present = reader.get(STATE, RESTORED_KEY)
-        if present == digest:
+            restored_digest = reader.get(STATE, RESTORED_KEY)
+        if restored_digest == digest:
             return False  # restored earlier, and still waiting for the other members
-        if present is not None:
+        if restored_digest is not None:
             raise StoreRefused(
                 f"data directory {store.directory} was restored from a snapshot other than {path}, or with "
                 "a different --bump-revision: start with an empty directory"
             )
-        is_ample = not missing_bytes(store, GROWTH_MAX * path.stat().st_size)  # saves a pass over the file
-        if not is_ample and (missing := missing_bytes(store, needed_bytes(path))):
+        # If there is plenty of space, skip the exact estimate, which takes a pass over the file.
+        has_plenty_of_space = not missing_bytes(store, GROWTH_MAX * path.stat().st_size)
+        if not has_plenty_of_space and (missing := missing_bytes(store, needed_bytes(path))):
             needed = f"{(missing >> 20) + 1} MiB more free disk space"
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)

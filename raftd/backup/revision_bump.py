@@ -1,7 +1,8 @@
-"""Carries out --bump-revision. `raftd.shared.first_revision` decides what `auto` means.
+"""Implements --bump-revision. `raftd.shared.first_revision` decides what `auto` means.
 
-The members of a restored cluster have different clocks. Each stores its *proposal* when it restores the
-snapshot, they exchange these when they form the cluster, and all adopt the highest.
+`auto` depends on the clock, and the members of a restored cluster have different clocks. So each member
+stores a proposed revision when it restores the snapshot. The members exchange their proposals when they form
+the cluster, and all of them adopt the highest.
 """
 
 import time
@@ -15,25 +16,25 @@ from raftd.store import Store
 from raftd.store.bulk_load import update
 
 PROPOSAL_KEY: Final = b"first_revision"
-"""The row of the table `state` with this member's proposal, and later with the one that all have adopted."""
+"""The row of the table `state` that holds this member's proposed revision, and later the adopted revision."""
 
 
 def bumped(revision: int, bump_revision: int) -> int:
-    """Return the revision that a store at `revision` continues with."""
+    """Return the revision at which a store continues after `revision` has been bumped."""
     if bump_revision != BUMP_REVISION_AUTO:
         return revision + bump_revision
     return first_revision(revision, time.time())
 
 
 def proposed_revision(store: Store) -> int:
-    """Return this member's proposal; 0 unless it was restored with `auto`."""
+    """Return this member's proposed revision; 0 unless the member was restored with `auto`."""
     with store.read() as reader:
         return int(reader.get(STATE, PROPOSAL_KEY) or 0)
 
 
 def adopt_revision(store: Store, revision: int) -> None:
-    """Replace this member's proposal by the highest of the initial members'. Call this before the cluster is
-    stored."""
+    """Replace this member's proposal with `revision`, the highest proposal among the initial members. Call
+    this before the cluster's identity is stored."""
     if revision != proposed_revision(store):
         update(store, lambda transaction: transaction.put(STATE, PROPOSAL_KEY, revision))
 

@@ -1,12 +1,12 @@
 """Converts a snapshot in etcd's format to the rows of a new store.
 
 The file may come from etcd (3.4 and 3.5 are tested) or from raftd. The conversion is deterministic, so all
-members of a new cluster get the same rows from the same file, but for a proposed revision
+members of a new cluster get the same rows from the same file. The only exception is the proposed revision
 (`raftd.backup.revision_bump`).
 
-etcd stores only the versions, by revision. A first pass sorts their metadata by key, which gives the indexes
-and each version's predecessor. A second pass copies the versions. So the tables are written in order, and no
-short key is ever looked up.
+etcd's file contains only the versions of keys, ordered by revision, and no index. A first pass sorts the
+versions' metadata by key, which yields the indexes and each version's predecessor. A second pass copies the
+versions. This way, the tables are written in order, and only long keys ever need a lookup.
 """
 
 import hashlib
@@ -70,12 +70,12 @@ _READ_BYTES: Final = 1 << 20
 _REVISION_BYTES: Final = 17
 _NO_SUB: Final = b"_" + bytes(8)
 _is_revision: Final = re.compile(rb".{8}_.{8}t?", re.DOTALL).fullmatch
-"""Matches a key of etcd's bucket: revision, sub-revision, and the mark of a tombstone."""
+"""Matches a key of etcd's bucket `key`: the revision, the sub-revision, and an optional tombstone mark."""
 _METADATA: Final = Struct(">18sqqq")
-"""Such a key, and the create revision, version and lease."""
+"""A version's key in etcd's bucket, followed by its create revision, version number and lease."""
 _METADATA_BYTES: Final = _METADATA.size
 _fields_of: Final = Struct(">QxQ?qqq").unpack_from
-"""Decodes `_METADATA`, with the three parts of its key."""
+"""Decodes `_METADATA`, and splits its key into the revision, the sub-revision and the tombstone mark."""
 _HEADER: Final = Struct(">QQ16sB")
 _CREATION_HEADER: Final = NO_REVISION_KEY + bytes([CREATED])
 _FIRST_GRANT: Final = 1 << 63
@@ -118,7 +118,7 @@ def stored_digest(path: Path) -> bytes:
 
 
 def lineage_of(path: Path) -> int | None:
-    """Return the id of the cluster that saved a snapshot, or None if the file does not tell."""
+    """Return the lineage id of the cluster that saved a snapshot, or None if the file does not record it."""
     try:
         with BoltFile(path) as file:
             forks = ancestors_in(dict(file.rows(b"meta")).get(SNAPSHOT_KEY, b""), 0)
@@ -151,7 +151,7 @@ def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
 
 
 def is_of_etcd(path: Path) -> bool:
-    """True if etcd has written the snapshot. Raises NotRestorable."""
+    """True if the snapshot was written by etcd. Raises NotRestorable."""
     with _opened(path) as file:
         return b"consistent_index" in dict(file.rows(b"meta"))
 
@@ -166,9 +166,12 @@ def needed_bytes(path: Path) -> int:
 def restored_rows(
     path: Path, digest: bytes, bump_revision: int = 0, scratch: Path | None = None
 ) -> Iterator[Rows]:
-    """Yield all rows of the new store. With `bump_revision`, it starts that many revisions later and all
-    history is compacted, as with etcd's `--bump-revision --mark-compacted`. The keys are sorted in temporary
-    files in `scratch`. Raises NotRestorable, or DiskFull for those."""
+    """Yield all rows of the new store.
+
+    With `bump_revision`, the store starts that many revisions later and all history is compacted, as with
+    etcd's `--bump-revision --mark-compacted`. The keys are sorted in temporary files in `scratch`. Raises
+    NotRestorable, or DiskFull if there is no space for the temporary files.
+    """
     with _opened(path, scratch) as file, scratch_map(scratch) as links, ExitStack() as stack:
 
         def new_sort() -> ExternalSort:
@@ -206,7 +209,8 @@ class _Restoration:
         self._by_key = new_sort()
         """For each version: its encoded key and its `_METADATA`."""
         self._headers = new_sort()
-        """A revision key, and how its row in `revisions` begins unless that is `_CREATION_HEADER`."""
+        """For each version: its revision key, and the header of its row in `revisions`. Versions whose header
+        is `_CREATION_HEADER` are omitted."""
         self._attached = new_sort()
         """The keys of `lease_keys`."""
 
@@ -321,17 +325,17 @@ class _Restoration:
 
     def _leases(self) -> dict[int, tuple[int, int]]:
         """Return the rows of the leases by id."""
-        found = {}
+        leases = {}
         for number, (_, row) in enumerate(self._file.rows(b"lease")):
             # In etcd's leasepb.Lease, field 1 is the id and field 2 the TTL; this message has them swapped.
             swapped = rpc_pb2.LeaseGrantRequest.FromString(row)
-            found[swapped.TTL] = (swapped.ID, _FIRST_GRANT + number)
-        return found
+            leases[swapped.TTL] = (swapped.ID, _FIRST_GRANT + number)
+        return leases
 
 
 def _compacted_revision(meta: Mapping[bytes, bytes]) -> int:
-    found = [meta[name][:8] for name in _COMPACTION_KEYS if name in meta]
-    return max((int.from_bytes(revision, "big") for revision in found), default=-1)
+    revisions = [meta[name][:8] for name in _COMPACTION_KEYS if name in meta]
+    return max((int.from_bytes(revision, "big") for revision in revisions), default=-1)
 
 
 def _batches(rows: Iterable[tuple[bytes, Any]], *tables: str) -> Iterator[Rows]:

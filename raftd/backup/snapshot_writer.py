@@ -41,8 +41,11 @@ _UNSIGNED: Final = (1 << 64) - 1
 def write_snapshot(
     reader: Reader, file: BinaryIO, checkpoint: Callable[[], None] = lambda: None, cluster_id: int = 0
 ) -> int:
-    """Write the snapshot to an empty file, and return its size. `checkpoint` is called regularly and may
-    raise to abort. With `cluster_id`, a cluster that is restored from it has that lineage as its parent."""
+    """Write the snapshot to an empty file, and return its size.
+
+    `checkpoint` is called regularly, and may raise to abort. If `cluster_id` is given, the snapshot records
+    this cluster's lineage, which becomes the parent of any cluster that is restored from the snapshot.
+    """
     state = State.load(reader)
     meta = {SNAPSHOT_KEY: read_lineage(reader, cluster_id).encode(state.revision)} if cluster_id else {}
     reader = masked(reader, state)
@@ -65,8 +68,8 @@ def write_snapshot(
 
 
 def _keys(reader: Reader, state: State, checkpoint: Callable[[], None]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the versions that etcd would have. Up to the compacted revision, only those live at that revision
-    are included."""
+    """Yield the versions that etcd would have. Of the versions up to the compacted revision, only those that
+    are live at that revision are included."""
     compacted = revision_key_of(max(state.compacted_revision, 0) + 1, 0)
     replaced = replaced_up_to(reader, state, state.compacted_revision)
     for revision_keys, rows in reader.scan_columns(REVISIONS, b"", None):

@@ -20,26 +20,27 @@ _ALLOW_NONE: Final = "ALLOW_NONE_AUTHENTICATION"
 
 
 def has_configuration_file() -> bool:
-    """True if `CONFIGURATION_FILE` is there, or may be."""
+    """True if `CONFIGURATION_FILE` exists, or if its existence cannot be checked."""
     try:
         return file_exists(CONFIGURATION_FILE) and os.path.isfile(CONFIGURATION_FILE)
-    except OSError:  # reading it reports the cause
+    except OSError:  # the attempt to read the file will report the cause
         return True
 
 
 def without_file_keys(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables, except those that stand for keys of `CONFIGURATION_FILE`."""
+    """Return the environment without the variables that set keys of `CONFIGURATION_FILE`."""
     return {name: value for name, value in environ.items() if not name.startswith(f"{ETCD.file_prefix}_")}
 
 
 def check_restrictions(node: NodeConfiguration, plain: NodeConfiguration) -> None:
-    """Raise ConfigurationError if `CONFIGURATION_FILE` lifts a restriction merely by being there. `plain` is
-    the configuration without that file."""
+    """Raise ConfigurationError if the mere presence of `CONFIGURATION_FILE` causes a restriction to be
+    ignored. `plain` is the configuration without that file."""
     lifted = [
         setting.name
         for flag, setting in plain.given.items()
         if flag in ETCD.restrictions and flag not in node.given
-        if (setting.value.lower() in SWITCHED_OFF) == (flag == "enable-grpc-gateway")  # it restricts when off
+        # Unlike the other flags, --enable-grpc-gateway is a restriction when it is off.
+        if (setting.value.lower() in SWITCHED_OFF) == (flag == "enable-grpc-gateway")
     ]
     _refuse_to_ignore(lifted)
 

@@ -14,11 +14,12 @@ _DEFAULT_PORT: Final = 2381
 
 
 def metrics_urls(server: Configuration, addresses: Iterable[str]) -> tuple[str, ...]:
-    """Return the URLs to serve metrics on; the health check can use at least one. `addresses` are the other
-    ones that the settings name, of this server and its cluster."""
+    """Return the URLs to serve metrics on, including at least one that the health check can use. `addresses`
+    are all other addresses in the settings, both of this server and of its cluster."""
     urls = server.listen_metrics_urls
     if server.is_default("listen-metrics-urls") and urls == (_url_at(_DEFAULT_PORT),):
-        # With other ports, servers probably share a network, and one that starts later may need this one.
+        # If the settings use unusual ports, several servers probably share one network. Leave the default
+        # port free in that case, because a server that starts later may need it.
         if all(address.endswith(_USUAL_PORTS) for address in addresses):
             with suppress(OSError):
                 return (_free_url(_DEFAULT_PORT),)
@@ -27,7 +28,8 @@ def metrics_urls(server: Configuration, addresses: Iterable[str]) -> tuple[str, 
 
 
 def tell_health_check(urls: Iterable[str], environ: Mapping[str, str]) -> None:
-    """Write the URL to the first of HEALTH_URL_FILES that the container's user and mounts allow."""
+    """Write the health check's URL to the first file in HEALTH_URL_FILES that is writable. Which files are
+    writable depends on the container's user and mounts."""
     for file in environ.get("HEALTH_URL_FILES", "").split():
         with suppress(OSError):
             Path(file).write_text(next(filter(_can_be_checked, urls), ""), encoding="utf-8")

@@ -16,13 +16,13 @@ HOME: Final = Path("/var/lib/raftd")
 
 _BITNAMI_DATA: Final = Path("/bitnami/etcd/data")
 _ETCD_WORKING_DIRECTORIES: Final = (Path("/"), Path("/var/lib/etcd"))
-"""It depends on the release of etcd's image."""
+"""The working directories of etcd's image, which differ between its releases."""
 _CUSTOMARY: Final = (_BITNAMI_DATA, Path("/default.etcd"), Path("/etcd-data"))
 
 
 def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Callable[[str], None]) -> Path:
-    """Return the directory that has the node's data, or else the one on a volume, or else the configured
-    one. Raises ConfigurationError if there are several.
+    """Return the directory that contains the node's data. If none does, return the usual directory that is on
+    a volume, or else the configured directory. Raises ConfigurationError if there are several candidates.
 
     `plain` is the configuration without Bitnami's file and its keys, which our earlier images did not read.
     """
@@ -39,27 +39,28 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
             f"{' and '.join(map(str, candidates))} each {'have data' if with_data else 'lie on a volume'}: "
             "select the right one with --data-dir or RAFTD_DATA_DIR"
         )
-    (found,) = candidates
-    if found not in (configured, *others):
-        warn(f"the data is in {found}, so that directory is used instead of {configured}")
-    elif mounted and found not in mounted:
+    (chosen,) = candidates
+    if chosen not in (configured, *others):
+        warn(f"the data is in {chosen}, so that directory is used instead of {configured}")
+    elif mounted and chosen not in mounted:
         warn(
-            f"the data is in {found}, and may be lost with this container: stop the node, and move it to "
+            f"the data is in {chosen}, and may be lost with this container: stop the node, and move it to "
             f"the volume at {mounted[0]}"
         )
-    if not with_data and not is_on_volume(found) and is_on_volume(_BITNAMI_DATA):
-        # Bitnami's image ignores ETCD_DATA_DIR, so this file used to keep its data.
+    if not with_data and not is_on_volume(chosen) and is_on_volume(_BITNAMI_DATA):
+        # Bitnami's image ignores ETCD_DATA_DIR, so with that image, the same settings kept the data on the
+        # volume.
         raise ConfigurationError(
             node.respelled(
-                f"--data-dir is {found}, which is not on a volume, but {_BITNAMI_DATA} is: use that "
+                f"--data-dir is {chosen}, which is not on a volume, but {_BITNAMI_DATA} is: use that "
                 "directory instead"
             )
         )
-    return found
+    return chosen
 
 
 def _other_places(node: NodeConfiguration) -> list[Path]:
-    """Return where else the person may expect the data, given these settings."""
+    """Return the other directories in which the user may expect the data, given these settings."""
     if node.is_default("data-dir") and node.directory.is_relative_to(HOME):
         of_etcd = [directory / f"{node.name}.etcd" for directory in _ETCD_WORKING_DIRECTORIES]
         return list(dict.fromkeys((*of_etcd, *_CUSTOMARY)))

@@ -1,7 +1,7 @@
-"""Finds out what is running at the addresses of the nodes that this one is not connected to.
+"""Finds out what is running at the addresses of the nodes that this node is not connected to.
 
-A node without a cluster serves no clients, and a node of another cluster looks healthy by itself, so
-`clientctl doctor` learns of both from here.
+`clientctl doctor` relies on this to detect two problems that it cannot see directly: a node without a cluster
+serves no clients, and a node that belongs to another cluster looks healthy by itself.
 """
 
 from collections import Counter
@@ -19,12 +19,12 @@ from raftd.shared.reasons import NOT_SENT_REASONS, Reason
 
 log = get_logger()
 
-ENQUIRY_INTERVAL_S: Final = 3.0
+QUERY_INTERVAL_S: Final = 3.0
 LASTING_FAILURES: Final = 3
 
 
 class AbsentNodes:
-    """Asks the disconnected members, and the nodes in --initial-cluster that are not members."""
+    """Queries the disconnected members, and the nodes in --initial-cluster that are not members."""
 
     def __init__(
         self, configuration: NodeConfiguration, membership: Membership, links: PeerLinks, dial: Dial
@@ -33,29 +33,29 @@ class AbsentNodes:
         self._membership = membership
         self._links = links
         self._dial = dial
-        self._found: dict[str, int] = {}
+        self._cluster_ids: dict[str, int] = {}
         self._failures: Counter[tuple[str, Reason | None]] = Counter()
-        """For each name and reason, the enquiries in a row that have failed so."""
+        """The number of consecutive failed queries, by node name and failure reason."""
 
     async def run(self) -> None:
-        """Keep asking, until cancelled."""
+        """Query the absent nodes periodically, until cancelled."""
         while True:
             failures: dict[str, Status] = {}
-            found = await clusters_at(self._absent(), self._configuration.name, self._dial, failures)
+            cluster_ids = await clusters_at(self._absent(), self._configuration.name, self._dial, failures)
             self._log_lasting(failures)
-            for name, cluster_id in found.items():
-                if cluster_id not in (0, self._membership.cluster_id, self._found.get(name)):
+            for name, cluster_id in cluster_ids.items():
+                if cluster_id not in (0, self._membership.cluster_id, self._cluster_ids.get(name)):
                     log.warning(
                         "a node that should be a member belongs to another cluster",
                         peer=name,
                         cluster=f"{cluster_id:x}",
                         remedy='see "belongs to another cluster" in the runbook',
                     )
-            self._found = found
-            await trio.sleep(ENQUIRY_INTERVAL_S)
+            self._cluster_ids = cluster_ids
+            await trio.sleep(QUERY_INTERVAL_S)
 
     def _log_lasting(self, failures: dict[str, Status]) -> None:
-        """Say once why a node cannot be reached, unless it merely restarts."""
+        """Log once why a node cannot be reached. A brief failure, such as a restart, is not logged."""
         current = [(name, failure.reason) for name, failure in failures.items()]
         self._failures = Counter({failure: self._failures[failure] + 1 for failure in current})
         for (name, reason), count in self._failures.items():
@@ -67,10 +67,10 @@ class AbsentNodes:
     def clusters(self) -> dict[str, int]:
         """Return the cluster id of each absent node that answers, by name; 0 if it has no cluster."""
         absent = self._absent()
-        return {name: cluster_id for name, cluster_id in self._found.items() if name in absent}
+        return {name: cluster_id for name, cluster_id in self._cluster_ids.items() if name in absent}
 
     def _absent(self) -> dict[str, str]:
-        """Return the peer URLs by name."""
+        """Return the peer URLs of the absent nodes, by name."""
         members, connected = self._membership.members, self._links.connected()
         names = {self._configuration.name, *(member.name for member in members)}
         urls = {url for member in members for url in member.peer_urls}

@@ -82,12 +82,14 @@ class NodeMonitoring:
         return ""
 
     async def _network_paths(self) -> str:
-        """A member with a broken path may serve reads, and may have to stay, but its writes fail."""
+        """Fail if this member has a broken network path. Such a member may still serve reads, and may have to
+        stay in rotation, but its writes fail."""
         is_broken = self._node and self._node.health.is_stalled
         return f"the member {HealthCondition.BROKEN_PATH.value}" if is_broken else ""
 
     async def _joined(self) -> str:
-        """Fail until a new or replaced member votes, so that a rolling operation waits for that."""
+        """Fail until a new or replaced member is a voter, so that a rolling operation waits for its
+        promotion."""
         me = self._membership and self._membership.cluster.member(self._store.identity.member_id)
         return "the member is not a voter yet" if me and me.role is MemberRole.JOINING else ""
 

@@ -1,6 +1,7 @@
 """The liveness check for systemd's watchdog and /livez: should this node be restarted?
 
-Only a hung disk or a stalled event loop fails it. A node without a leader or a quorum is still alive.
+The check fails only for a hung disk or a stalled event loop. A node without a leader or a quorum is still
+alive.
 """
 
 import time
@@ -12,7 +13,7 @@ from raftd.store import Store
 
 SYNC_OVERDUE_S: Final = 10.0
 TURN_OVERDUE_S: Final = 10.0
-"""A node takes a turn at least every three heartbeats."""
+"""A healthy node runs a turn of its main loop at least once every three heartbeat intervals."""
 
 
 def why_not_alive(store: Store, node: Node | None) -> str:

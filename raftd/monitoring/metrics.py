@@ -202,7 +202,7 @@ class NodeMetrics:
         yield counter("raftd_peer_refusals_received_total", about, counted["peer_refusals_received"])
 
     def _network(self) -> Iterator[Metric]:
-        """Yield etcd's metrics of peers, which name them by id."""
+        """Yield etcd's peer metrics, which are labelled with member ids instead of names."""
         peers = {f"{peer:x}": traffic for peer, traffic in self._links.traffic().items()}
         sent = {peer: traffic.sent_bytes for peer, traffic in peers.items()}
         yield counters("etcd_network_peer_sent_bytes_total", "Bytes of Raft messages sent.", "To", sent)

@@ -114,8 +114,11 @@ class Reporter:
 
 
 def growth_per_day(usage: list[tuple[float, int]]) -> int:
-    """Return the slower growth of the two halves of the samples, so that one bulk load is not a trend."""
+    """Return the growth in bytes per day. The rate is computed for each half of the samples, and the lower
+    rate is used, so that a single bulk load does not look like a trend."""
     if len(usage) < USAGE_SAMPLES_MIN:
         return 0
     first, middle, last = usage[0], usage[len(usage) // 2], usage[-1]
-    return int(DAY_S * min((b[1] - a[1]) / (b[0] - a[0]) for a, b in ((first, middle), (middle, last))))
+    halves = (first, middle), (middle, last)
+    rates = ((after - before) / (end_s - start_s) for (start_s, before), (end_s, after) in halves)
+    return int(DAY_S * min(rates))

@@ -13,14 +13,15 @@ from raftd.serving.periods import next_period_at
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S
 
 SAMPLES_MAX: Final = 2 * 24 * 3600
-"""With this many samples, the older half is dropped. So they cover at least a day."""
+"""When there are this many samples, the older half is dropped. The remaining half covers at least a day."""
 UNKNOWN: Final = 0
 
 
 class RevisionTimes:
     def __init__(self, node: Node) -> None:
         self._node = node
-        # A sample has the time of all revisions after the previous sample's, up to its own.
+        # A sample's time applies to all revisions after the previous sample's revision, up to and including
+        # its own.
         self._revisions = array("q")
         self._times_s = array("q")
         self._was_current = False

@@ -54,7 +54,8 @@ def urls(value: str) -> tuple[str, ...]:
 
 
 def or_default(parse: Callable[[str], int], default: int) -> Callable[[str], int]:
-    """Return a parser for which 0 means the default, as it does in a file that a program has generated."""
+    """Return a parser that treats 0 as the default, because that is what 0 means in generated configuration
+    files."""
     return lambda value: parse(value) or default
 
 
@@ -477,7 +478,8 @@ class NodeOptions(TlsConfiguration):
         return replace(self, name=name, initial_cluster=members)
 
     def unlisted(self, names: Iterable[str]) -> list[str]:
-        """Return those of the members' names that this node would not ask before it forms a cluster."""
+        """Return the members among `names` that this node would not contact before it bootstraps a cluster,
+        because they are missing from --initial-cluster."""
         if self.initial_cluster_state == "existing":
             return []
         return sorted(name for name in names if name and name not in self.members)
@@ -499,7 +501,7 @@ class NodeOptions(TlsConfiguration):
 
     @property
     def plaintext_client_urls(self) -> tuple[str, ...]:
-        """Those of `served_client_urls` that do not speak TLS."""
+        """The URLs in `served_client_urls` that do not use TLS."""
         return tuple(url for url in self.served_client_urls if not is_secure(url))
 
     @property
@@ -519,8 +521,9 @@ class NodeOptions(TlsConfiguration):
 
     @property
     def overriding_peer_urls(self) -> tuple[str, ...]:
-        """This member's URLs in --initial-cluster, if it joins and its other flags name none of them. As in
-        etcd, the address that `member add` has registered counts."""
+        """This member's URLs in --initial-cluster, if the member is joining an existing cluster and its other
+        flags name none of these URLs. As in etcd, the address that `member add` has registered takes
+        precedence."""
         listed = tuple(address for name, address in self.initial_cluster if name == self.name)
         is_named = not set(listed).isdisjoint(self.initial_advertise_peer_urls or self.listen_peer_urls)
         return listed if self.initial_cluster_state == "existing" and not is_named else ()
@@ -548,7 +551,7 @@ class NodeOptions(TlsConfiguration):
 
     @property
     def has_secure_peers(self) -> bool:
-        """True if any peer URL speaks TLS. Otherwise the peer certificates are not used, as in etcd."""
+        """True if any peer URL uses TLS. Otherwise the peer certificates are not used, as in etcd."""
         return any(map(is_secure, (*self.listen_peer_urls, *self.peer_urls, *self.members.values())))
 
     @property

@@ -66,7 +66,8 @@ def _with_peer_urls[C: NodeOptions](node: C) -> C:
         reason = "any process could impersonate a member at its plaintext URLs, so they are not served"
         node = replace(node.corrected("listen-peer-urls", reason), listen_peer_urls=secure)
     # As in etcd, --initial-cluster may spell this member's address differently, such as with a host name. If
-    # all its URLs for this member lead here, advertise those, so that the two settings agree.
+    # all the URLs that it lists for this member lead to this node, advertise them, so that the two settings
+    # agree.
     listed = tuple(url for name, url in node.initial_cluster if name == node.name)
     own = node.initial_advertise_peer_urls or node.listen_peer_urls
     matches = _is_same if node.initial_advertise_peer_urls else _is_served_by

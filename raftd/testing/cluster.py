@@ -160,7 +160,7 @@ class Member:
         await self._until_leases_settle()
         held = [] if expire_held else kept_in_this_process()
         self._node.advance_cluster_time(int(seconds * 1000))
-        self._leases.renew_now(held)  # before any task can see that their time is up
+        self._leases.renew_now(held)  # before any task can see that these leases have run out
         await self._until_leases_settle()
         # A new leader would count a long lease from its last recorded renewal.
         await self._leases.times(held, renew=True, deadline=current_time() + START_S)

@@ -14,7 +14,8 @@ class SteadyClock(trio.abc.Clock):
     """
 
     STEP_S = 0.01
-    """The most that counts between two readings, apart from sleep. An idle machine rarely needs more."""
+    """The most time that the clock advances between two readings, not counting sleep. On an idle machine,
+    readings are rarely further apart."""
 
     def __init__(self, real_time: Callable[[], float] = time.perf_counter) -> None:
         self._real_time = real_time
@@ -37,5 +38,5 @@ class SteadyClock(trio.abc.Clock):
         return sleep_s
 
     def _awake_s(self) -> float:
-        """Return how much may count since the last reading, apart from sleep."""
+        """Return the most time that may have counted since the last reading, not including sleep."""
         return self.STEP_S

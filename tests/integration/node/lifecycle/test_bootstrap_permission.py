@@ -53,7 +53,7 @@ async def until_diagnosed(member, line):
 
 @pytest.fixture(autouse=True)
 def frequent_enquiries(monkeypatch):
-    monkeypatch.setattr("raftd.monitoring.absent_nodes.ENQUIRY_INTERVAL_S", 0.05)
+    monkeypatch.setattr("raftd.monitoring.absent_nodes.QUERY_INTERVAL_S", 0.05)
 
 
 @pytest.mark.parametrize("size", [1, 3])
