@@ -1,8 +1,9 @@
 """etcd's options, which raftd also accepts as flags, as `ETCD_…` variables and from etcd's YAML file.
 
-Most have the same name and meaning in raftd (`raftd.options`). The rest are listed here. An option without
-effect is logged; one that would change who may connect, or which cluster a member joins, is refused. The
-same goes for the variables that Bitnami's image adds. The class `Foreign` explains each field.
+Most options have the same name and meaning in raftd (`raftd.options`). The rest are listed here. An option
+that has no effect in raftd is logged and ignored, unless ignoring it would change who may connect or which
+cluster a member joins: then it is refused. The same applies to the variables that Bitnami's image adds. The
+class `Foreign` explains each field.
 """
 
 from typing import Final

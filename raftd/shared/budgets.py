@@ -12,10 +12,11 @@ from typing import Final
 AMPLE_BYTES: Final = 4 << 30
 """With this much memory, every buffer has its full size."""
 SUPPORTED_BYTES_MIN: Final = 512 << 20
-"""Buffers shrink no further below this, or below half of it for processes that share their memory."""
+"""Buffers stop shrinking below this much memory, or below half as much if several processes share the
+machine's memory."""
 SHARES_VARIABLE: Final = "RAFTD_MEMORY_SHARES"
-"""Among how many processes the machine's memory is divided. It is no flag, because the budgets are fixed
-before the flags are read."""
+"""The environment variable that says how many processes share the machine's memory. This cannot be a flag,
+because the budgets are fixed before the flags are read."""
 
 
 def _shares() -> int:
@@ -31,7 +32,8 @@ def limit_bytes() -> int:
 
 
 def scaled(full_size: int) -> int:
-    """Return the size for this process of a buffer that has `full_size` when memory is ample."""
+    """Scale a buffer's size to this process's memory. `full_size` is the buffer's size when memory is
+    ample."""
     least_bytes = SUPPORTED_BYTES_MIN // min(_shares(), 2)
     return full_size * max(least_bytes, min(limit_bytes(), AMPLE_BYTES)) // AMPLE_BYTES
 
@@ -45,7 +47,7 @@ def cgroup_limits(root: Path) -> list[int]:
     files: list[Path] = []
     for line in lines:
         _, controllers, path = line.split(":", 2)
-        # A container may see its own cgroup at the mount point, under whatever path.
+        # Also try each parent: a container may see its own cgroup at the mount point, whatever the path says.
         groups = [Path(path.lstrip("/")), *Path(path.lstrip("/")).parents]
         if not controllers:
             names = ("memory.max", "memory.high")
@@ -60,22 +62,24 @@ def cgroup_limits(root: Path) -> list[int]:
 
 
 BUFFER_BYTES: Final = scaled(AMPLE_BYTES // 8)
-"""Each of these may take this much: the requests that wait for admission, the incomplete requests of one
-connection, and the replies that clients have not read."""
+"""The memory limit for each of the following: the requests that wait for admission, the incomplete requests
+of one connection, and the replies that clients have not read."""
 CACHE_BYTES: Final = BUFFER_BYTES // 8
 """The size of one cache or background queue."""
 STREAMS: Final = scaled(65_536)
-"""Open streams and waiting lock calls of all clients. Each has a task, and takes about 20 kB."""
+"""The limit for the open streams and waiting lock calls of all clients. Each has a task, and takes about 20
+kB."""
 OPERATIONS: Final = 65_536
-"""Operations of one kind, such as reads or keepalives, that a server can afford to keep pending. Each kind
-has a bound of its own, which derives from this."""
+"""How many operations of one kind, such as reads or keepalives, a server can afford to keep pending. Each
+kind has its own limit, which is derived from this number."""
 WATCHES: Final = scaled(1_000_000)
-"""Watches of all clients, at about 1 kB each."""
+"""The limit for the watches of all clients. Each takes about 1 kB."""
 
 LATENCY_GOAL_S: Final = 0.015
-"""The latency that busy clients may add to a modest client's."""
+"""The most latency that busy clients should add to the requests of a lightly loaded client."""
 STALL_S: Final = 60
-"""A peer that makes no progress for this long is stalled: it takes none of the output that waits for it,
-or sends no more of a request. One that is merely slow is never cut off."""
+"""A peer counts as stalled if it makes no progress for this long, either by reading none of its pending
+output or by sending no more of a request. A peer that is merely slow is never disconnected."""
 SMALL_BYTES: Final = 16 * 1024
-"""A request or reply of up to this size is limited by number, and a larger one by its bytes."""
+"""Requests and replies of up to this size are limited by their number. Larger ones are limited by their total
+size."""

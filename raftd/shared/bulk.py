@@ -1,10 +1,10 @@
 """Processes very large numbers of objects without starving the other threads.
 
 The interpreter hands over the GIL only between bytecodes, so never within compiled code or a built-in such as
-`sorted`. Sorting a million rows that way takes seconds, and freeing them takes a tenth of a second. This
-module is not compiled.
+`sorted`. Sorting a million rows in one call holds the GIL for seconds, and freeing them holds it for a tenth
+of a second. That is why this module is not compiled.
 
-A large sort merges its runs in Python, and so takes longer overall.
+The price is that a large sort takes longer overall, because its runs are merged in Python.
 """
 
 import gc
@@ -17,9 +17,9 @@ from itertools import islice
 from typing import Any, Final
 
 RUN_ITEMS: Final = 8192
-"""The items that are sorted in one call, which takes about 5 ms."""
+"""The number of items that are sorted in one call, which takes about 5 ms."""
 BLOCK_ITEMS: Final = 16
-"""The items that are serialized in one call. Each may have a value of megabytes."""
+"""The number of items that are serialized in one call. It is small because an item may be megabytes large."""
 _NEVER: Final = 2**31 - 1
 
 
@@ -28,7 +28,7 @@ def yield_gil() -> None:
 
 
 def in_batches[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
-    """Yield the items in lists. Other threads can run before each."""
+    """Yield the items in lists of up to `size`. Other threads can run between the lists."""
     remaining = iter(items)
     while batch := list(islice(remaining, size)):
         yield batch
@@ -47,10 +47,11 @@ def backwards[T](items: Iterable[T]) -> Iterator[T]:
 
 
 def _stored[T](run: list[T]) -> Iterator[T]:
-    """Return an iterator over a run, which is serialized meanwhile unless it is a short last one.
+    """Return an iterator over a run. The run is kept in serialized form until it is read, except for a short
+    final run.
 
-    As objects, a million rows would stall every full garbage collection. Their memory would also return to
-    the kernel all at once, because a merge frees them in random order.
+    If a million rows were kept as objects, they would slow down every full garbage collection. And because a
+    merge frees rows in random order, their memory would be returned to the kernel all at once.
     """
     if len(run) < RUN_ITEMS:
         return iter(run)
@@ -63,11 +64,13 @@ def _loaded(blocks: deque[bytes]) -> Iterator[Any]:
 
 
 class _NoFullCollections:
-    """A context manager for code that holds very many objects for a while. Their number would trigger full
-    garbage collections, each of which stops all threads for 0.2 s per million. Blocks may overlap."""
+    """A context manager that suspends full garbage collections, for code that holds very many objects for a
+    while. That many objects would trigger full collections, each of which stops all threads for 0.2 s per
+    million objects. Several `with` blocks may be active at once."""
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()  # a collection may close a generator that is in such a block
+        # Reentrant, because a collection may close a generator that is inside such a block.
+        self._lock = threading.RLock()
         self._blocks = 0
         self._thresholds = gc.get_threshold()
 
@@ -76,7 +79,8 @@ class _NoFullCollections:
             self._blocks += 1
             if self._blocks == 1:
                 self._thresholds = young, _, _ = gc.get_threshold()
-                # Each collection of the middle generation would count towards a full one after the block.
+                # Suspend the middle generation too, because each of its collections would count towards a
+                # full collection after the block.
                 gc.set_threshold(young, _NEVER, _NEVER)
 
     def __exit__(self, *_: object) -> None:

@@ -77,8 +77,8 @@ class Status(Exception):
     `code` is the numeric gRPC status code, and `text` its message. `known_outcome` is set for writes:
     NOT_DONE (it certainly had no effect) or UNKNOWN (it may have happened). Otherwise it is None.
 
-    `reason` and `details` say for code what the text says for people, and travel with it. `cause` is another
-    failure that explains this one (see `because`), and stays within the process.
+    `reason` and `details` are the machine-readable form of the text, and are sent along with it. `cause` is
+    another failure that explains this one (see `because`), and is never sent to another process.
     """
 
     def __init__(
@@ -109,16 +109,17 @@ class Status(Exception):
         )
 
     def copy(self) -> Status:
-        """Return the same failure for another caller, since an exception carries its traceback."""
+        """Return a copy of this failure for another caller. An exception must not be shared, because it
+        carries a traceback."""
         return self.with_outcome(self.known_outcome)
 
     def because(self, cause: Status) -> Status:
-        """Return this failure with the one that explains it, whose text is appended after a colon."""
+        """Return this failure with `cause` attached. The cause's text is appended after a colon."""
         text, outcome = f"{self.text}: {cause.text}", self.known_outcome
         return Status(self.code, text, outcome, reason=self.reason, details=self.details, cause=cause.copy())
 
     def at(self, address: str) -> Status:
-        """Return this failure with the address of its server in front."""
+        """Return this failure with its server's address prepended to the text."""
         return Status(self.code, address).because(self)
 
     def __str__(self) -> str:
@@ -129,8 +130,8 @@ class Status(Exception):
 
 # Subclasses of `Status` belong here: in a compiled module, they would crash the garbage collector.
 class NotConnected(Status):
-    """A call to a member was not sent, because there is no connection to it. Most such calls are for the
-    leader, so a client to which this is passed on reads that the leader has changed."""
+    """A call to a member was not sent, because there is no connection to that member. Most such calls are
+    meant for the leader, so if this error is passed on to a client, it says that the leader has changed."""
 
 
 class NotTaken(Status):
@@ -138,7 +139,7 @@ class NotTaken(Status):
 
 
 def own_text(failure: Failure) -> str:
-    """Return a failure's text without that of its cause."""
+    """Return a failure's text without the appended text of its cause."""
     cause: Status | None = getattr(failure, "cause", None)
     return failure.text if cause is None else failure.text.removesuffix(f": {cause.text}")
 
@@ -179,8 +180,8 @@ def unexpected(error: BaseException) -> Status:
 class Error(NamedTuple):
     """A status code and its text.
 
-    It is a value, and makes a new exception for each failure: a shared exception would collect the traceback
-    of every `raise`, and keep all their frames alive.
+    An `Error` is a value that creates a new exception for each failure. A shared exception would collect the
+    traceback of every `raise`, and keep all their frames alive.
     """
 
     code: int
@@ -246,8 +247,8 @@ TOO_MUCH_TO_READ: Final = Error(
 )
 REPLY_TOO_LARGE: Final = reply_too_large("512 MiB")
 FETCH_SEPARATELY: Final = OwnError(*REPLY_TOO_LARGE, Reason.FETCH_SEPARATELY)
-"""From a node to a proxy, which repeats the read as a call of its own: it would hold up a stream that many
-clients share. No client sees it."""
+"""Sent by a node to a proxy when a large reply would hold up a stream that many clients share. The proxy
+repeats the read as a separate call, so no client sees this error."""
 DUPLICATE_KEY: Final = Error(INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
 INVALID_SORT_OPTION: Final = Error(INVALID_ARGUMENT, "etcdserver: invalid sort option")
 REQUEST_TOO_LARGE: Final = Error(INVALID_ARGUMENT, "etcdserver: request is too large")
@@ -274,7 +275,8 @@ MEMBER_NOT_ENOUGH_STARTED: Final = Error(
     "etcdserver: re-configuration failed due to not enough started members",
 )
 UNHEALTHY: Final = Error(FAILED_PRECONDITION, "etcdserver: unhealthy cluster")
-"""etcd's code is UNAVAILABLE, which members and proxies would retry until the caller's deadline."""
+"""etcd uses the code UNAVAILABLE for this error, but members and proxies would retry that until the caller's
+deadline."""
 MEMBER_BAD_URLS: Final = Error(INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
 MEMBER_NOT_FOUND: Final = Error(NOT_FOUND, "etcdserver: member not found")
 MEMBER_NOT_LEARNER: Final = Error(
@@ -338,7 +340,7 @@ CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
 STOPPING: Final = OwnError(UNAVAILABLE, "the server is stopping", Reason.STOPPING)
 NO_ANSWER: Final = OwnError(UNAVAILABLE, "the server does not answer", Reason.NO_ANSWER)
 OUT_OF_ROTATION_TEXT: Final = "raftd: this member {}, so it stands aside: use another one"
-"""What a sick member tells its clients. The blank is for its health condition."""
+"""The error text that a sick member returns to its clients. The placeholder is for its health condition."""
 REVISION_UNREACHABLE: Final = OwnError(
     UNAVAILABLE,
     "raftd: there is no quorum, and this member lacks a revision that the connection has already seen",
@@ -352,7 +354,7 @@ WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
 
 
 def out_of_rotation(condition: str) -> Status:
-    """Return what a sick member tells its clients."""
+    """Return the error with which a sick member refuses its clients."""
     text = OUT_OF_ROTATION_TEXT.format(condition)
     return Status(UNAVAILABLE, text, reason=Reason.STANDS_ASIDE, details={"ailment": condition})
 

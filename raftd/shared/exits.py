@@ -12,7 +12,7 @@ _LIKELY_CAUSES: Final = {
 
 
 def describe_exit(status: int) -> str:
-    """Return a predicate such as "ended with status 3", given a `returncode`."""
+    """Return a phrase such as "ended with status 3", given a `returncode`."""
     if status >= 0:
         return f"ended with status {status}"
     name = next((known.name for known in signal.Signals if known == -status), f"signal {-status}")

@@ -17,8 +17,8 @@ ROUND_TRIP_BOUNDS_S: Final = tuple(0.0001 * 2**power for power in range(16))
 
 
 class Histogram:
-    """Counts durations in buckets with the ascending, inclusive upper bounds `bounds_s`. `sum_s` is their
-    sum, and `last_s` the latest."""
+    """Counts durations in buckets with the ascending, inclusive upper bounds `bounds_s`. `sum_s` is the sum
+    of all durations, and `last_s` is the latest duration."""
 
     def __init__(self, bounds_s: Sequence[float] = DISK_BOUNDS_S) -> None:
         self.bounds_s = tuple(bounds_s)

@@ -32,35 +32,36 @@ DEADLINE_MARGIN_S: Final = 0.02
 time."""
 
 ATTEMPT_S: Final = 1.0
-"""The timeout of an internal request that is repeated, or has a fallback."""
+"""The timeout of an internal request that will be retried, or that has a fallback."""
 
 POLL_S: Final = 0.02
-"""The interval at which something is polled that is about to happen."""
+"""The polling interval while waiting for something that is about to happen."""
 RETRY_S: Final = 0.1
 """The pause before a server is asked or dialed again."""
 CHECK_S: Final = 0.5
 """The interval of a cheap periodic check."""
 INTERVAL_S: Final = 1.0
-"""The interval of background work that involves another server, and the pause after it has failed."""
+"""The interval of background work that involves another server, and the pause after such work has failed."""
 SLOW_INTERVAL_S: Final = 10.0
 HOUSEKEEPING_S: Final = 60.0
-"""The intervals of periodic work that is costly, and of work that is not urgent."""
+"""`SLOW_INTERVAL_S` is the interval of costly periodic work, and `HOUSEKEEPING_S` that of work that is not
+urgent."""
 REMINDER_S: Final = 3600.0
 """The interval between warnings about a lasting problem."""
 
 CACHE_ENTRIES: Final = 1024
 """The size of a cache with an entry for each server, certificate or set of metadata."""
 CAUGHT_UP_ENTRIES: Final = 1_000
-"""A member that is fewer entries behind can be promoted without slowing down commits."""
+"""A member that lags by fewer entries than this can be promoted without slowing down commits."""
 
 
 COMMANDS_AT_ONCE: Final = 4_096
 """The most commands in one log entry, and in one step of a session stream."""
 
 LEADERLESS_TIMEOUTS: Final = 3
-"""After this many election timeouts without a leader, the quorum counts as lost. As in etcd, a stream
-that requires a leader then ends. A node logs users in and saves snapshots from its own state, so that an
-operator can recover the cluster."""
+"""After this many election timeouts without a leader, the quorum counts as lost. As in etcd, streams that
+require a leader are then ended. A node also starts to authenticate users and save snapshots from its local
+state, so that an operator can recover the cluster."""
 
 TABLE_HEARTBEAT_S: Final = 0.1
 """The interval between leader table heartbeats, which are sent when nothing changes."""
@@ -81,14 +82,16 @@ alone."""
 WATCH_SENDS_PER_TURN: Final = 20
 """How many sends all watch streams together may make before yielding to other tasks."""
 WATCH_SENDS_AT_ONCE: Final = 1000
-"""The same limit for direct sends, which bypass the writer task when a stream's queue is empty and take about
-10 µs each."""
+"""Like `WATCH_SENDS_PER_TURN`, but for direct sends, which bypass the writer task when a stream's queue is
+empty and take about 10 µs each."""
 
 BACKUP_REPORT_LASTS_S: Final = 15.0
-"""For this long an uploader's report outranks worse ones, which may be those of a second uploader."""
+"""For this long, a backup uploader's report takes precedence over worse reports, which may come from a second
+uploader."""
 
 LOG_LINES: Final = 20
-"""A log that clients can fill, such as that of refusals, has at most this many lines per `SLOW_INTERVAL_S`.
-The rest are counted."""
+"""A log that clients can flood, such as the log of refused requests, gets at most this many lines per
+`SLOW_INTERVAL_S`. Further events are only counted."""
 SHUTDOWN_STEP_S: Final = 1.0
-"""How long a stopping server waits for one thing: a successor, a disk, or clients that close."""
+"""How long a stopping server waits in each step of its shutdown: for a successor, for the disk, or for its
+clients to disconnect."""

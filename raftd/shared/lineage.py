@@ -22,7 +22,7 @@ from raftd.shared import errors
 from raftd.shared.pb import table_pb2
 
 ANCESTORS_MAX: Final = 16
-"""A lineage forgets its older ancestors, and treats them as unrelated."""
+"""A lineage remembers only this many ancestors, and treats older ones as unrelated."""
 SNAPSHOT_KEY: Final = b"raftdHistory"
 """The key in a snapshot's bucket `meta` that holds `Lineage.encode`."""
 CLUSTER_METADATA: Final = "raftd-cluster"
@@ -33,7 +33,8 @@ OTHER_LINEAGE: Final = errors.Error(
 
 
 class Fork(NamedTuple):
-    """A lineage has the same revisions as the lineage `parent`, up to and including `revision`."""
+    """The point at which a lineage branched off: it has the same revisions as the lineage `parent`, up to and
+    including `revision`."""
 
     parent: int
     revision: int
@@ -47,8 +48,8 @@ class Lineage:
     ancestors: tuple[Fork, ...] = ()
 
     def shared_with(self, other_id: int) -> float:
-        """Return the last revision that is certainly the same in the other lineage: infinity if that is this
-        one, and 0 if it is no ancestor."""
+        """Return the last revision that is certainly the same in both lineages. The result is infinity if
+        `other_id` is this lineage's id, and 0 if the other lineage is not an ancestor."""
         if other_id == self.id:
             return math.inf
         return next((fork.revision for fork in self.ancestors if fork.parent == other_id), 0)
@@ -76,7 +77,8 @@ class Lineage:
 
 def ancestors_in(record: bytes, revision: int) -> tuple[Fork, ...]:
     """Return the ancestors of a cluster that is restored from a snapshot at `revision`, given the snapshot's
-    record. An empty or unreadable record gives none, which is safe: clients then resume nothing."""
+    record. An empty or unreadable record yields no ancestors. That is safe, because clients then do not
+    resume anything."""
     try:
         return _up_to(revision, msgpack.unpackb(record))
     except ValueError, TypeError:
@@ -88,7 +90,8 @@ def _up_to(revision: int, forks: Iterable[Sequence[int]]) -> tuple[Fork, ...]:
 
 
 def differ(one_id: int, other_id: int) -> bool:
-    """True if two ids are of different lineages. 0 stands for an id that is not known."""
+    """True if two ids belong to different lineages. An id of 0 means unknown, and differs from no other
+    id."""
     return bool(one_id and other_id) and one_id != other_id
 
 

@@ -11,16 +11,19 @@ RELAY_COMMANDS: Final = "raftd-relay"
 """Metadata key on a session stream, set to "true" by a caller that cannot reach the leader, or has only one
 write. A follower then passes the commands on, instead of replying `not_leader`."""
 PROXY_METADATA: Final = "raftd-proxy"
-"""Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
-already scheduled. A proxy's certificate says the same. With LeaderTable.Watch the value is the proxy's random
-process id, to detect forwarding loops."""
+"""Metadata key on a proxy's calls to nodes, set to "true". It tells the node that the calls are made for many
+clients, which the proxy has already scheduled. A proxy's certificate has the same effect. On
+LeaderTable.Watch, the value is the proxy's random process id instead, to detect forwarding loops."""
 CLIENT_API_VERSION: Final = "client-api-version"
 """Metadata key that etcd's Go client sets on each call, with a value such as "3.5". A proxy sets it when it
 fetches the history for such a client's new watch."""
 TAKES_PENDING: Final = "raftd-pending"
-"""On a proxy's stream of keepalives: report a renewal that waits for a commit, instead of holding it."""
+"""Metadata key on a proxy's keepalive stream. If a renewal has to wait for a commit, the node reports it as
+pending instead of holding back the reply."""
 USER_AGENT: Final = "raftd-python"
-"""The value of `user-agent` on the calls of our transport. A proxy moves only clients that it knows."""
+"""The value of `user-agent` on calls made by our transport. A proxy only moves clients whose user agent it
+recognizes."""
 HAS_OTHER_ENDPOINTS: Final = "raftd-other-endpoints"
-"""Set to "true" by the library on a call that it would repeat elsewhere. A member that is out of rotation
-then refuses the call, instead of holding it until it has caught up. "false" if the others cannot serve it."""
+"""Metadata key that the library sets to "true" on a call that it can retry at another endpoint. A member that
+is out of rotation then refuses the call, instead of holding it until the member has caught up. The value is
+"false" if the other endpoints cannot serve the call."""

@@ -1,7 +1,7 @@
 """What is known about a write that has ended: it is done, not done, or unknown.
 
-A session's `Result` and a failed call's `Status` say this with the same enum. It has a module of its own
-because the command line's fast start needs it, and imports as little as it can.
+A session's `Result` and a failed call's `Status` both use this enum. The enum has its own module because the
+fast start of `clientctl` needs it, and must import as little as possible.
 """
 
 from enum import IntEnum

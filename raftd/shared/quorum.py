@@ -1,4 +1,4 @@
-"""Judges a cluster's quorum from its servers' reports, for `clientctl doctor` and the status page."""
+"""Assesses a cluster's quorum from its servers' reports, for `clientctl doctor` and the status page."""
 
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember, Tab
 LAGGING_ENTRIES: Final = 1_000
 """A member that lacks this many entries is not healthy."""
 HUNG_SYNC_MS: Final = 10_000
-"""Nor is one whose disk has been busy with one sync for this long, which also fails its /livez."""
+"""A member is not healthy if one sync has been running for this long. Its /livez fails then too."""
 START_ALL: Final = "on each node, run `systemctl status 'raftd@*'`, and see \"no leader\" in the runbook"
 
 
@@ -31,10 +31,10 @@ class Reports:
             report.table for report in (*self.nodes.values(), *self.proxies.values()) if report.table.members
         ]
         # A proxy may still serve a cluster that the nodes have replaced, whose terms mean nothing here.
-        of_nodes = {report.table.cluster_id for report in self.nodes.values()}
+        node_cluster_ids = {report.table.cluster_id for report in self.nodes.values()}
         return max(
             tables,
-            key=lambda table: (table.cluster_id in of_nodes, table.members_index, table.term),
+            key=lambda table: (table.cluster_id in node_cluster_ids, table.members_index, table.term),
             default=TableUpdate(),
         )
 
@@ -45,12 +45,14 @@ class Reports:
 
     @property
     def view(self) -> NodeReport:
-        """The report of the node that knows the members best."""
-        newest = max(self.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
+        """The report of the leader, or else of the node with the newest membership."""
+        newest = max(
+            self.nodes.values(), key=lambda report: report.table.members_index, default=ServerReport()
+        )
         return (self.leader or newest).node
 
     def alarms(self) -> list[tuple[int, int]]:
-        """Return the raised alarms, each after its member's id."""
+        """Return the raised alarms as (member id, alarm type)."""
         raised = (alarm for node in self.nodes.values() for alarm in node.table.alarms.raised)
         return sorted({(alarm.member_id, alarm.alarm) for alarm in raised})
 
@@ -58,7 +60,8 @@ class Reports:
         return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
 
     def health_condition_of(self, member_id: int) -> str:
-        """Return why a member is sick, in its own words or else the leader's; empty if it is not."""
+        """Return a member's health condition, as reported by the member or else by the leader; empty if it is
+        healthy."""
         report = self.nodes.get(member_id) or self.leader
         return "" if report is None else report.node.ailments.get(member_id, "")
 
@@ -67,9 +70,13 @@ class Reports:
         return member_id not in self.nodes and bool(self.health_condition_of(member_id))
 
     def absent(self) -> dict[str, int]:
-        """Return what answers in the place of the nodes that others miss: the id of each one's cluster by
-        name, or 0 if it waits without one."""
-        return {name: found for report in self.nodes.values() for name, found in report.node.absent.items()}
+        """Return, by name, the cluster id of each node that is not connected to the members but answers at
+        its address. The id is 0 if the node has no cluster yet."""
+        return {
+            name: cluster_id
+            for report in self.nodes.values()
+            for name, cluster_id in report.node.absent.items()
+        }
 
     def name_of(self, member_id: int) -> str:
         names = (member.name or member.expected_name for member in self.members if member.id == member_id)
@@ -77,17 +84,18 @@ class Reports:
 
 
 class Quorum(NamedTuple):
-    """The voters, and those of them on which the quorum can count."""
+    """The state of the quorum: `voters` are all voters, and `voting` are the voters that the quorum can count
+    on."""
 
     voters: list[int]
     voting: list[int]
     has_leader: bool
     unconfirmed: int = 0
-    """How many more voters the leader counts on, although they have not answered."""
+    """The number of additional voters that the leader counts on, but that have not answered the caller."""
 
     def among(self, answering: Set[int]) -> Quorum:
-        """Return the quorum without the voters that are not `answering`, for a caller whose report from the
-        leader may be older than their failure."""
+        """Return this quorum without the voters that are not `answering`. A caller needs this because the
+        leader's report may predate their failure."""
         voting = [voter for voter in self.voting if voter in answering]
         return self._replace(voting=voting, unconfirmed=len(self.voting) - len(voting))
 
@@ -102,7 +110,7 @@ class Quorum(NamedTuple):
 
     @property
     def verdict(self) -> str:
-        """What follows "the cluster" in a sentence."""
+        """A phrase that completes the sentence "the cluster …"."""
         count = self.tolerated
         if count < 0 and self.has_leader and len(self.voting) + self.unconfirmed >= self.needed:
             return "may have lost its quorum"
@@ -116,9 +124,12 @@ def judge_quorum(reports: Reports) -> Quorum:
 
 
 def how_to_get_a_leader(reports: Reports, quorum: Quorum, running: Set[str] = frozenset()) -> str:
-    """Return what to do about a cluster without a leader. `running` names the nodes whose services are known
-    to run. Forcing a new cluster needs a node with data, and is only recommended first if a majority is known
-    to have lost its data."""
+    """Return advice for a cluster without a leader. `running` names the nodes whose services are known to be
+    running.
+
+    Forcing a new cluster requires a node with data. It is the first recommendation only if a majority is
+    known to have lost its data.
+    """
     if not reports.nodes:
         return START_ALL
     silent = [reports.name_of(voter) for voter in quorum.voters if voter not in reports.nodes]
@@ -147,8 +158,8 @@ def _takes_part(reports: Reports, member_id: int) -> bool:
 
 
 def _newest(reports: Reports) -> str:
-    """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index says nothing: it
-    is that of the last flush at a node that has restarted."""
+    """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index would be
+    misleading, because a restart resets it to the last flush."""
     logs = {
         member: (report.node.last_term, report.node.last_index) for member, report in reports.nodes.items()
     }

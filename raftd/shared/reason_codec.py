@@ -12,7 +12,8 @@ from raftd.shared.reasons import Reason
 
 REASON_TRAILER: Final = "raftd-reason"
 DETAILS_BYTES_MAX: Final = 512
-"""Longer details are left out. They may repeat a caller's input, and clients limit the size of trailers."""
+"""Details that are longer than this are omitted. They may echo a caller's input, and clients limit the size
+of trailers."""
 
 _REASONS: Final = {reason.value: reason for reason in Reason}
 

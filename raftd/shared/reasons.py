@@ -1,8 +1,8 @@
 """The reasons for which calls fail, in a form that code can read.
 
-etcd's errors have none: their codes and texts are part of its protocol, and `Error.matches` compares those.
-Our own texts are only for people, so a failure needs a reason as soon as any code has to distinguish it from
-others.
+etcd's errors have no reason: their codes and texts are part of etcd's protocol, and `Error.matches` compares
+them. The texts of our own errors are only for people, so such an error needs a reason as soon as any code has
+to distinguish it from others.
 """
 
 from enum import Enum
@@ -13,23 +13,25 @@ class Reason(Enum):
     """Why a call has failed. The values appear on the wire. Names in backquotes are keys of the failure's
     `details`."""
 
-    # No connection could be made. All but the first have the `address` and the `problem`.
+    # No connection could be made. All of these except NAME_NOT_RESOLVED have the details `address` and
+    # `problem`.
     NAME_NOT_RESOLVED = "name-not-resolved"
     CONNECTION_REFUSED = "connection-refused"
     CONNECTION_DROPPED = "connection-dropped"
-    """Not even a refusal came back, as behind a firewall or from a machine that is off."""
+    """The attempt got no response at all, as happens behind a firewall or when the machine is off."""
     PLAINTEXT_FORBIDDEN = "plaintext-forbidden"
     CERTIFICATE_REQUIRED = "certificate-required"
     HANDSHAKE_FAILED = "handshake-failed"
-    """If a certificate has `expired`, that says whose: "server" or "client"."""
+    """If a certificate has expired, the detail `expired` says whose: "server" or "client"."""
     CONNECTION_FAILED = "connection-failed"
-    """In any other way. If the member is out of rotation, the detail `ailment` says why."""
+    """The connection failed in any other way. If the member is out of rotation, the detail `ailment` says
+    why."""
 
-    # A server does not serve.
+    # A server is unavailable.
     DIAL_TIMED_OUT = "dial-timed-out"
-    """No endpoint has taken a client's stream for its whole dial timeout."""
+    """No endpoint accepted a client's stream within the client's dial timeout."""
     NO_ANSWER = "no-answer"
-    """The server has fallen silent on an open connection."""
+    """The server has stopped responding on an open connection."""
     STOPPING = "stopping"
     STANDS_ASIDE = "stands-aside"
     """The member has a health condition, which the detail `ailment` describes, and leaves its clients to the
@@ -40,7 +42,7 @@ class Reason(Enum):
     # A caller is refused.
     CERTIFICATE_REVOKED = "certificate-revoked"
     CERTIFICATE_REFUSED = "certificate-refused"
-    """On any other ground, although the handshake has accepted it."""
+    """The certificate passed the handshake, but was refused for a reason other than revocation."""
     ADMIN_NEEDED = "admin-needed"
     """The method needs a certificate with the role admin."""
     USERS_CHANGED = "users-changed"
@@ -66,7 +68,7 @@ class Reason(Enum):
     MEMBER_LEFT_OUT = "member-left-out"
     """The cluster was forced without the caller, which may have writes that the cluster lacks."""
     DATA_OF_OTHER_LINEAGE = "data-of-other-lineage"
-    """The caller would give up data that are not this cluster's."""
+    """The caller is about to discard data that does not belong to this cluster."""
 
 
 class WarningKind(Enum):

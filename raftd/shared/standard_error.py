@@ -34,7 +34,7 @@ class WholeOutput(io.FileIO):
 
 
 class _Messages(WholeOutput):
-    """A message that nobody can read any more is no reason to abandon the work."""
+    """Ignores write errors, because a message that nobody can read is no reason to abandon the work."""
 
     def write(self, content: ReadableBuffer) -> int:
         with suppress(OSError):
@@ -43,20 +43,23 @@ class _Messages(WholeOutput):
 
 
 def replace_standard_error() -> None:
-    """Call this before anything is written. A stream that a program has replaced stays as it is."""
-    if sys.stderr is None:  # it was closed, and `print` would take standard output instead
-        # It serves until the process ends, so no block closes it.
+    """Make `sys.stderr` tolerate errors, unless the program has already replaced it. Call this before
+    anything is written."""
+    # Standard error was closed, so `print` would write to standard output instead.
+    if sys.stderr is None:
+        # The file stays open until the process ends, so there is no `with` block.
         sys.stderr = open(_null_descriptor(), "w", errors="backslashreplace", closefd=False)  # noqa: SIM115
-    elif sys.stderr is sys.__stderr__ and not IS_WINDOWS:  # its console needs Python's own stream
+    elif sys.stderr is sys.__stderr__ and not IS_WINDOWS:  # the Windows console needs Python's stream
         stream = cast(TextIO, sys.stderr)
         file = _Messages(stream.fileno(), "w", closefd=False)
-        # A line is one write, so the lines of programs that share the stream do not run together.
+        # Each line is written in one call, so the lines of programs that share the stream are not
+        # interleaved.
         sys.stderr = io.TextIOWrapper(file, stream.encoding, stream.errors, "\n", line_buffering=True)
 
 
 def _null_descriptor() -> int:
-    """Open the null device as descriptor 2, or a library's messages would go to the next file that is opened.
-    A closed standard input or output stays closed."""
+    """Open the null device as descriptor 2. Otherwise the next file to be opened would get that descriptor,
+    and libraries would write their messages into it. A closed standard input or output stays closed."""
     descriptor = os.open(os.devnull, os.O_WRONLY)
     if descriptor < 2:
         os.dup2(descriptor, 2)

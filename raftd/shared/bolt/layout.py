@@ -17,7 +17,8 @@ BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
 LEAF_ELEMENT: Final = Struct("<IIII")
 """Flags, the key's offset relative to the element, and the lengths of key and value."""
 BRANCH_ELEMENT: Final = Struct("<IIQ")
-"""The offset of the child's first key relative to the element, its length, and the child's page number."""
+"""The offset of the child's first key relative to the element, the key's length, and the child's page
+number."""
 IS_BUCKET: Final = 0x01
 """The flag of an element whose value is a bucket."""
 BUCKET: Final = Struct("<QQ")

@@ -28,7 +28,7 @@ _PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
 """bbolt uses the page size of the machine that created the file."""
 
 OnRead = Callable[[int, int], None]
-"""Gets the offsets at which a leaf begins and ends, after its last row."""
+"""A callback that receives a leaf's start and end offsets, once the leaf's last row has been read."""
 
 
 class NotBolt(Exception):
@@ -57,18 +57,18 @@ class BoltFile:
 
     def buckets(self) -> dict[bytes, int]:
         """Return the root page of each bucket, by name."""
-        found = {}
+        roots = {}
         for name, value in self._bucket_rows():
             if len(value) >= BUCKET.size:
-                found[name] = BUCKET.unpack_from(value)[0]
-        return found
+                roots[name] = BUCKET.unpack_from(value)[0]
+        return roots
 
     def rows(self, bucket: bytes, on_read: OnRead | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Yield a bucket's rows in key order, or nothing if the bucket does not exist."""
         return chain.from_iterable(self.leaves(bucket, on_read))
 
     def leaves(self, bucket: bytes, on_read: OnRead | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Like `rows`, with a list for each page."""
+        """Like `rows`, but yield one list of rows for each leaf page."""
         for name, value in self._bucket_rows():
             if name == bucket:
                 if len(value) < BUCKET.size:
@@ -120,7 +120,7 @@ class BoltFile:
                 if at + BRANCH_ELEMENT.size > end:
                     raise NotBolt(f"page {page} is damaged")
                 yield from self._leaves(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen)
-            # Otherwise a scan would keep the whole file in this process's memory.
+            # Release the pages that were read, or a scan would keep the whole file in this process's memory.
             if hasattr(mmap, "MADV_DONTNEED"):
                 self._data.madvise(mmap.MADV_DONTNEED)
         else:

@@ -1,4 +1,5 @@
-"""Estimates the disk space that restoring a snapshot takes, for the node and for the plan of a restore.
+"""Estimates the disk space needed to restore a snapshot. Both the node and the planning of a restore use
+this.
 
 The snapshot's size is a poor guide, because each key is also stored in up to three indexes, and in the
 temporary files in which `raftd.backup.snapshot_reader` sorts them. The indexes hold the live keys, the keys
@@ -23,9 +24,9 @@ _VERSION_OVERHEAD_BYTES: Final = 52
 _INDEX_OVERHEAD_BYTES: Final = 56
 _LEASE_BYTES: Final = 96
 _INDEX_FACTOR: Final = 1.25
-"""Allows for an index's branch pages, and for the unused space in its leaf pages."""
+"""A factor that accounts for an index's branch pages, and for the unused space in its leaf pages."""
 _HEADER_BYTES: Final = 36
-"""A version's pointer to its predecessor, in a temporary file."""
+"""The size of a version's pointer to its predecessor, in a temporary file."""
 _LINK_COPIES: Final = 6
 """A link takes this many times its size: it is stored in a temporary file, and in three tables, where it
 leaves pages partly empty."""
@@ -56,8 +57,9 @@ def restore_bytes(versions: Iterable[tuple[bytes, bytes]], compacted_revision: i
     leased = min(leased, live)
     indexes = live + anchors + leased
     indexes += links * _LINK_COPIES * (CHUNK_BYTES + _INDEX_OVERHEAD_BYTES)
-    # The temporary files for sorting by key and by lease are deleted before the versions are stored, so they
-    # do not add to the peak. The former is also deleted before the latter is loaded into its table.
+    # The temporary files for sorting by key and by lease are deleted before the versions are stored, so their
+    # size is not added to `stored`. The file for sorting by key is also deleted before the leased keys are
+    # loaded into their table.
     return max(by_key, stored) + headers + int(indexes * _INDEX_FACTOR) + leases * _LEASE_BYTES
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 CACHE_KIB: Final = 16 * 1024
-"""The memory of one map. A smaller map never reaches the disk."""
+"""The memory limit of one map. A map that fits into this is never written to disk."""
 
 
 class ScratchMap:
@@ -30,7 +30,7 @@ class ScratchMap:
         self._execute("REPLACE INTO map VALUES (?, ?)", (key, value))
 
     def add(self, key: bytes, value: bytes) -> bool:
-        """Put a key unless it is there already, and return whether it was new."""
+        """Put a key unless it already exists, and return whether it was new."""
         return self._execute("INSERT OR IGNORE INTO map VALUES (?, ?)", (key, value)).rowcount == 1
 
     def delete(self, key: bytes) -> None:
@@ -41,14 +41,17 @@ class ScratchMap:
         return self._execute("SELECT key, value FROM map ORDER BY key")
 
     def close(self) -> None:
-        """Free the map's space before its block ends."""
+        """Free the map's space early, before the `with` block ends."""
         self._database.close()
 
 
 @contextmanager
 def scratch_map(directory: Path | None = None, *, has_large_values: bool = False) -> Iterator[ScratchMap]:
-    """Provide an empty map, in a file that has no name and so cannot outlast the process. By default it is in
-    TMPDIR or /var/tmp; Windows allows no other `directory`. The block raises OSError if the file fails."""
+    """Provide an empty map, backed by a file that has no name and so cannot outlive the process.
+
+    By default, the file is in TMPDIR or /var/tmp; on Windows, no other `directory` is allowed. The `with`
+    block raises OSError if the file cannot be read or written.
+    """
     # A table without row ids is smaller and faster, but reads a row's whole value to compare its key.
     layout = "" if has_large_values else "WITHOUT ROWID"
     try:

@@ -25,7 +25,8 @@ _META_PAGES: Final = 2
 _FREELIST_PAGE: Final = 2
 _TRANSACTION: Final = 1
 PENDING_LEAVES_MAX: Final = 8192
-"""The branch pages above this many leaves are written at once, so that the leaves can be forgotten."""
+"""Once this many leaves have been written, their branch pages are written too, so that the list of leaves
+need not be kept in memory."""
 
 Child = tuple[bytes, int]
 """A page's first key and its page number."""
@@ -86,7 +87,8 @@ class _Writer:
         size_bytes = HEAD.size
         for child in children:
             child_bytes = BRANCH_ELEMENT.size + len(child[0])
-            # bbolt cannot rebalance an only child, so the last one overflows its predecessors' page instead.
+            # bbolt cannot rebalance a branch with a single child. So the last child never starts a new page:
+            # it joins the previous children, even if their page then overflows.
             if len(pending) > 1 and size_bytes + child_bytes > PAGE_BYTES and child is not children[-1]:
                 parents.append((pending[0][0], self._branch(pending)))
                 pending, size_bytes = [], HEAD.size

@@ -1,7 +1,8 @@
-"""Checks which server a connection leads to, before it carries a call.
+"""Checks which server a connection leads to, before any call is sent on the connection.
 
-A member advertises its address as it sees it. From another machine, or through a tunnel, that address may
-lead to an unrelated cluster, and behind a load balancer each connection may reach a different member.
+A member advertises the address under which it knows itself. From another machine, or through a tunnel, that
+address may lead to an unrelated cluster. Behind a load balancer, each connection may reach a different
+member.
 """
 
 from typing import Any, Final, NamedTuple
@@ -23,12 +24,12 @@ class WrongServer(Status):
 
 
 class WrongCluster(WrongServer):
-    """The server is not even one of the expected cluster."""
+    """The server belongs to a cluster other than the expected one."""
 
 
 class ExpectedServer(NamedTuple):
-    """The server to which an address is meant to lead. Without `member_id`, any of the cluster will do. A
-    proxy stands in for every member, unless `is_member_itself`."""
+    """The server that an address is expected to lead to. Without `member_id`, any server of the cluster is
+    accepted. A proxy is accepted in place of any member, unless `is_member_itself` is set."""
 
     address: str
     cluster_id: int
@@ -36,28 +37,28 @@ class ExpectedServer(NamedTuple):
     is_member_itself: bool = False
 
     async def check(self, channel: Any) -> None:
-        """Ask the server for its ids, which needs neither a user nor a quorum. Raises WrongServer or, if it
-        does not tell, the Status of a failed connection."""
+        """Ask the server for its ids, which requires neither a user nor a quorum. Raises WrongServer if they
+        are not the expected ids, or the Status of a failed connection if the server does not report them."""
         try:
-            found = await _identify(channel)
+            identity = await _identify(channel)
         except StreamEnded:
             raise self._failure(Status, "it did not identify its cluster") from None
         except Status as failed:
             raise self._failure(Status, failed.text, failed.copy()) from None
-        if not found.cluster_id:
+        if not identity.cluster_id:
             raise self._failure(Status, "it does not know its cluster yet")
-        if found.cluster_id != self.cluster_id:
+        if identity.cluster_id != self.cluster_id:
             raise self._failure(
                 WrongCluster,
-                f"from here it leads to cluster {found.cluster_id:x}, not to {self.cluster_id:x}",
+                f"from here it leads to cluster {identity.cluster_id:x}, not to {self.cluster_id:x}",
             )
-        if self.member_id and self.is_member_itself and not found.member_id:
+        if self.member_id and self.is_member_itself and not identity.member_id:
             raise self._failure(
                 WrongServer, f"from here it leads to a proxy, not to member {self.member_id:x}"
             )
-        if self.member_id and found.member_id not in (0, self.member_id):
+        if self.member_id and identity.member_id not in (0, self.member_id):
             raise self._failure(
-                WrongServer, f"from here it leads to member {found.member_id:x}, not to {self.member_id:x}"
+                WrongServer, f"from here it leads to member {identity.member_id:x}, not to {self.member_id:x}"
             )
 
     def _failure(self, kind: type[Status], problem: str, cause: Status | None = None) -> Status:
@@ -83,7 +84,8 @@ async def _identify_etcd(channel: Any) -> rpc_pb2.ResponseHeader:
     except Status as failed:
         if failed.code == errors.UNAVAILABLE:
             raise
-        # Newer releases show their status only to users, but their refusal of a watch has a header too.
+        # Newer etcd releases answer Status only for authenticated users. But the reply that rejects an
+        # invalid watch also has a header with the ids.
         empty_range = rpc_pb2.WatchCreateRequest(key=b"b", range_end=b"a")
         async with channel.stream(_WATCH) as stream:
             await stream.send(rpc_pb2.WatchRequest(create_request=empty_range))

@@ -4,8 +4,8 @@
 But threads must not share a packer: if `pack` runs Python code, such as a finalizer, another thread may get
 its turn, and both would then write into the same buffer.
 
-msgspec encodes faster, but its result takes 50 % more memory. So it packs only messages, which are
-not kept.
+msgspec encodes faster, but its result takes 50 % more memory. So msgspec is used only for messages, which are
+short-lived.
 """
 
 import threading
@@ -28,10 +28,10 @@ def pack(value: Any) -> bytes:
 def packer() -> Pack:
     """Return the current thread's `pack` function, for packing many values in a row. No other thread may call
     it."""
-    found: Pack | None = _thread.__dict__.get("pack")
-    if found is None:
-        found = _thread.pack = msgpack.Packer().pack
-    return found
+    thread_pack: Pack | None = _thread.__dict__.get("pack")
+    if thread_pack is None:
+        thread_pack = _thread.pack = msgpack.Packer().pack
+    return thread_pack
 
 
 unpack: Final[Callable[[bytes], Any]] = partial(msgpack.unpackb, use_list=False)

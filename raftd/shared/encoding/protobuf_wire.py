@@ -24,7 +24,8 @@ def encoded(fields: Iterable[tuple[int, int | bytes]]) -> bytes:
 
 
 class Span(NamedTuple):
-    """Consecutive occurrences of one field in a serialized message. `value_start` is that of the first."""
+    """Consecutive occurrences of one field in a serialized message. `value_start` is the offset of the first
+    occurrence's value."""
 
     number: int
     start: int

@@ -34,14 +34,14 @@ def range_of(key: bytes, range_end: bytes) -> KeyRange:
 
 def joined(ranges: Iterable[KeyRange]) -> list[KeyRange]:
     """Merge overlapping and adjacent ranges, and return them sorted."""
-    found: list[KeyRange] = []
+    merged: list[KeyRange] = []
     for key_range in sorted(ranges, key=lambda key_range: key_range.start):
-        last = found[-1] if found else None
+        last = merged[-1] if merged else None
         if last is None or (last.end is not None and last.end < key_range.start):
-            found.append(key_range)
+            merged.append(key_range)
         elif last.end is not None and (key_range.end is None or key_range.end > last.end):
-            found[-1] = KeyRange(last.start, key_range.end)
-    return found
+            merged[-1] = KeyRange(last.start, key_range.end)
+    return merged
 
 
 def range_with(ranges: list[KeyRange], key: bytes) -> KeyRange | None:

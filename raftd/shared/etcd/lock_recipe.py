@@ -23,8 +23,8 @@ from raftd.shared.pb.rpc_pb2 import (
 
 
 class Obstructed(Exception):
-    """The head of a queue is a key without a lease. It is not a claim to the lock, and nobody would ever
-    release it."""
+    """The head of a queue is a key without a lease. Such a key is not a claim to the lock, and nobody would
+    ever release it."""
 
     def __init__(self, name: bytes, key: bytes) -> None:
         super().__init__(
@@ -50,19 +50,22 @@ def key_of(name: bytes, lease: int) -> bytes:
 
 
 def lingering_lease(lease: int) -> int:
-    """Return the id of the lease that keeps the key of `lease` after its holder has exited, for `clientctl
-    lock --min-hold`, and the other way round. Servers count their ids up in the low bits."""
+    """Return the id of the lease that keeps a lock's key alive after the holder of `lease` has exited, for
+    `clientctl lock --min-hold`. The function is its own inverse. It flips a high bit, because servers count
+    their lease ids up in the low bits."""
     return lease ^ 1 << 62
 
 
-def is_claim(name: bytes, found: KeyValue) -> bool:
-    """Return True if a key in the queue was put there by this recipe, for this very name."""
-    return any(found.key == key_of(name, lease) for lease in (found.lease, lingering_lease(found.lease)))
+def is_claim(name: bytes, key_value: KeyValue) -> bool:
+    """Return True if a key in the queue was created by this recipe, for exactly this name."""
+    return any(
+        key_value.key == key_of(name, lease) for lease in (key_value.lease, lingering_lease(key_value.lease))
+    )
 
 
-def is_lock_key(found: KeyValue) -> bool:
+def is_lock_key(key_value: KeyValue) -> bool:
     """Return True if a key with a lease is a claim to any lock or election, or a lock of python-etcd3."""
-    return is_claim(found.key.rpartition(b"/")[0], found) or found.key.startswith(b"/locks/")
+    return is_claim(key_value.key.rpartition(b"/")[0], key_value) or key_value.key.startswith(b"/locks/")
 
 
 def is_held(key: bytes, revision: int) -> Compare:
@@ -71,8 +74,8 @@ def is_held(key: bytes, revision: int) -> Compare:
 
 
 def change(key: bytes, revision: int, lease: int, value: bytes) -> TxnRequest:
-    """Return a transaction that sets the value of a queue entry, if the entry still exists. With a `lease` of
-    0 the entry keeps its lease, because without one it would never expire."""
+    """Return a transaction that sets the value of a queue entry, if the entry still exists. If `lease` is 0,
+    the entry keeps its current lease, because an entry without a lease would never expire."""
     put = PutRequest(key=key, value=value, lease=lease, ignore_lease=not lease)
     return TxnRequest(compare=[is_held(key, revision)], success=[RequestOp(request_put=put)])
 
@@ -102,7 +105,8 @@ def release(key: bytes, revision: int) -> TxnRequest:
 def withdrawal(name: bytes, key: bytes, revision: int) -> TxnRequest:
     """Return a transaction that deletes a queue entry only while an older key is ahead of it.
 
-    A retry of an abandoned call uses the same key. Once that key is first, the retry may be holding the lock.
+    A retry of an abandoned call uses the same key. So once the key is first in the queue, the retry may be
+    holding the lock, and the key must not be deleted.
     """
     prefix, end = keys_of(name)
     is_oldest = Compare(
@@ -128,9 +132,11 @@ async def wait_for_turn(
     warn: Callable[[bytes], object],
 ) -> ResponseHeader | None:
     """Wait until the key created at `revision` is first in the queue. Return the header of the reply that
-    shows this, or None if the key was deleted. `until_deleted` watches a key from a given revision, and may
-    return early. `warn` is called once with each key that is waited for although it is not a claim to this
-    name. Raises `Obstructed`."""
+    shows this, or None if the key was deleted.
+
+    `until_deleted` watches a key from a given revision, and may return early. `warn` is called once for each
+    key that has to be waited for although it is not a claim to this lock. Raises `Obstructed`.
+    """
     oldest, older = first(name), first(name)
     oldest.max_create_revision = older.max_create_revision = revision - 1
     older.sort_order = RangeRequest.DESCEND
@@ -147,11 +153,12 @@ async def wait_for_turn(
         head, predecessor = heads[0], before.kvs[0]
         if not head.lease:
             raise Obstructed(name, head.key)
-        # Each waiter watches only its predecessor, so that a deletion wakes one waiter and not all. One
-        # without a lease may be the holder's own data, which obstructs only if the holder leaves it behind.
+        # Each waiter watches only its predecessor, so that a deletion wakes one waiter and not all. A
+        # predecessor without a lease may be the holder's own data, which obstructs the queue only if the
+        # holder leaves it behind. In that case, watch the holder instead.
         awaited = predecessor if predecessor.lease else head
-        for found in (head, awaited):
-            if not is_claim(name, found) and found.key not in foreign_keys:
-                foreign_keys.add(found.key)
-                warn(found.key)
+        for key_value in (head, awaited):
+            if not is_claim(name, key_value) and key_value.key not in foreign_keys:
+                foreign_keys.add(key_value.key)
+                warn(key_value.key)
         await until_deleted(awaited.key, before.header.revision + 1)

@@ -43,7 +43,8 @@ class Answered(Exception):
 
 
 class Refused(ConfigurationError):
-    """The problems of a configuration. `configuration` has the defaults in place of invalid values."""
+    """Reports the problems of a configuration. In `configuration`, invalid values are replaced by the
+    defaults."""
 
     def __init__(self, problems: Iterable[str], configuration: Configuration) -> None:
         super().__init__("\n".join(dict.fromkeys(problems)))
@@ -62,13 +63,14 @@ def option[T](
 ) -> T:
     """Return the dataclass field for an option: `name: str = option("name", text, "...", default="default")`.
 
-    `flag`, without leading dashes ("data-dir"), is also the key in the file, and determines the environment
-    variable (RAFTD_DATA_DIR). `parse` converts text to the value, or raises ValueError describing what is
-    expected ("a whole number from 1"). If `parse` is `boolean`, a bare flag means true. An option without a
-    default is required. The value of a secret one is never shown.
+    `flag` is the name without leading dashes ("data-dir"). It is also the key in the file, and determines the
+    environment variable (RAFTD_DATA_DIR). `parse` converts text to the value, or raises ValueError describing
+    what is expected ("a whole number from 1"). If `parse` is `boolean`, a bare flag means true. An option
+    without a default is required. The value of a secret option is never shown.
 
-    As in etcd, an empty value usually stands for the default. `is_never_empty` refuses it instead. That is
-    for options which select data, a cluster or an address: an unset shell variable must not select another.
+    As in etcd, an empty value usually means the default. With `is_never_empty`, an empty value is refused
+    instead. Use that for options that select data, a cluster or an address, where an unset shell variable
+    must not silently select the default.
     """
     metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
     return cast(
@@ -123,7 +125,8 @@ def revision_bump(value: str) -> int:
 
 
 def seconds_of(value: str) -> float:
-    """Parse a duration. Only 0 needs no unit: etcd's file means nanoseconds by a bare number."""
+    """Parse a duration. Every value except 0 needs a unit, because in etcd's file a bare number means
+    nanoseconds."""
     return 0.0 if value == "0" else parse_duration(value)
 
 
@@ -198,7 +201,7 @@ class Guide:
     groups: Mapping[str, str] = field(default_factory=dict)
     """The headings of the help, each with its flags in order, separated by spaces."""
     synonyms: Mapping[str, str] = field(default_factory=dict)
-    """Flags that people guess, and the ones to suggest instead."""
+    """Maps flags that users often guess to the real flags to suggest instead."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -209,7 +212,7 @@ class Configuration:
     guide: ClassVar[Guide] = Guide()
 
     ignored: Mapping[str, str] = field(default_factory=dict)
-    """The other program's options that were given but have no effect here, with the reasons."""
+    """The options of the foreign program (etcd) that were given but have no effect here, with the reasons."""
     given: Mapping[str, Given] = field(default_factory=dict, compare=False, repr=False)
     """The source of each option that was given, by its flag."""
     config_file: Path | None = option(
@@ -248,8 +251,8 @@ class Configuration:
         return self
 
     def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
-        """Yield a line for each way in which options contradict each other. The flags in `invalid` have
-        their defaults in place of what was meant, so nothing may be concluded from them."""
+        """Yield a line for each way in which options contradict each other. The flags in `invalid` could not
+        be parsed and hold their defaults, so checks must not rely on their values."""
         yield from ()
 
     def check(self) -> None:

@@ -16,7 +16,7 @@ _PARSER_ERRORS: Final = (ValueError, LookupError, AttributeError, RecursionError
 _YAML_START: Final = re.compile(r"""(?:\s|#.*\n)*+(?:---|\{|["']?[\w-]+["']?[ \t]*:)""")
 """Matches the first line of YAML, or of JSON, which YAML includes."""
 _EXPONENT: Final = re.compile(r"\d+(?:\.\d*)?[eE][-+]?\d+$")
-"""A number for etcd's parser; PyYAML insists on a point and a sign."""
+"""etcd's parser treats this as a number, whereas PyYAML requires a decimal point and a signed exponent."""
 
 
 class Unquoted(NamedTuple):
@@ -67,7 +67,7 @@ def read_yaml(file: Path) -> dict[str, Any]:
     text = _text(file)
     try:
         for token in yaml.scan(text, Loader):
-            # YAML would take an invisible character for a part of an unquoted key or value.
+            # YAML would treat an invisible character as part of an unquoted key or value.
             if isinstance(token, yaml.ScalarToken) and token.plain and token.start_mark:
                 _refuse_invisible(file, token.value, token.start_mark.line + 1)
         documents = [document for document in yaml.load_all(text, Loader) if document]
@@ -78,15 +78,17 @@ def read_yaml(file: Path) -> dict[str, Any]:
         raise ConfigurationError(
             f"--config-file {file} contains several documents; remove the --- between them"
         )
-    found = documents[0] if documents else {}
-    if not isinstance(found, dict):
+    keys = documents[0] if documents else {}
+    if not isinstance(keys, dict):
         raise ConfigurationError(f"--config-file {file} has no keys with values")
-    return {as_written(key): value for key, value in found.items() if value not in (None, [])}
+    return {as_written(key): value for key, value in keys.items() if value not in (None, [])}
 
 
 def _refuse_invisible(file: Path, text: str, first_line: int) -> None:
     for number, line in enumerate(text.split("\n"), first_line):
-        if stray := next((it for it in line if not (it.isascii() or it.isprintable())), None):
+        if stray := next(
+            (character for character in line if not (character.isascii() or character.isprintable())), None
+        ):
             what = f"{unicodedata.name(stray, 'character').lower()} (U+{ord(stray):04X})"
             raise ConfigurationError(f"--config-file {file} has a {what} on line {number}; retype it")
 

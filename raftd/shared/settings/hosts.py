@@ -7,8 +7,9 @@ _LABEL_CHARACTERS_MAX: Final = 63
 
 
 def checked_host(host: str) -> str:
-    """Return a host as it is written before ":PORT". Only an IPv6 address keeps its brackets: manifests for
-    both IP versions put them around any address. Raises ValueError."""
+    """Validate a host, and return it in the form that precedes ":PORT". Only an IPv6 address keeps its
+    brackets; Kubernetes manifests that support both IP versions put brackets around every address. Raises
+    ValueError."""
     is_bracketed = host.startswith("[") and host.endswith("]")
     name = host[1:-1] if is_bracketed else host
     if not name.isprintable() or any(character in name for character in "[]/@?# "):

@@ -9,7 +9,8 @@ from pathlib import Path
 lazy import platform
 lazy import ssl
 
-# Resolved now: an upgrade points the link /opt/raftd/venv to another release while this one runs.
+# Resolve the path at import time, because an upgrade may point the link /opt/raftd/venv to another release
+# while this process is running.
 _PACKAGES = Path(__file__).resolve().parents[3]
 
 
@@ -24,7 +25,7 @@ def installed_version() -> str:
 
 
 def installed_runtime() -> str:
-    """Return the versions of Python and OpenSSL, which a release carries."""
+    """Return the versions of Python and OpenSSL, both of which are bundled with a release."""
     return f"Python {platform.python_version()}, {' '.join(ssl.OPENSSL_VERSION.split()[:2])}"
 
 

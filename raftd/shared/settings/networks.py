@@ -42,8 +42,8 @@ def _unmapped(address: str) -> IPv4Address | IPv6Address:
 
 
 def may_dial(networks: Networks, host: str) -> bool:
-    """False if plaintext to this host beyond loopback is certainly not allowed. The addresses of a name are
-    checked at each connection."""
+    """False if a plaintext connection to this non-loopback host is certainly not allowed. For a host name,
+    the resolved addresses are checked later, at each connection."""
     try:
         return bool(networks) and allows(networks, host)
     except ValueError:

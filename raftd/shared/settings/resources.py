@@ -14,7 +14,7 @@ from raftd.shared.settings.installed_version import installed_runtime, is_compil
 def own_resources() -> ServerResources:
     """Return the current figures. Blocks."""
     cores = os.process_cpu_count()
-    found = ServerResources(
+    resources = ServerResources(
         is_compiled=is_compiled(), cores=cores or 1, memory_bytes=limit_bytes(), runtime=installed_runtime()
     )
     with suppress(OSError, ValueError):  # not Linux, or /proc is hidden
@@ -22,12 +22,12 @@ def own_resources() -> ServerResources:
         ticks = Path("/proc/stat").read_text().split(maxsplit=9)[1:9]
         seconds = [int(count) / os.sysconf("SC_CLK_TCK") for count in ticks]
         user, nice, system, _idle, _iowait, _irq, _softirq, stolen = seconds
-        found.machine = hashlib.sha256(boot_id).hexdigest()[:16]
+        resources.machine = hashlib.sha256(boot_id).hexdigest()[:16]
         # Interrupts are left out: they mostly carry the server's own traffic.
-        found.machine_busy_s = user + nice + system + stolen
-        found.machine_total_s = sum(seconds)
-        found.process_cpu_s = time.process_time()
-    return found
+        resources.machine_busy_s = user + nice + system + stolen
+        resources.machine_total_s = sum(seconds)
+        resources.process_cpu_s = time.process_time()
+    return resources
 
 
 def nginx_cpu_s(root: Path = Path("/")) -> float | None:

@@ -1,7 +1,7 @@
 """Checks the permissions of files that hold keys or passwords.
 
-Every file passes on Windows, where access control lists decide who may read it, and its mode and user id mean
-nothing.
+On Windows, every file passes the checks. There, access control lists decide who may read a file, and its mode
+and user id mean nothing.
 """
 
 import os
@@ -17,9 +17,9 @@ def mode_if_exposed(file: int, *, trusts_group: bool = False) -> str:
     """Return the mode of an open file, such as "0644", if users other than its owner have access; otherwise
     "".
 
-    With `trusts_group` its group may read it. So it may if root owns it, as with systemd's LoadCredential and
-    as PostgreSQL allows. Files on a read-only file system, such as Kubernetes secrets, always pass, because
-    their mode cannot be changed here.
+    The file's group may have read access if `trusts_group` is set, or if root owns the file, as with
+    systemd's LoadCredential; PostgreSQL has the same rule. Files on a read-only file system, such as
+    Kubernetes secrets, always pass, because their mode cannot be changed here.
     """
     if IS_WINDOWS:
         return ""
@@ -37,11 +37,10 @@ def is_in_private_directory(path: Path) -> bool:
 
 
 def how_to_read(path: Path) -> str:
-    """Return the advice for somebody who may not read a secret file: the group to join, if that would
-    help."""
+    """Return advice for a user who is not allowed to read a secret file, such as which group to join."""
     with suppress(OSError, KeyError, ImportError):  # Windows has no groups
-        found = path.stat()
-        if found.st_mode & stat.S_IRGRP and found.st_gid:
-            group = grp.getgrgid(found.st_gid).gr_name
+        status = path.stat()
+        if status.st_mode & stat.S_IRGRP and status.st_gid:
+            group = grp.getgrgid(status.st_gid).gr_name
             return f"use sudo, or join the group {group} (sudo usermod -aG {group} $USER) and log in again"
     return "check its owner and mode"

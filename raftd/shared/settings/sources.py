@@ -23,9 +23,10 @@ _TYPO_SIMILARITY: Final = 0.85
 class Foreign:
     """Describes the options of another program (etcd) whose configuration is also accepted.
 
-    Its environment variables start with `prefix`. `renamed` maps its flags to their names here. Keys in one
-    of its file's `sections` get that section's prefix. Options in `without_effect` are logged with the
-    reason; those in `refused` stop the program with advice. Both are ignored if they are switched off.
+    The other program's environment variables start with `prefix`. `renamed` maps its flags to our names for
+    them. `sections` maps each section of its configuration file to the prefix that the section's keys have as
+    flags. Options in `without_effect` are logged with the reason; options in `refused` stop our program with
+    advice. Options of both kinds are silently ignored if they are switched off.
     """
 
     prefix: str
@@ -34,21 +35,21 @@ class Foreign:
     without_effect: Mapping[str, str]
     refused: Mapping[str, str]
     subcommands: Mapping[str, str] = field(default_factory=dict)
-    """Its subcommands, and what to do instead."""
+    """The other program's subcommands, each with advice on what to do instead."""
     lacks: frozenset[str] = frozenset()
-    """Our flags that it lacks. They still apply alongside its configuration file, which overrides all other
-    flags."""
+    """Our flags that the other program lacks. They still apply alongside its configuration file, which
+    overrides all other flags."""
     section_keys: frozenset[str] = frozenset()
-    """The keys that its file has in each of the `sections`."""
+    """The keys that the other program's file has in each of the `sections`."""
     in_nanoseconds: frozenset[str] = frozenset()
-    """The durations that its file gives as bare numbers."""
+    """The durations that the other program's file gives as bare numbers of nanoseconds."""
     restrictions: frozenset[str] = frozenset()
-    """The flags that limit who may connect. It ignores unknown keys and variables. We warn of them, and
-    refuse a misspelling of one of these."""
+    """The flags that limit who may connect. The other program ignores unknown keys and variables. We warn
+    about them, and refuse to start if one looks like a misspelling of one of these flags."""
     misnomers: Mapping[str, str] = field(default_factory=dict)
-    """Other names under which people ask for one of the `restrictions`, and its flag."""
+    """Maps wrong names that users give to one of the `restrictions` to the real flag."""
     file_prefix: str = ""
-    """Variables with this prefix stand for keys of its file."""
+    """Variables with this prefix set keys of the other program's file."""
     beside_file: tuple[str, ...] = ()
     """The flags whose variables apply even with a configuration file."""
     from_files: frozenset[str] = frozenset()
@@ -65,11 +66,11 @@ class Foreign:
 
     @property
     def flags(self) -> tuple[str, ...]:
-        """Its flags that we lack, or name differently."""
+        """The other program's flags that we lack, or name differently."""
         return (*self.renamed, *self.without_effect, *self.refused)
 
     def key_of(self, flag: str) -> str:
-        """Return the path of a flag's key in its file, such as `section.key`."""
+        """Return the path of a flag's key in the other program's file, such as `section.key`."""
         for section, prefix in self.sections.items():
             if flag.startswith(prefix) and flag.removeprefix(prefix) in self.section_keys:
                 return f"{section}.{flag.removeprefix(prefix)}"
@@ -81,7 +82,7 @@ NOTHING_FOREIGN: Final = Foreign("", {}, {}, {}, {})
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """What must be known of an option to find its text."""
+    """The properties of an option that are needed to find its text in the sources."""
 
     parse: Callable[[str], object]
     is_boolean: bool
@@ -98,15 +99,15 @@ class Option:
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """An option's text and its `name` as the person wrote it, such as "--name" or "RAFTD_NAME". `spell`
-    writes another flag in the same manner."""
+    """An option's text, and its `name` as the user wrote it, such as "--name" or "RAFTD_NAME". `spell` writes
+    another flag's name in the same style."""
 
     value: str
     name: str
     spell: Callable[[str], str] = lambda flag: f"--{flag}"
     file: Path | None = None
     overrides: Given | None = None
-    """The same option in the file, if this is a flag or a variable."""
+    """The setting in the file that this flag or variable overrides, if any."""
 
     @property
     def where(self) -> str:
@@ -114,19 +115,21 @@ class Given:
 
 
 def respelled(problem: str, given: Mapping[str, Given], flags: Iterable[str]) -> str:
-    """Rewrite the `flags` that a message names as the variables or keys that the person has used. A flag
-    that was not given is spelt like the first one in the message that was. The flags serve as placeholders:
-    the words around them do not matter."""
+    """Replace the `flags` in a message with the variables or keys that the user set them with.
+
+    A flag that was not given is spelt in the style of the first flag in the message that was given. Only the
+    flags themselves are matched, so the message can be worded freely.
+    """
     pattern = rf"(?<![\w-])--({'|'.join(sorted(set(flags) - {'config-file'}))})(?![\w-])"
     model = next((given[flag] for flag in re.findall(pattern, problem) if flag in given), None)
     if model is None:
         return problem
     named_files: set[Path | None] = set()
 
-    def spelled(found: re.Match[str]) -> str:
-        setting = given.get(found[1])
+    def spelled(flag_match: re.Match[str]) -> str:
+        setting = given.get(flag_match[1])
         if setting is None:
-            return model.spell(found[1])
+            return model.spell(flag_match[1])
         is_file_named = setting.file in named_files
         named_files.add(setting.file)
         return setting.name if is_file_named else setting.where
@@ -135,8 +138,8 @@ def respelled(problem: str, given: Mapping[str, Given], flags: Iterable[str]) ->
 
 
 class Sources:
-    """Reads the sources of one start. `given` has the text of each option by its flag, `ignored` the reason
-    for each setting without effect, and `problems` a line for each one that is refused."""
+    """Reads a program's settings at startup. `given` has the text of each option by its flag, `ignored` has
+    the reason for each setting without effect, and `problems` has a line for each setting that is refused."""
 
     def __init__(
         self,
@@ -198,14 +201,14 @@ class Sources:
             if flag in ("help", "version"):
                 self.given[flag] = Given("", argument)
                 return
-            found = value if equals else self._take_value(flag, rest)
+            text = value if equals else self._take_value(flag, rest)
             if flag not in self._options and flag not in foreign:
                 suggestion = self._suggestion(flag, "--")
                 self.problems.append(f"unknown flag --{flag}{suggestion}; see {self._program} --help")
-            elif found is None:
+            elif text is None:
                 self.problems.append(f"--{name} needs a value")
             else:
-                self.given[flag] = Given(found, f"--{name}")  # as in etcd, the last one counts
+                self.given[flag] = Given(text, f"--{name}")  # as in etcd, the last one counts
 
     def _take_value(self, flag: str, rest: list[str]) -> str | None:
         """Remove the value of a flag from the following arguments. Return None if it is missing."""
@@ -236,7 +239,8 @@ class Sources:
         return flag in self._options and self._options[flag].is_never_empty
 
     def _refuse_empty_secrets(self, environ: Mapping[str, str]) -> None:
-        """Other empty variables count as unset. For a secret, that would let anybody in."""
+        """Refuse a secret's variable if it is empty. Other empty variables count as unset, but an unset
+        secret would let anybody in."""
         is_waived = any(environ.get(name) for name in self._foreign.waivers)
         prefixes = [self._program] if is_waived else [self._program, self._foreign.prefix]
         self.problems += [
@@ -249,8 +253,8 @@ class Sources:
         ]
 
     def _note_unread_variable(self, name: str, value: str) -> None:
-        """Warn of one of the other program's variables, or refuse it if it asks for a restriction that is not
-        in force. The value is never shown, since it may be a secret."""
+        """Warn about an unused variable of the other program, or refuse the variable if it asks for a
+        restriction that is not in force. The value is never shown, since it may be a secret."""
         foreign = self._foreign
         key = name.removeprefix(f"{foreign.file_prefix}_").removeprefix(f"{foreign.prefix}_")
         flag = key.lower().replace("_", "-")
@@ -272,7 +276,8 @@ class Sources:
             self.ignored[name] = f"there is no such variable{hint}"
 
     def _drop_foreign_options(self) -> None:
-        """Take the other program's options that we lack out of `given`, and those that it treats as unset."""
+        """Remove from `given` the other program's options that we lack, and the empty values that it treats
+        as unset."""
         foreign = self._foreign
         for flag, setting in list(self.given.items()):
             option, source = self._options.get(flag), setting.where.removeprefix("--")
@@ -356,8 +361,8 @@ class Sources:
 def _flat(
     keys: Mapping[str, Any], sections: Mapping[str, str], *, ignores_case: bool
 ) -> Iterator[tuple[str, str, Any]]:
-    """Yield each setting's path in the file, its name as a flag, and its value. Those in sections come last,
-    so that they prevail over a key of the same name at the top level, which etcd ignores."""
+    """Yield each setting's path in the file, its name as a flag, and its value. Settings in sections come
+    last, so that they override a top-level key of the same name, which etcd ignores."""
     folded = str.lower if ignores_case else str
     for key, value in sorted(keys.items(), key=lambda item: folded(item[0]) in sections):
         prefix = sections.get(folded(key))

@@ -48,9 +48,9 @@ def format_duration(seconds: float) -> str:
 
 def parse_size(text: str) -> int:
     """Parse a size into bytes. As in Kubernetes, `8G` and `8GB` are decimal, and `8Gi` and `8GiB` binary."""
-    if found := re.fullmatch(r"(\d{1,19}(?:\.\d*)?|\.\d+) *(?:([kmgtpe])(i?)b?|b)", text.strip().lower()):
-        exponent = "kmgtpe".index(found[2]) + 1 if found[2] else 0
-        return round(float(found[1]) * math.pow(1024 if found[3] else 1000, exponent))
+    if match := re.fullmatch(r"(\d{1,19}(?:\.\d*)?|\.\d+) *(?:([kmgtpe])(i?)b?|b)", text.strip().lower()):
+        exponent = "kmgtpe".index(match[2]) + 1 if match[2] else 0
+        return round(float(match[1]) * math.pow(1024 if match[3] else 1000, exponent))
     try:
         return int(text)
     except ValueError:

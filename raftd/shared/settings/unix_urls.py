@@ -11,7 +11,7 @@ def socket_path(address: str) -> str | None:
 
 
 def server_name(path: str) -> str:
-    """Return the name that the server's certificate must have. As in etcd, a file named HOST:PORT gives
-    it."""
+    """Return the name that the server's certificate must have. As in etcd, that is HOST if the socket file is
+    named HOST:PORT, and localhost otherwise."""
     host, separator, _ = path.rpartition("/")[2].rpartition(":")
     return host if separator else "localhost"

@@ -23,7 +23,7 @@ def server_context(credentials: TlsCredentials, serves_http2: bool = True) -> ss
     context.verify_mode = ssl.CERT_NONE if credentials.ca_bundle is None else ssl.CERT_REQUIRED
     # Load balancers offer both protocols and need h2 for gRPC; either works for JSON.
     context.set_alpn_protocols(["h2", "http/1.1"] if serves_http2 else ["http/1.1"])
-    return _with(context, credentials)
+    return _configured(context, credentials)
 
 
 @lru_cache(maxsize=16)
@@ -35,17 +35,17 @@ def client_context(credentials: TlsCredentials, protocol: str = "h2") -> ssl.SSL
     if credentials.ca_bundle is None:
         context.load_default_certs()
     context.set_alpn_protocols([protocol])
-    return _with(context, credentials)
+    return _configured(context, credentials)
 
 
 def unverifying_context(credentials: TlsCredentials) -> ssl.SSLContext:
     """Return a client's context that accepts any server. Only for a program's handshake with itself."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    return _with(context, credentials)
+    return _configured(context, credentials)
 
 
-def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContext:
+def _configured(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContext:
     protocols = credentials.protocols
     context.minimum_version, context.maximum_version = protocols.oldest, protocols.newest
     if protocols.ciphers:
@@ -65,7 +65,7 @@ def _as_file(content: bytes) -> Iterator[str]:
     """Yield a temporary path with this content, for a library that accepts only files. The file is in memory
     if possible, and otherwise readable only by its owner."""
     if not IS_WINDOWS and os.path.exists("/proc/self/fd"):
-        # The Python of a release lacks `os.memfd_create`.
+        # The Python that is bundled with a release lacks `os.memfd_create`.
         descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
         if descriptor < 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

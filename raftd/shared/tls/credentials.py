@@ -9,7 +9,7 @@ class TlsCredentials(NamedTuple):
     """In PEM: a certificate `chain`, its `key`, and the `ca_bundle` that verifies the other side.
 
     Without `chain` and `key`, a client presents no certificate. Without `ca_bundle`, a client uses the
-    system's, and a server requests no client certificate.
+    system's CAs, and a server requests no client certificate.
     """
 
     chain: bytes | None = None

@@ -42,9 +42,9 @@ def read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
 
 
 def read_private(path: Path, *, trusts_directory: bool) -> bytes:
-    """Read a private key, refusing one that anyone but its owner and its group can read. With
-    `trusts_directory`, a private directory is enough, which is how many etcd installations are set up. If we
-    cannot read the key at all, systemd may have provided a copy."""
+    """Read a private key, and refuse it if anyone but its owner and its group can read it. With
+    `trusts_directory`, it is enough that the key is in a private directory, as in many etcd installations. If
+    this process may not read the key, fall back to the copy that systemd may have provided."""
     try:
         with path.open("rb") as file:
             mode = mode_if_exposed(file.fileno(), trusts_group=True)

@@ -25,7 +25,7 @@ _ADVICE: Final = {
     "unsupported certificate purpose": "it needs digitalSignature, and clientAuth or serverAuth",
     "unsuitable certificate purpose": "it needs digitalSignature, and clientAuth or serverAuth",
 }
-"""For the errors with which OpenSSL refuses some certificates that etcd accepts."""
+"""Advice for the errors with which OpenSSL refuses some certificates that etcd accepts."""
 
 
 def is_refusal(status: Status) -> bool:
@@ -40,7 +40,7 @@ def reason_of(error: ssl.SSLError) -> Reason:
 
 
 def details_of(error: ssl.SSLError) -> dict[str, str]:
-    """Return the further details of that call's failure."""
+    """Return the details for a call whose handshake has failed with this error."""
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _CERT_HAS_EXPIRED:
         return {"expired": "server"}
     return {"expired": "client"} if error.reason == "SSLV3_ALERT_CERTIFICATE_EXPIRED" else {}

@@ -15,7 +15,7 @@ _IP_ADDRESS_MISMATCH: Final = 64
 
 
 def indicated_name(host: str) -> str:
-    """Return the name for a client's hello, which must have no final dot (RFC 6066)."""
+    """Return the server name to send in the TLS ClientHello, which must have no final dot (RFC 6066)."""
     return host.removesuffix(".")
 
 

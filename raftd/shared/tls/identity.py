@@ -2,8 +2,8 @@
 
     raftd://CLUSTER/ROLE/NAME
 
-CLUSTER is --initial-cluster-token; it and NAME are percent-encoded. If a server's own certificate has no such
-URI, its clients need none either: as in etcd, they are identified by their common name.
+CLUSTER is --initial-cluster-token. CLUSTER and NAME are percent-encoded. If a server's own certificate has no
+such URI, its clients do not need one either: as in etcd, they are identified by their common name.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,8 +16,8 @@ SCHEME: Final = "raftd"
 _WANTED: Final = f"exactly one URI {SCHEME}://CLUSTER/ROLE/NAME is required"
 
 IDENTITY_METADATA: Final = "raftd-client"
-"""The metadata key with which proxyd names the client that it calls for. Nodes trust it only with a proxy's
-certificate."""
+"""The metadata key with which proxyd names the client on whose behalf it is calling. Nodes trust this key
+only if the caller has a proxy's certificate."""
 
 USER_METADATA: Final = "raftd-user"
 """The accompanying metadata key for that client's user name, percent-encoded."""
@@ -90,7 +90,7 @@ class Identity:
 
 
 def forwarded(identity: Identity | None) -> Mapping[str, str] | None:
-    """Return the metadata with which a proxy names the client that it calls for."""
+    """Return the metadata with which a proxy names the client on whose behalf it is calling."""
     if identity is None:
         return None
     metadata = {IDENTITY_METADATA: str(identity)}

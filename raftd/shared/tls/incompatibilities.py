@@ -42,8 +42,8 @@ def incompatibilities_of(
 
 
 def ambiguous_names(ca_certificates: Sequence[x509.Certificate]) -> list[x509.Name]:
-    """Return the names of several CAs with different keys. OpenSSL tries only one of them, unless a
-    certificate has the id of its CA's key."""
+    """Return the names that are shared by CAs with different keys. OpenSSL tries only one of the CAs with a
+    given name, unless the certificate has the id of its CA's key."""
     keys: dict[x509.Name, set[bytes]] = {}
     for ca in ca_certificates:
         with suppress(Exception):  # the library cannot parse every CA that OpenSSL can
@@ -53,7 +53,7 @@ def ambiguous_names(ca_certificates: Sequence[x509.Certificate]) -> list[x509.Na
 
 
 def ambiguity_in(ca_certificates: Sequence[x509.Certificate]) -> str:
-    """Return a warning about the certificates that these CAs have signed; empty if there is none."""
+    """Return a warning if several of these CAs share a name; otherwise an empty string."""
     names = ", ".join(name.rfc4514_string() for name in ambiguous_names(ca_certificates))
     return names and (
         f"several CAs are named {names}, so a certificate without its CA's key ID may be rejected; if that "

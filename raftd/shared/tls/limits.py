@@ -13,4 +13,4 @@ RENEWAL_DUE: Final = 1 / 3
 """A certificate with less than this fraction of its lifetime left triggers a warning, and is renewed by
 `clientctl certs renew`."""
 NOT_RELOADED: Final = "certificates not reloaded"
-"""The beginning of a server's warning that it has refused new files."""
+"""The prefix of the warning that a server gives when it has refused new certificate files."""

@@ -61,14 +61,15 @@ PARSE_ERRORS: Final = (
 most fields only when they are used."""
 
 _DER_STARTS: Final = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x84")
-"""A sequence of 128 bytes or more, as every signed list is. No text begins like that."""
+"""The first bytes of a DER sequence of 128 bytes or more, which every signed revocation list is. No text
+begins with these bytes."""
 
 Serial = tuple[bytes, int]
 """Identifies a certificate: its issuer's name in DER, and its serial number."""
 
 
 class ListVersion(NamedTuple):
-    """Tells a revocation list from the earlier and later ones of its CA."""
+    """Distinguishes a revocation list from earlier and later lists of the same CA."""
 
     issuer: bytes
     issued_s: int
@@ -76,7 +77,7 @@ class ListVersion(NamedTuple):
 
 
 class Revoked(NamedTuple):
-    """What one CA has revoked, and when it issued its latest list."""
+    """The certificates that one CA has revoked, and when the CA issued its latest list."""
 
     serials: frozenset[Serial] = frozenset()
     issued_s: int = 0
@@ -93,13 +94,13 @@ class Revocations:
     next_update: datetime | None = None
     versions: tuple[ListVersion, ...] = ()
     by_ca: Mapping[bytes, Revoked] = field(default_factory=dict, hash=False)
-    """For each trusted CA, by the id of its key."""
+    """The revocations of each trusted CA, by the id of the CA's key."""
     unlisted: int = 0
     """How many of `serials` the file no longer lists."""
 
     def succeeding(self, former: Revocations, *, may_shrink: bool) -> Revocations:
-        """Return these revocations with those of `former` whose CAs are still trusted. With
-        `may_shrink`, a list that was issued later replaces the former one."""
+        """Return these revocations, plus the revocations in `former` whose CAs are still trusted. With
+        `may_shrink`, a CA's newer list replaces its former list instead of being merged with it."""
         joined = {}
         for ca, new in self.by_ca.items():
             old = former.by_ca.get(ca, Revoked())
@@ -120,13 +121,15 @@ class Material:
     not_after: datetime
     revocations: Revocations
     ca_validity: tuple[datetime, datetime] | None = None
-    """The start and end of the trusted CA that lasts longest; an older one is being phased out."""
+    """The validity period of the trusted CA that expires last. Any CA that expires earlier is being phased
+    out."""
     has_identity_uri: bool = False
     """True if `identity` comes from a URI, not from the common name."""
     distrust: str = ""
     """Why the program's own CAs do not accept its certificate; empty if they do."""
     incompatibilities: tuple[str, ...] = ()
-    """Why other programs may refuse the certificate, or this one theirs. Each names its file."""
+    """Reasons why other programs may refuse this certificate, or this program may refuse theirs. Each reason
+    names the file concerned."""
 
 
 def load(
@@ -161,7 +164,7 @@ def load(
             "allowed"
         )
     credentials = TlsCredentials(chain, key, ca_bundle, protocols)
-    with _tried(files.certificate, files.ca_file, credentials):
+    with _refused_on_ssl_error(files.certificate, files.ca_file, credentials):
         distrust = try_credentials(credentials)
     newest = max(trusted, key=lambda ca: ca.not_valid_after_utc, default=None)
     return Material(
@@ -197,7 +200,7 @@ def load_caller(ca_file: Path | None, certificate: Path | None, key: Path | None
         _check_time(certificate, own, datetime.now(UTC))
         _check_usage(certificate, own, Usage.CALLING)
         credentials = credentials._replace(chain=chain, key=key_pem)
-    with _tried(certificate, ca_file, credentials):
+    with _refused_on_ssl_error(certificate, ca_file, credentials):
         client_context(credentials)
     return credentials
 
@@ -209,8 +212,8 @@ def incompatibilities_of_caller(ca_file: Path | None, certificate: Path) -> list
 
 
 def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
-    """Return a certificate's identity. Unless `needs_uri`, the common name may hold it. Raises NoIdentity, or
-    ValueError if it is malformed."""
+    """Return a certificate's identity. Unless `needs_uri` is set, the identity may also be in the common
+    name. Raises NoIdentity, or ValueError if the identity is malformed."""
     with suppress(x509.ExtensionNotFound, NoIdentity):
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return Identity.of(names.get_values_for_type(x509.UniformResourceIdentifier))
@@ -235,12 +238,15 @@ def parse_certificate(pem: bytes) -> x509.Certificate:
 
 
 def is_still_trusted(pem: bytes, former: bytes, present: bytes) -> bool:
-    """True if the `present` CAs are sure to accept a certificate that the `former` ones have. Only a
-    handshake shows the intermediates, so one that was issued through any needs all former CAs."""
+    """True if the `present` CAs are certain to accept a certificate that the `former` CAs accepted.
+
+    Intermediate CAs are visible only during a handshake. So a certificate that was issued by an intermediate
+    counts as trusted only if all former CAs are still present.
+    """
     with suppress(*PARSE_ERRORS):
         certificate = parse_certificate(pem)
         before, now = (
-            list(map(x509.load_pem_x509_certificate, pem_blocks(one))) for one in (former, present)
+            list(map(x509.load_pem_x509_certificate, pem_blocks(bundle))) for bundle in (former, present)
         )
         if certificate in now or set(map(_key_id, before)) <= set(map(_key_id, now)):
             return True
@@ -268,8 +274,10 @@ def as_text(when: datetime) -> str:
 
 
 @contextmanager
-def _tried(certificate: Path | None, ca_file: Path | None, credentials: TlsCredentials) -> Iterator[None]:
-    """Turn an error of OpenSSL in the block into a refusal of the file that has caused it."""
+def _refused_on_ssl_error(
+    certificate: Path | None, ca_file: Path | None, credentials: TlsCredentials
+) -> Iterator[None]:
+    """Convert an OpenSSL error in the block into a CertificateRefused that names the offending file."""
     try:
         yield
     except ssl.SSLError as error:
@@ -300,7 +308,7 @@ def _is_ordinary(path: Path) -> bool:
 def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
     certificates: list[x509.Certificate] = []
     for block in pem_blocks(pem):
-        with _parsed(path, f"certificate {len(certificates) + 1}"):
+        with _refused_if_malformed(path, f"certificate {len(certificates) + 1}"):
             certificates.append(x509.load_pem_x509_certificate(block))
     if not certificates:
         raise CertificateRefused(f"{path} does not contain a PEM certificate")
@@ -310,13 +318,13 @@ def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
 def _own_certificate(path: Path, chain: bytes) -> x509.Certificate:
     """Return the first certificate of a chain, once all its fields have been parsed."""
     certificate = _certificates(path, chain)[0]
-    with _parsed(path, "certificate 1"):
+    with _refused_if_malformed(path, "certificate 1"):
         _ = certificate.subject, certificate.issuer, certificate.extensions, certificate.public_key()
     return certificate
 
 
 @contextmanager
-def _parsed(path: Path, part: str) -> Iterator[None]:
+def _refused_if_malformed(path: Path, part: str) -> Iterator[None]:
     try:
         yield
     except PARSE_ERRORS as error:
@@ -367,13 +375,13 @@ def _incompatibilities(
     ca_certificates: list[x509.Certificate],
     usages: Collection[Usage],
 ) -> list[str]:
-    found = [
+    by_usage = [
         incompatibilities_of(certificate, ca_certificates, is_client=usage is Usage.CALLING)
         for usage in usages
     ]
     return [
         f"{path} may be rejected by OpenSSL, and therefore by raftd: {incompatibility}"
-        for incompatibility in dict.fromkeys(itertools.chain(*found))
+        for incompatibility in dict.fromkeys(itertools.chain(*by_usage))
     ]
 
 
@@ -384,42 +392,48 @@ def _revocations(path: Path, ca_certificates: list[x509.Certificate]) -> Revocat
     parts = [] if content.startswith(_DER_STARTS) else blocks_of(path, content, REVOCATION_LIST)
     by_ca = {}
     for ca in ca_certificates:
-        with suppress(*PARSE_ERRORS):  # such a CA signs no list either
+        with suppress(*PARSE_ERRORS):  # a CA that cannot be parsed cannot sign a list either
             by_ca[_key_id(ca)] = Revoked()
     updates = []
     versions = []
     for part in parts or [content]:
         try:
-            listed = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
-            issuer, numbers = listed.issuer.public_bytes(), [revoked.serial_number for revoked in listed]
+            revocation_list = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
+            issuer, numbers = (
+                revocation_list.issuer.public_bytes(),
+                [revoked.serial_number for revoked in revocation_list],
+            )
         except PARSE_ERRORS:
             raise CertificateRefused(
                 f"{path} is not a certificate revocation list in PEM or DER format"
             ) from None
-        if (signer := next((ca for ca in ca_certificates if _is_signed_by(listed, ca)), None)) is None:
+        if (
+            signer := next((ca for ca in ca_certificates if _is_signed_by(revocation_list, ca)), None)
+        ) is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted CAs")
-        versions.append(version := version_of(listed, signer))
+        versions.append(version := version_of(revocation_list, signer))
         own = Revoked(frozenset((issuer, number) for number in numbers), version.issued_s)
         by_ca[version.issuer] = by_ca[version.issuer].joined(own)
-        if listed.next_update_utc is not None:
-            updates.append(listed.next_update_utc)
+        if revocation_list.next_update_utc is not None:
+            updates.append(revocation_list.next_update_utc)
     serials = frozenset(serial for own in by_ca.values() for serial in own.serials)
     return Revocations(serials, min(updates, default=None), tuple(versions), by_ca)
 
 
-def version_of(listed: x509.CertificateRevocationList, ca: x509.Certificate) -> ListVersion:
-    return ListVersion(_key_id(ca), int(listed.last_update_utc.timestamp()), len(listed))
+def version_of(revocation_list: x509.CertificateRevocationList, ca: x509.Certificate) -> ListVersion:
+    return ListVersion(_key_id(ca), int(revocation_list.last_update_utc.timestamp()), len(revocation_list))
 
 
 def _key_id(ca: x509.Certificate) -> bytes:
-    """A CA and its successor have the same name, so only their keys tell them apart."""
+    """Return the id of a CA's key. A CA and its successor have the same name, so only their keys tell them
+    apart."""
     return x509.SubjectKeyIdentifier.from_public_key(ca.public_key()).digest
 
 
-def _is_signed_by(listed: x509.CertificateRevocationList, ca: x509.Certificate) -> bool:
+def _is_signed_by(revocation_list: x509.CertificateRevocationList, ca: x509.Certificate) -> bool:
     try:
-        if listed.issuer != ca.subject:
+        if revocation_list.issuer != ca.subject:
             return False
-        return bool(listed.is_signature_valid(ca.public_key()))  # type: ignore[arg-type]
+        return bool(revocation_list.is_signature_valid(ca.public_key()))  # type: ignore[arg-type]
     except (InvalidSignature, *PARSE_ERRORS):
         return False

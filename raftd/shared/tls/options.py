@@ -1,7 +1,7 @@
 """A daemon's certificate flags, named as in etcd, and the rules for combining them. Shared by raftd and
 proxyd.
 
-The scheme of a URL says whether it speaks TLS; plaintext is allowed only on loopback, and on the networks of
+The scheme of a URL says whether it uses TLS. Plaintext is allowed only on loopback, and on the networks in
 --plaintext-networks.
 """
 
@@ -152,7 +152,7 @@ def client_port_files(
 
 
 def is_secure(url: str) -> bool:
-    """True if the URL speaks TLS."""
+    """True if the URL uses TLS."""
     return url.startswith(("https://", "unixs://"))
 
 
@@ -187,7 +187,8 @@ def dialed_url_problems(
     *,
     has_certificates: bool,
 ) -> Iterator[str]:
-    """Like `url_problems`, for URLs that are all dialed alike: with TLS if there are certificates."""
+    """Like `url_problems`, for URLs that are all dialed in the same way: with TLS if there are certificates,
+    and otherwise in plaintext."""
     if not has_certificates:
         yield from url_problems(flag, urls, needed, networks, has_certificates=False)
         yield from outside_url_problems(flag, urls, networks)
@@ -196,7 +197,8 @@ def dialed_url_problems(
 
 
 def outside_url_problems(flag: str, urls: Sequence[str], networks: Networks) -> Iterator[str]:
-    """Yield a line for the http URLs whose IP addresses could not be dialed despite plaintext `networks`."""
+    """Yield a line for the http URLs whose IP addresses are outside the plaintext `networks`, if any networks
+    are given."""
     outside = [url for url in _exposed(urls) if not may_dial(networks, urlsplit(url).hostname or "")]
     if networks and outside:
         yield f"--{flag} has {','.join(outside)}, which is not in --plaintext-networks; correct one of them"

@@ -1,5 +1,6 @@
-"""Extracts the blocks of a PEM file as people save it: with comments, byte-order marks, CRLF,
-indentation or no-break spaces, or concatenated from files that differ in these."""
+"""Extracts the blocks of a PEM file, and tolerates the ways in which people save such files: with comments,
+byte-order marks, CRLF, indentation or no-break spaces, or concatenated from files with different
+conventions."""
 
 import codecs
 import re
@@ -17,7 +18,8 @@ _BEGIN: Final = re.compile(b"-----BEGIN ([A-Z0-9 ]+)-----")
 def pem_blocks(content: bytes, kind: bytes = b"") -> list[bytes]:
     """Return the blocks whose label ends with `kind`, in their plain form. Raises ValueError if one is
     damaged, as in a file that is still being written, and UnicodeError if the file is not UTF-8 text."""
-    # As in OpenSSL, text before BEGIN comments a block out. But a revocation must never be dropped silently.
+    # As in OpenSSL, text before BEGIN on the same line comments a block out. Revocation lists are the
+    # exception, because a revocation must never be dropped silently.
     find_begin = _BEGIN.search if kind == REVOCATION_LIST else _BEGIN.fullmatch
     blocks: list[bytes] = []
     lines = _lines(content)
@@ -42,7 +44,8 @@ def plain_pem(content: bytes, kind: bytes = b"") -> bytes:
 
 
 def _lines(content: bytes) -> Iterator[bytes]:
-    if b"\0" in content:  # no block in a wider encoding would be found, not even a revocation list
+    # In UTF-16 or UTF-32, every block would be silently missed, including revocation lists.
+    if b"\0" in content:
         raise UnicodeError
     plain = content.replace(codecs.BOM_UTF8, b"").replace("\N{NO-BREAK SPACE}".encode(), b" ")
     # More text follows on an END line if one of the concatenated files had no final newline.

@@ -18,7 +18,7 @@ _SUITE: Final = re.compile(
 _SUITES_OF_1_3: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 """As in etcd, these are always enabled with TLS 1.3."""
 _WEAK_SUITE: Final = re.compile(r"TLS_(ECDHE_RSA|ECDHE_ECDSA|RSA)_WITH_(RC4_128|3DES_EDE_CBC)_SHA")
-"""etcd accepts these too."""
+"""Matches the weak suites, which etcd accepts too."""
 
 
 class Protocols(NamedTuple):
@@ -65,9 +65,9 @@ def protocols_of(min_version: str, max_version: str, suites: Sequence[str]) -> t
 def _available(suites: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield the standard name and OpenSSL's name of each suite for TLS 1.2 that OpenSSL has."""
     for suite in suites:
-        if found := _SUITE.fullmatch(suite):
-            exchange = "" if found["exchange"] == "RSA" else f"{found['exchange']}_"
-            cipher = f"AES{found['bits']}_{found['mode']}" if found["bits"] else "CHACHA20_POLY1305"
+        if match := _SUITE.fullmatch(suite):
+            exchange = "" if match["exchange"] == "RSA" else f"{match['exchange']}_"
+            cipher = f"AES{match['bits']}_{match['mode']}" if match["bits"] else "CHACHA20_POLY1305"
             name = f"{exchange}{cipher}".replace("_CBC", "").replace("_", "-")
             try:
                 ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(name)

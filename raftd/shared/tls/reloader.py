@@ -29,13 +29,16 @@ from raftd.shared.tls.steady_clock import SteadyWallClock
 log = get_logger()
 
 CA_WARNING = timedelta(days=180)
-"""How long before its end a CA is warned of: replacing one takes an operator three steps."""
+"""How long before a CA expires the warnings begin. The period is long because replacing a CA takes an
+operator three steps."""
 
 
 class Certificates:
-    """`material` is the certificate in use; `changed` is set, and replaced, after a reload.
-    `rejection_reason` returns why an identity is wrong for this program, or an empty string. Without
-    `needs_identity`, the certificate need not have one.
+    """Holds a program's certificate, and reloads it.
+
+    `material` is the certificate in use. `changed` is set, and replaced by a new event, after a reload.
+    `rejection_reason` returns why an identity is wrong for this program, or an empty string. If
+    `needs_identity` is False, the certificate need not have an identity.
 
     The constructor raises CertificateRefused. It reads files, so do not call it on the Trio thread of a
     program that is already serving.
@@ -56,7 +59,7 @@ class Certificates:
         self._stamps = stamps_of(files.all)
         self._warned_at_s = float("-inf")
         self._refusal = ""
-        """Why the files as they are now have been refused; empty if they are in use."""
+        """Why the current files were refused; empty if they are in use."""
         self.steady_time = SteadyWallClock()
         self.material = self._load()
         self.changed = trio.Event()
@@ -102,7 +105,9 @@ class Certificates:
         except CertificateRefused as refused:
             self._refusal = str(refused)
             log.error(f"{NOT_RELOADED}: the old ones stay in use", reason=self._refusal)
-            if isinstance(refused, NotValidYet):  # the issuer's clock is ahead: the same files will do soon
+            # The issuer's clock is ahead, so the same files will soon be valid. Try them again at the next
+            # poll.
+            if isinstance(refused, NotValidYet):
                 self._stamps = ()
             await self._reload_revocations()
             return
@@ -114,8 +119,8 @@ class Certificates:
         self._use(material)
 
     async def _reload_revocations(self) -> None:
-        """Take the revocation lists by themselves, so that a refused certificate does not hold them up."""
-        with suppress(CertificateRefused):  # the refusal of the whole has been logged
+        """Reload only the revocation lists, so that a refused certificate does not delay a revocation."""
+        with suppress(CertificateRefused):  # `reload` has already logged a refusal
             revocations = await trio.to_thread.run_sync(load_revocations, self._files, self.material)
             self._use(replace(self.material, revocations=revocations), "revocation lists reloaded")
 

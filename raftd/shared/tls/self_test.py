@@ -8,12 +8,12 @@ from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import explained
 
 FLIGHTS_MAX: Final = 4
-"""A handshake is complete after each side has sent at most this often."""
+"""A handshake is complete after each side has sent at most this many flights of messages."""
 
 
 class Distrust(NamedTuple):
-    """Why a peer that trusts the same CAs would reject the certificate; empty if it is accepted. That
-    need not be a fault, because the other side of a connection may have different ones."""
+    """Why a peer that trusts the same CAs would reject the certificate; empty if such a peer accepts it. A
+    rejection need not be a fault, because the real peers may trust other CAs."""
 
     as_server: str = ""
     as_client: str = ""
