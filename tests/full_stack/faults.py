@@ -14,7 +14,7 @@ from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, 
 from tests.full_stack.cluster import Cluster, Server
 from tests.full_stack.false_alarms import FalseAlarms
 from tests.full_stack.lost_disks import LostDisks
-from tests.full_stack.system.network import Link, Trouble
+from tests.full_stack.system.network import Link, PathFault
 from tests.full_stack.vocabulary import PROXIES, SCRIPTED, means
 from tests.harness.histories.records import Jump
 
@@ -134,14 +134,14 @@ class Faults:
             link.delay_s = ms / 1000
             self._cure_after(seconds, partial(setattr, link, "delay_s", 0.0))
 
-    @means("finds the path {path} {trouble} for {seconds} s", feature=SCRIPTED)
-    def break_path(self, server: Server, path: str, trouble: str, seconds: float) -> None:
+    @means("finds the path {path} {fault} for {seconds} s", feature=SCRIPTED)
+    def break_path(self, server: Server, path: str, fault: str, seconds: float) -> None:
         """`p1>n1:2379` is what p1 sends on its connections to that port, and `p1<n1:2379` what comes back."""
         source, direction, target, port = re.fullmatch(r"(.+)([<>])(.+):(\d+)", path).groups()
         network = self._cluster.network
         broken = network.path(host_of(source), f"{host_of(target)}:{port}", is_back=direction == "<")
-        network.set_trouble(broken, Trouble(trouble))
-        self._cure_after(seconds, partial(network.set_trouble, broken, None))
+        network.set_fault(broken, PathFault(fault))
+        self._cure_after(seconds, partial(network.set_fault, broken, None))
 
     @means("has a name server that takes {ms} ms for {seconds} s", feature=SCRIPTED)
     def delay_lookups(self, server: Server, ms: float, seconds: float) -> None:

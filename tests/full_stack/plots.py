@@ -34,7 +34,7 @@ LATE_WATCH = """
 0.300 {writer} updates {key} {count} times if unchanged
 0.355 {node} loses its connections
 """
-TROUBLED_CATCHING_UP = """
+CATCHING_UP_WITH_FAULTS = """
 0.000 follower is killed for 0.5 s
 0.010 {writer} updates {key} 13 times if unchanged
 0.300 {writer} updates {key} 13 times if unchanged
@@ -68,7 +68,7 @@ PLOTS = (
     RETURN_AFTER_LOST_ENTRIES,
     COMPACTION_BEHIND_A_PROXY,
     LATE_WATCH,
-    TROUBLED_CATCHING_UP,
+    CATCHING_UP_WITH_FAULTS,
     REPLACEMENT,
     NEWCOMER_LEADS,
     RESTART_ALONE,

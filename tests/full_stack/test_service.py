@@ -9,7 +9,7 @@ import pytest
 
 from tests.full_stack.false_alarms import SUSPICIONS
 from tests.full_stack.running import simulate
-from tests.full_stack.system.network import Trouble
+from tests.full_stack.system.network import PathFault
 from tests.harness.service.table import Effect, Situation, time_to_judge_s
 from tests.support.seeds import SEEDS
 
@@ -21,8 +21,8 @@ PATHS = [*PEER_PATHS, *CLIENT_PATHS]
 OUTBOUND = [path for path in PATHS if path.startswith("n1>") or "<n1" in path]
 
 
-def broken(paths, trouble):
-    return [f"finds the path {path} {trouble} for {{}} s" for path in paths]
+def broken(paths, fault):
+    return [f"finds the path {path} {fault} for {{}} s" for path in paths]
 
 
 SLOW_COMMIT = "takes 900 ms for a sync for 1 s"
@@ -113,7 +113,7 @@ MILD = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("row", MILD)
-def test_mild_trouble_fails_no_call(tmp_path, row):
+def test_a_mild_fault_fails_no_call(tmp_path, row):
     target, faults, later = MILD[row]
     demand_service(tmp_path, target, Effect.MILD, faults, SMALL_STORED_REPLIES, later=later)
 
@@ -159,8 +159,8 @@ def test_new_false_alarms_fail_no_call(tmp_path, suspicions):
 
 def demand_with_drawn_paths(tmp_path, seed):
     random = Random(seed)
-    troubles = [it.value for it in Trouble if it not in (Trouble.THIN, Trouble.TRICKLING)]
-    kinds = random.sample(troubles, random.randint(1, len(troubles)))
+    names = [kind.value for kind in PathFault if kind not in (PathFault.THIN, PathFault.TRICKLING)]
+    kinds = random.sample(names, random.randint(1, len(names)))
     paths = random.sample(PATHS, random.randint(1, len(PATHS)))
     faults = [fault for path in paths for fault in broken([path], random.choice(kinds))]
     target = random.choice(["leader", "leader", "follower"])

@@ -43,7 +43,7 @@ BLANKS = {
     "password": ("current", "first", "empty"),
     "way": ("in-a-block", "on-a-given-lease", "twice-on-one-lease", "without-a-block"),
     "path": ("n1>n2:2380", "n1<n2:2380"),
-    "trouble": ("cut", "refused", "slow", "small-only"),
+    "fault": ("cut", "refused", "slow", "small-only"),
     "effect": ("OUT", "SILENT"),
     "suspicions": ("overdue-reads",),
     "hours": (1, 7, 13, 13, 25, 25, 24 * 7),

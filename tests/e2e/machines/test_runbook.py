@@ -1,6 +1,6 @@
 """Each procedure of the runbook, as printed, on the five machines of the install guide while a client writes.
 
-The troubles take turns: one is typed quickly, the next with a pause after every line and then once more. That
+The incidents take turns: one is typed quickly, the next with a pause after every line and then once more. That
 must leave one healthy cluster that has the acknowledged writes, and that survives a reboot.
 """
 
@@ -11,17 +11,17 @@ import pytest
 
 from docs.generators.console import DOCS
 from tests.e2e.machines import ON_MACHINES
+from tests.e2e.machines.incidents import BACKUP, BY_HAND, INCIDENTS, PAGES, RUNBOOK
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import after_sudo, follow
 from tests.e2e.machines.site import SERVERS, Site
-from tests.e2e.machines.troubles import BACKUP, BY_HAND, PAGES, RUNBOOK, TROUBLES
 from tests.support.programs import RELEASES
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES
 
 FIRST_TURN = len(RELEASES)
-"""With each release, the troubles swap their paces."""
+"""With each release, the incidents swap their paces."""
 PAUSE_S = 6
 """Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
 SEPARATE = "Restore into a separate node"
@@ -97,9 +97,9 @@ def check_advice(site, diagnosis):
         )
 
 
-def test_each_section_has_its_trouble():
+def test_each_section_has_its_incident():
     """The restore by hand is followed as the cause of "restore-waits"."""
-    remedies = {heading for trouble in TROUBLES.values() for heading in trouble.headings}
+    remedies = {heading for incident in INCIDENTS.values() for heading in incident.headings}
     assert remedies | {BY_HAND, SEPARATE} == RUNBOOK.keys()
 
 
@@ -125,19 +125,19 @@ def test_a_healthy_node_is_not_forced_even_if_it_cannot_be_asked(site):
 
 @pytest.mark.parametrize(
     ("name", "pace"),
-    [(name, (quickly, slowly_and_twice)[turn % 2]) for turn, name in enumerate(TROUBLES, FIRST_TURN)],
+    [(name, (quickly, slowly_and_twice)[turn % 2]) for turn, name in enumerate(INCIDENTS, FIRST_TURN)],
 )
-def test_the_runbook_ends_the_trouble(site, pace, name):
-    trouble = TROUBLES[name]
+def test_the_runbook_ends_the_incident(site, pace, name):
+    incident = INCIDENTS[name]
     site.is_lost = lambda revision: False
-    trouble.cause(site)
-    if trouble.diagnosis:
-        check_advice(site, trouble.diagnosis)
-    for heading in trouble.headings:
-        for block in RUNBOOK[heading][trouble.chosen]:
+    incident.cause(site)
+    if incident.diagnosis:
+        check_advice(site, incident.diagnosis)
+    for heading in incident.headings:
+        for block in RUNBOOK[heading][incident.chosen]:
             pace(site, block)
-    trouble.follow_up(site)
+    incident.follow_up(site)
     site.check()
-    trouble.tidy_up(site)
+    incident.tidy_up(site)
     site.reboot(SERVERS)
     site.check()

@@ -57,7 +57,7 @@ class Link:
         return self.random.uniform(*LATENCY_S) + self.random.uniform(0, self.delay_s)
 
 
-class Trouble(Enum):
+class PathFault(Enum):
     CUT = "cut"
     REFUSED = "refused"
     SLOW = "slow"
@@ -66,21 +66,19 @@ class Trouble(Enum):
     TRICKLING = "trickling"
 
 
-BYTES_PER_S = {Trouble.THIN: 50_000, Trouble.TRICKLING: 15_000}
+BYTES_PER_S = {PathFault.THIN: 50_000, PathFault.TRICKLING: 15_000}
 
 
 @dataclass(eq=False)
 class Path:
     """One direction of the connections that one machine opens to one port."""
 
-    trouble: Trouble | None = None
+    fault: PathFault | None = None
 
     def holds_back(self, content: bytes | Flag, back: Path) -> bool:
         """TCP also stalls if its acknowledgements are lost."""
         is_large = isinstance(content, bytes) and len(content) > SMALL_PACKET_BYTES
-        return Trouble.CUT in (self.trouble, back.trouble) or (
-            self.trouble is Trouble.SMALL_ONLY and is_large
-        )
+        return PathFault.CUT in (self.fault, back.fault) or (self.fault is PathFault.SMALL_ONLY and is_large)
 
 
 class Network:
@@ -100,9 +98,9 @@ class Network:
         """Return the path from a machine to an address that it dials, or the way back."""
         return self._paths[host, address, is_back]
 
-    def set_trouble(self, path: Path, trouble: Trouble | None) -> None:
-        path.trouble = trouble
-        for socket in self.sockets if trouble is Trouble.REFUSED else ():
+    def set_fault(self, path: Path, fault: PathFault | None) -> None:
+        path.fault = fault
+        for socket in self.sockets if fault is PathFault.REFUSED else ():
             if path in (socket.path, socket.peer.path):
                 socket.fail(errno.ECONNRESET)
 
@@ -128,11 +126,11 @@ class Network:
         there, back = self.link(process.host, machine), self.link(machine, process.host)
         await trio.sleep(there.latency_s() + back.latency_s())
         paths = [self.path(process.host, f"{host}:{port}", is_back=is_back) for is_back in (False, True)]
-        while there.cuts or back.cuts or any(path.trouble is Trouble.CUT for path in paths):
+        while there.cuts or back.cuts or any(path.fault is PathFault.CUT for path in paths):
             await trio.sleep(RETRANSMISSION_S)
         listener = self.listeners.get(f"{host}:{port}")
         is_absent = listener is None or listener.process.host != machine
-        if is_absent or any(path.trouble is Trouble.REFUSED for path in paths):
+        if is_absent or any(path.fault is PathFault.REFUSED for path in paths):
             raise _error(errno.ECONNREFUSED)
         near, far = Socket(self, process, there), Socket(self, listener.process, back)
         near.peer, far.peer = far, near
@@ -256,7 +254,7 @@ class Socket(_Endpoint):
             raise _error(errno.EPIPE)
         if data and self._link.random.random() < PARTIAL_SHARE:
             data = data[: self._link.random.randint(1, len(data))]
-        if self.path.trouble in BYTES_PER_S:
+        if self.path.fault in BYTES_PER_S:
             for start in range(0, len(data), SMALL_PACKET_BYTES):
                 self._transmit(bytes(data[start : start + SMALL_PACKET_BYTES]))
         elif data:
@@ -291,10 +289,10 @@ class Socket(_Endpoint):
 
     def _transmit(self, content: bytes | Flag) -> None:
         world, latency_s = self._network.world, self._link.latency_s()
-        latency_s += SLOW_PATH_S * (self.path.trouble is Trouble.SLOW)
-        if self.path.trouble in BYTES_PER_S and isinstance(content, bytes) and self._outgoing:
+        latency_s += SLOW_PATH_S * (self.path.fault is PathFault.SLOW)
+        if self.path.fault in BYTES_PER_S and isinstance(content, bytes) and self._outgoing:
             latency_s = (
-                self._outgoing[-1].arrives_at - world.now + len(content) / BYTES_PER_S[self.path.trouble]
+                self._outgoing[-1].arrives_at - world.now + len(content) / BYTES_PER_S[self.path.fault]
             )
             self._busy_until = world.now + latency_s
         latency_s = max(latency_s, self._busy_until - world.now)  # waiting in a queue is no timeout
@@ -305,7 +303,7 @@ class Socket(_Endpoint):
 
     def _deliver(self) -> None:
         world = self._network.world
-        if self._busy_until > world.now and self.path.trouble not in BYTES_PER_S:
+        if self._busy_until > world.now and self.path.fault not in BYTES_PER_S:
             self._busy_until = world.now  # the link is fast again, also for what has queued up
             self._outgoing = deque(Segment(segment.content, world.now) for segment in self._outgoing)
         while self._outgoing:

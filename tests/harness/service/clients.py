@@ -215,7 +215,7 @@ class _Stock:
         await self._call(notes, rpc.LeaseKeepAliveRequest(ID=next(self._long)))
 
     async def expiry(self, notes):
-        """A new leader gives the lease its full TTL again. A real fault may cost that once. Mild trouble may
+        """A new leader gives the lease its full TTL again. A real fault may cost that once. A mild fault may
         move the leadership often, so there the wait counts from the first call that finds the last term."""
         lease = await self._call(notes, rpc.LeaseGrantRequest(TTL=EXPIRING_TTL_S))
         term = lease.header.raft_term

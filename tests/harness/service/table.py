@@ -134,7 +134,7 @@ def _unharmed(situation: Situation, column: Column) -> Cell:
     if column.call == "readyz":
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE} if column.at else ()))
     if situation.lags and column.at in situation.struck and column.call not in SERVED_WHILE_BEHIND:
-        # The call waits until the member has caught up, which it cannot before the trouble is over.
+        # The call waits until the member has caught up, which it cannot before the fault is over.
         bounds_s = (RESTART_S, FAILOVER_S) if situation.is_over else (math.inf, math.inf)
         return Cell(*bounds_s, may_retry=False, may_time_out=True)
     return Cell(FAILOVER_S, FAILOVER_S, may_retry=False)
@@ -167,7 +167,7 @@ def _with_majority(situation: Situation, column: Column) -> Cell:
 
 
 def _at_all(situation: Situation, column: Column) -> Cell:
-    """Trouble that all members share holds up only the calls that need what is lacking."""
+    """A fault that all members share delays only the calls that need the affected resource."""
     need = CALLS[column.call]
     if situation.effect is Effect.FULL_DISK:
         return Cell(FAILOVER_S, PROMPT_S, frozenset({NO_SPACE} if Need.SPACE in need else ()))

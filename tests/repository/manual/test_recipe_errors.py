@@ -91,16 +91,16 @@ class Site:
                 process.kill()
 
     @contextmanager
-    def trouble(self, name):
-        """Cause a trouble. Once the block has made the recipe meet it and report it, end it."""
+    def fault(self, name):
+        """Inject a fault, and remove it once the recipe has run into it and reported it."""
         self.revoke() if name == "revoked role" else self.add_bug()
         yield
-        block_until(lambda: TROUBLES[name] in self.errors)
+        block_until(lambda: FAULTS[name] in self.errors)
         if name == "revoked role":
             self.grant()
 
 
-TROUBLES = {"revoked role": "permission denied", "bug": "a bug"}
+FAULTS = {"revoked role": "permission denied", "bug": "a bug"}
 
 
 @pytest.fixture
@@ -109,29 +109,29 @@ def site(tmp_path):
         yield Site(cluster, tmp_path)
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("name", [it for it in RECIPES if it not in (WORKER, SERVICE)])
-def test_a_short_recipe_exits_and_holds_nothing(site, name, trouble):
-    site.revoke() if trouble == "revoked role" else site.add_bug()
+def test_a_short_recipe_exits_and_holds_nothing(site, name, fault):
+    site.revoke() if fault == "revoked role" else site.add_bug()
     with site.running(name) as process:
         assert process.wait(BOUND_S) == 1, site.errors
-    assert TROUBLES[trouble] in site.errors
+    assert FAULTS[fault] in site.errors
     assert [found.key for found in site.root.get("", from_key=True).kvs if found.lease] == []
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
-def test_the_worker_recovers(site, trouble):
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_worker_recovers(site, fault):
     queue = site.root.queue("queues/mail")
     with site.running(WORKER):
         first = queue.put("before")
         block_until(lambda: site.root.get_value(f"sent/{first}") is not None)
-        with site.trouble(trouble):
+        with site.fault(fault):
             second = queue.put("during")
         block_until(lambda: site.root.get_value(f"sent/{second}") is not None)
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
-def test_the_service_recovers(site, trouble):
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_service_recovers(site, fault):
     def ask(path, body=None):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with suppress(OSError), opener.open(f"http://127.0.0.1:{port}{path}", body, BOUND_S) as reply:
@@ -143,7 +143,7 @@ def test_the_service_recovers(site, trouble):
         command = ("-m", "uvicorn", "recipe:app", "--fd", str(descriptor))
         with site.running(SERVICE, *command, pass_fds=[descriptor]):
             block_until(lambda: site.root.get_value("service/report"))
-            with site.trouble(trouble):
+            with site.fault(fault):
                 pass  # the leader writes a report each second
             site.root.delete("service/report")
             site.root.put("service/config/level", "new")

@@ -99,17 +99,17 @@ def without_space(cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("trouble", "of_a_wait", "of_a_write"),
+    ("fault", "of_a_wait", "of_a_write"),
     [(stopped, WaitTimeout, NotDone), (without_space, NoSpace, NoSpace)],
 )
-def test_all_recipes_treat_trouble_alike(trouble, of_a_wait, of_a_write):
+def test_all_recipes_treat_a_fault_alike(fault, of_a_wait, of_a_write):
     waits = WAITS | {"lead": lambda client: client.lead("lead", lambda _: True)}
     with ThreadPoolExecutor(2 * len(waits)) as threads, Cluster() as cluster:
         # A refusal must arrive in time, and an outage ends a call only by its timeout.
-        client, limit = cluster.client(timeout=1 if trouble is stopped else BOUND_S), {"timeout": SHORT_S}
+        client, limit = cluster.client(timeout=1 if fault is stopped else BOUND_S), {"timeout": SHORT_S}
         for name in ("queue", "timed queue"):
             client.queue(name).put("job", timeout=BOUND_S)
-        with trouble(cluster):
+        with fault(cluster):
             endless = {name: threads.submit(wait, client) for name, wait in waits.items()}
             timed = [
                 threads.submit(enter, client.lock("timed lock", **limit)),
@@ -123,7 +123,7 @@ def test_all_recipes_treat_trouble_alike(trouble, of_a_wait, of_a_write):
             ]
             errors_raised = [type(call.exception(BOUND_S)) for call in timed + writes]
             assert errors_raised == [of_a_wait] * len(timed) + [of_a_write] * len(writes)
-            need_no_space = {"cache", "watch"} if trouble is without_space else set()
+            need_no_space = {"cache", "watch"} if fault is without_space else set()
             assert {name for name, wait in endless.items() if wait.done()} <= need_no_space
         assert all(wait.result(BOUND_S) for wait in endless.values())
 
@@ -183,7 +183,7 @@ def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
 @each_client
 async def test_lead_campaigns_again_after_a_loss_or_an_outage(client, cluster):
     other, revisions = cluster.client(), []
-    troubles = [
+    faults = [
         lambda leadership: other.lease_revoke(leadership.lease.id),
         lambda _: OutcomeUnknown(14, "connection lost"),
         lambda _: ExceptionGroup("", [NotDone(14, "no leader")]),
@@ -192,8 +192,8 @@ async def test_lead_campaigns_again_after_a_loss_or_an_outage(client, cluster):
     def work(leadership):
         assert other.election("e").leader().value == b"me"
         revisions.append(leadership.revision)
-        if troubles and isinstance(trouble := troubles.pop()(leadership), Exception):
-            raise trouble
+        if faults and isinstance(fault := faults.pop()(leadership), Exception):
+            raise fault
         return len(revisions)
 
     assert await done(client.lead("e", for_client(client, work), value="me")) == 4

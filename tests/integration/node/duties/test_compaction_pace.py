@@ -47,7 +47,7 @@ FULL_SPEED = LIMITS.compaction_step_rows / compaction_steps.COMPACTION_PAUSE_S
 
 @pytest.mark.parametrize("answer_s", [0.001, 0.015])
 @pytest.mark.parametrize(
-    ("writes_per_s", "trouble", "examined_per_s"),
+    ("writes_per_s", "scenario", "examined_per_s"),
     [
         (0, None, FULL_SPEED),
         (1000, None, 2560),
@@ -56,16 +56,16 @@ FULL_SPEED = LIMITS.compaction_step_rows / compaction_steps.COMPACTION_PAUSE_S
         (60_000, None, 80_000),
         (1000, "writes are ten times as large", 13_300),
         (1000, "a tenth is removed", 13_300),
-        *((1000, trouble, FULL_SPEED) for trouble in ("nothing is removed", "hurried", "huge entry")),
+        *((1000, scenario, FULL_SPEED) for scenario in ("nothing is removed", "hurried", "huge entry")),
     ],
 )
 async def test_steps_remove_more_than_is_written_and_otherwise_yield_to_the_writes(
-    autojump_clock, monkeypatch, writes_per_s, trouble, examined_per_s, answer_s
+    autojump_clock, monkeypatch, writes_per_s, scenario, examined_per_s, answer_s
 ):
     async def execute(*_):
         await trio.sleep(answer_s)
         steps.append(trio.current_time())
-        share = {"nothing is removed": 0, "a tenth is removed": 0.1}.get(trouble, 1)
+        share = {"nothing is removed": 0, "a tenth is removed": 0.1}.get(scenario, 1)
         apply([], int(share * LIMITS.compaction_step_rows * ROW_BYTES))
         return Mock(code=errors.OK)
 
@@ -77,13 +77,13 @@ async def test_steps_remove_more_than_is_written_and_otherwise_yield_to_the_writ
     steps, node = [], Mock(reserve=AsyncMock(), soft_state_changed=trio.Event())
     monkeypatch.setattr(compaction_steps, "execute", execute)
     compaction = compaction_steps.CompactionSteps(node)
-    apply(None if trouble == "huge entry" else [], LIMITS.compaction_step_rows * ROW_BYTES)
-    if trouble == "hurried":
+    apply(None if scenario == "huge entry" else [], LIMITS.compaction_step_rows * ROW_BYTES)
+    if scenario == "hurried":
         compaction.hurry()
-    row = bytes(ROW_BYTES * (10 if trouble == "writes are ten times as large" else 1))
+    row = bytes(ROW_BYTES * (10 if scenario == "writes are ten times as large" else 1))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(compaction.run)
-        batches_per_s = 25 if trouble == "in batches" else 1000
+        batches_per_s = 25 if scenario == "in batches" else 1000
         for _ in range(5 * batches_per_s):
             apply([dict.fromkeys(range(writes_per_s // batches_per_s), row)])
             await trio.sleep(1 / batches_per_s)

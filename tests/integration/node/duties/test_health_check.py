@@ -75,14 +75,14 @@ async def test_a_sick_leader_leaves_the_rotation_until_it_has_recovered(tmp_path
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", ["sick", "dead"])
-async def test_a_sick_member_serves_what_it_can_without_a_healthy_majority(tmp_path, full, trouble):
+@pytest.mark.parametrize("fault", ["sick", "dead"])
+async def test_a_sick_member_serves_what_it_can_without_a_healthy_majority(tmp_path, full, fault):
     async with serving(tmp_path, 3, **FAST) as members:
         sick, second = await members.followers()
         await sick.put(b"old", b"v")
         full.add(sick)
         await until_closed(sick)
-        if trouble == "sick":
+        if fault == "sick":
             full.add(second)
         else:
             await second.stop()

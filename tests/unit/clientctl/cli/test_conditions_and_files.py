@@ -112,7 +112,7 @@ def test_an_edit_keeps_the_lease_and_leaves_no_file(edit, either, old, typed, ne
 
 
 @pytest.mark.parametrize(
-    ("trouble", "status", "stored"),
+    ("fault", "status", "stored"),
     [
         ("client.put('k', 'theirs')", 1, b"theirs"),
         ("client.delete('k')", 1, None),
@@ -120,10 +120,10 @@ def test_an_edit_keeps_the_lease_and_leaves_no_file(edit, either, old, typed, ne
         ("path.write_bytes(b'mine' * 500_000)", 3, b"old"),
     ],
 )
-def test_a_draft_that_is_not_saved_is_kept_and_named(edit, at_either, either, trouble, status, stored):
+def test_a_draft_that_is_not_saved_is_kept_and_named(edit, at_either, either, fault, status, stored):
     either.other.put("k", "old")
     client = "import clientctl.sync; client = clientctl.sync.Client.from_config()"
-    assert edit("k", f"{client}; path.write_text('mine'); {trouble}") == status
+    assert edit("k", f"{client}; path.write_text('mine'); {fault}") == status
     assert either.other.get_value("k") == stored
     assert Path(at_either.stderr.partition("Your draft is kept in ")[2].split()[0]).read_text()[:4] == "mine"
 

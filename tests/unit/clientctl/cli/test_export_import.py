@@ -409,16 +409,16 @@ def test_a_closed_input_is_a_usage_error(clientctl, monkeypatch):
     assert clientctl.node.dialled == 0
 
 
-@pytest.mark.parametrize("trouble", ["forbidden", "oversized", "different"])
-def test_what_the_cluster_would_refuse_is_found_before_the_first_write(clientctl, monkeypatch, trouble):
+@pytest.mark.parametrize("fault", ["forbidden", "oversized", "different"])
+def test_what_the_cluster_would_refuse_is_found_before_the_first_write(clientctl, monkeypatch, fault):
     def judge(puts, _):
         for put in puts:
-            if trouble == "forbidden" and put.key == b"k0270":
+            if fault == "forbidden" and put.key == b"k0270":
                 raise errors.PERMISSION_DENIED_ERROR.status()
-            if trouble == "oversized" and put.ByteSize() > 100:
+            if fault == "oversized" and put.ByteSize() > 100:
                 raise errors.REQUEST_TOO_LARGE.status()
 
-    if trouble == "different":
+    if fault == "different":
         clientctl("put", "k0270", "other")
     before = pairs(clientctl)
     intercept(clientctl, monkeypatch, judge)
@@ -485,26 +485,26 @@ def test_a_transaction_may_take_longer_than_the_ttl_of_its_keys(clientctl, lease
     assert len(leases) == 2
 
 
-@pytest.mark.parametrize("trouble", ["rival", "no space", "lost replies"])
-def test_no_unused_lease_stays_behind(clientctl, leases, monkeypatch, trouble):
+@pytest.mark.parametrize("fault", ["rival", "no space", "lost replies"])
+def test_no_unused_lease_stays_behind(clientctl, leases, monkeypatch, fault):
     unary, seen = clientctl.node.unary, []
 
-    def troubled(method, request):
+    def faulty(method, request):
         is_write = method == "Txn" and any(it.request_put.lease for it in request.success)
-        if is_write and trouble == "no space":
+        if is_write and fault == "no space":
             raise errors.NO_SPACE.status()
-        if is_write and trouble == "rival":
+        if is_write and fault == "rival":
             unary("Put", rpc.PutRequest(key=b"a", value=b"rival"))
         reply = unary(method, request)
-        if trouble == "lost replies" and (is_write or method == "LeaseGrant") and request not in seen:
+        if fault == "lost replies" and (is_write or method == "LeaseGrant") and request not in seen:
             seen.append(request)
             raise Status(errors.UNAVAILABLE, "the connection was lost")
         return reply
 
-    monkeypatch.setattr(clientctl.node, "unary", troubled)
-    assert clientctl("import", "-", stdin=expiring(a=5, b=6))[0] == (0 if trouble == "lost replies" else 3)
+    monkeypatch.setattr(clientctl.node, "unary", faulty)
+    assert clientctl("import", "-", stdin=expiring(a=5, b=6))[0] == (0 if fault == "lost replies" else 3)
     assert set(leases) == {pair.lease for pair in pairs(clientctl).values()} - {0}
-    assert len(leases) == (2 if trouble == "lost replies" else 0)
+    assert len(leases) == (2 if fault == "lost replies" else 0)
 
 
 @pytest.mark.parametrize("large", ["key", "value", "leased value"])

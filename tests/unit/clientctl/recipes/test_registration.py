@@ -47,19 +47,19 @@ async def test_an_invalid_registration_raises_before_its_block(client, cluster):
             pytest.fail("the block has run")
 
 
-@pytest.mark.parametrize("trouble", ["delete", "overwrite", "overwrite with a ttl", "revoke"])
-async def test_the_key_comes_back(on_trio, cluster, trouble):
+@pytest.mark.parametrize("fault", ["delete", "overwrite", "overwrite with a ttl", "revoke"])
+async def test_the_key_comes_back(on_trio, cluster, fault):
     async with on_trio.register("service", "mine", ttl=TTL_S):
         (before,) = (await on_trio.get("service")).kvs
-        if trouble == "revoke":
+        if fault == "revoke":
             cluster.other.lease_revoke(before.lease)
-        elif trouble == "delete":
+        elif fault == "delete":
             await on_trio.delete("service")
         else:
-            await on_trio.put("service", "theirs", ttl=TTL_S if "ttl" in trouble else None)
+            await on_trio.put("service", "theirs", ttl=TTL_S if "ttl" in fault else None)
         async with on_trio.watch("service", start_revision=before.mod_revision + 2) as events:
             after = (await anext(events)).kv
-        assert (after.value, after.lease == before.lease) == (b"mine", trouble != "revoke")
+        assert (after.value, after.lease == before.lease) == (b"mine", fault != "revoke")
         assert after.lease
 
 

@@ -22,7 +22,7 @@ def nothing(site):
     pass
 
 
-class Trouble(NamedTuple):
+class Incident(NamedTuple):
     """`doctor` must print each of `diagnosis`. The remedy is the sections with these `headings`, or only
     those of their blocks that `chosen` selects."""
 
@@ -216,16 +216,16 @@ def stop_the_backup(site):
 
 NO_NODE = ("no node is serving", "on n1, run `systemctl status raftd@n1`")
 DELETED = ("Keys were deleted by accident",)
-TROUBLES = {
-    "none": Trouble(
+INCIDENTS = {
+    "none": Incident(
         nothing, ("", "Calls are failing", "`context deadline exceeded`", "`etcdserver: corrupt cluster`")
     ),
-    "majority-down": Trouble(
+    "majority-down": Incident(
         stop_a_majority,
         ("`etcdserver: no leader`",),
         ("Remedy: start n2, n3;", "on n2, run `sudo systemctl start raftd@n2`"),
     ),
-    "majority-lost": Trouble(
+    "majority-lost": Incident(
         lose_a_majority,
         ("`has the cluster's data, but no quorum`",),
         (
@@ -233,38 +233,40 @@ TROUBLES = {
             'see "no quorum" in the runbook, where the survivor is n1',
         ),
     ),
-    "volumes-empty": Trouble(empty_all_volumes, (RESTORE,), NO_NODE),
-    "machines-lost": Trouble(lose_all_machines, (RESTORE,), NO_NODE),
-    "restore-interrupted": Trouble(interrupt_restores, (RESTORE,), ("has an unfinished restore",)),
-    "restore-waits": Trouble(
+    "volumes-empty": Incident(empty_all_volumes, (RESTORE,), NO_NODE),
+    "machines-lost": Incident(lose_all_machines, (RESTORE,), NO_NODE),
+    "restore-interrupted": Incident(interrupt_restores, (RESTORE,), ("has an unfinished restore",)),
+    "restore-waits": Incident(
         restore_with_a_dead_machine,
         ("Restore without a dead machine",),
         NO_NODE,
         follow_up=lambda site: site.laptop.shell(DELIVER),
     ),
-    "quota": Trouble(
+    "quota": Incident(
         exceed_the_quota,
         ("`mvcc: database space exceeded`",),
         ("n3: has a NOSPACE alarm", '"space exceeded"'),
         tidy_up=lift_the_quota,
     ),
-    "data-unusable": Trouble(
+    "data-unusable": Incident(
         make_the_data_unusable, ("`Main process exited`",), ("n3: does not answer", '"Main process exited"')
     ),
-    "removed": Trouble(remove_a_member, ("`Main process exited`",), ("n3 is not a member",)),
-    "old-image": Trouble(
+    "removed": Incident(remove_a_member, ("`Main process exited`",), ("n3 is not a member",)),
+    "old-image": Incident(
         return_to_an_old_image, ("`has served apart from the rest of its cluster`",), ("n1: does not answer",)
     ),
-    "second-cluster": Trouble(
+    "second-cluster": Incident(
         found_a_second_cluster, ("`belongs to another cluster`",), ("n3", '"belongs to another cluster"')
     ),
-    "expired": Trouble(let_the_certificates_expire, ("`certificate has expired`",), ("expired",)),
-    "deleted": Trouble(delete_keys, DELETED, chosen=slice(1)),
-    "deleted-and-compacted": Trouble(delete_keys_and_compact, DELETED, chosen=slice(1, None)),
-    "stuck-job": Trouble(partial(hang, HUNG_JOB), ("A job is stuck",), follow_up=until_the_hung_program_ends),
-    "stuck-lock": Trouble(
+    "expired": Incident(let_the_certificates_expire, ("`certificate has expired`",), ("expired",)),
+    "deleted": Incident(delete_keys, DELETED, chosen=slice(1)),
+    "deleted-and-compacted": Incident(delete_keys_and_compact, DELETED, chosen=slice(1, None)),
+    "stuck-job": Incident(
+        partial(hang, HUNG_JOB), ("A job is stuck",), follow_up=until_the_hung_program_ends
+    ),
+    "stuck-lock": Incident(
         partial(hang, HUNG_LOCK), ("A lock is stuck",), follow_up=until_the_hung_program_ends
     ),
-    "proxy-down": Trouble(lambda site: site["p1"].shell("systemctl stop proxyd"), ("`Connection refused`",)),
-    "backup-stopped": Trouble(stop_the_backup, ("The backup is old or unverified",)),
+    "proxy-down": Incident(lambda site: site["p1"].shell("systemctl stop proxyd"), ("`Connection refused`",)),
+    "backup-stopped": Incident(stop_the_backup, ("The backup is old or unverified",)),
 }
