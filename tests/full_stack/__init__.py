@@ -9,6 +9,6 @@
 Only the operating system is simulated (`system`). A seed draws features and makes a script (`generation`):
 what `clients` (with `locks` and `recipes`), the `administrator`, the `user_admin`, the operator
 (`maintenance`) and `faults` do when. `play` runs it on a `cluster`, `ending` heals that and judges it, and
-`recoveries` restores, forces or founds it again under load. `beliefs` checks the holders of locks.
+`recoveries` restores, forces or bootstraps it again under load. `beliefs` checks the holders of locks.
 The `uploader` of a continuous backup meets accidents of its `backup_storage`, and a `staging` cluster.
 """

@@ -1,5 +1,5 @@
 """The epilogue of a history: disasters strike under load, and the operator restores a backup, undoes that,
-forces a survivor or founds the cluster again, with faults meanwhile.
+forces a survivor or bootstraps the cluster again, with faults meanwhile.
 
 Clients, proxies and the uploader keep running. In the end every client must be served, and whatever it was
 told must be true of the history that told it (`tests.harness.histories.forks`).
@@ -130,7 +130,7 @@ class Recoveries:
         members = self._members
         saved = self._strike(f"they are restored from {backup.path.name}")
         facts.roll_back(backup.known_since, backup.ended, self._story.now)
-        self._found(restore=backup.path, bump_revision=None if self._bumps else 0)
+        self._bootstrap(restore=backup.path, bump_revision=None if self._bumps else 0)
         stage.expect("a restored cluster does not form", lambda: self.cluster_id in stage.replicas.timelines)
         fork = stage.replicas.timelines[self.cluster_id].fork
         if fork is None or fork.parent != backup.cluster_id or fork.revision < backup.least_revision:
@@ -187,11 +187,11 @@ class Recoveries:
         return self._random.choice(operator.backups)
 
     def _refound(self) -> None:
-        self._strike("they found a new cluster")
+        self._strike("they bootstrap a new cluster")
         self._cluster.history.facts.changes[ENABLED].append(Change(False, self._story.now, self._story.now))
         if self._stage.uploader:
             self._stage.uploader.may_meet_unrelated = True
-        self._found()
+        self._bootstrap()
 
     def _force(self) -> None:
         stage, former_id = self._stage, self.cluster_id
@@ -255,7 +255,7 @@ class Recoveries:
         stage.wait(self._random.choice(OUTAGE_S))
         return {it: saved[it] for it in members}
 
-    def _found(self, **options: object) -> None:
+    def _bootstrap(self, **options: object) -> None:
         initial_members = [self._cluster.servers[name] for name in self._cluster.first_nodes]
         for server in initial_members:
             server.options = options

@@ -365,7 +365,9 @@ def test_random_histories_catch_seeded_bugs(bug: str) -> None:
 @pytest.mark.slow
 def test_a_restarted_proxy_serves_a_new_cluster_at_the_address_of_a_former_member():
     story = simulate("--replay", STORIES / "rebootstrapped_at_former_members.txt")
-    assert re.search(r"n1 has ended.*they found a new cluster.*the proxies are restarted", story, re.DOTALL)
+    assert re.search(
+        r"n1 has ended.*they bootstrap a new cluster.*the proxies are restarted", story, re.DOTALL
+    )
 
 
 @pytest.mark.slow
@@ -385,7 +387,7 @@ def test_another_cluster_at_the_advertised_addresses_gets_no_call():
 @pytest.mark.slow
 def test_a_restarted_proxy_serves_a_new_cluster_without_users():
     story = simulate("--replay", STORIES / "rebootstrapped_without_users.txt")
-    assert re.search(r"they found a new cluster.*the proxies are restarted", story, re.DOTALL)
+    assert re.search(r"they bootstrap a new cluster.*the proxies are restarted", story, re.DOTALL)
 
 
 @pytest.mark.slow

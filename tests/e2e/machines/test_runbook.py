@@ -1,7 +1,8 @@
 """Each procedure of the runbook, as printed, on the five machines of the install guide while a client writes.
 
-The incidents take turns: one is typed quickly, the next with a pause after every line and then once more. That
-must leave one healthy cluster that has the acknowledged writes, and that survives a reboot.
+The incidents alternate: the commands for one are typed quickly, and those for the next are typed with a pause
+after every line and then repeated. Either way, the result must be one healthy cluster that has the
+acknowledged writes, and that survives a reboot.
 """
 
 import re

@@ -140,11 +140,11 @@ def clients(cluster: LocalCluster) -> list[Caller]:
         Caller("not yet valid", of(valid=period(1, 2)), trusted=False),
         Caller("self-signed", self_signed(), trusted=False),
         Caller(
-            "of another authority",
+            "of another CA",
             issue(CertificateAuthority.make("x", period()), cluster=token),
             trusted=False,
         ),
-        Caller("of the peers' authority", issue(kept.ca("peer"), Role.NODE, "n1"), trusted=False),
+        Caller("of the peers' CA", issue(kept.ca("peer"), Role.NODE, "n1"), trusted=False),
         Caller("a server's", of(purposes=(SERVING,)), trusted=False),
     ]
 
@@ -307,8 +307,8 @@ async def test_peer_port(cluster: LocalCluster) -> None:
     client_token = partial(issue, kept.ca("client"), cluster=token)
     callers = [
         Caller("node", of(name="n2"), role=Role.NODE, effective_role=Role.NODE),
-        Caller("client by the peers' authority", issue(ca, cluster=token), role=Role.CLIENT),
-        Caller("proxy by the peers' authority", issue(ca, Role.PROXY, "p1", cluster=token)),
+        Caller("client by the peers' CA", issue(ca, cluster=token), role=Role.CLIENT),
+        Caller("proxy by the peers' CA", issue(ca, Role.PROXY, "p1", cluster=token)),
         Caller("node that claims an identity", of(name="n2"), forwarding(Identity(token, Role.ADMIN, "a"))),
         Caller("node of another cluster", issue(ca, Role.NODE, "n2", cluster="another")),
         Caller("revoked", of_files(cluster, REVOKED_NODE, "peer"), role=Role.NODE),
@@ -321,7 +321,7 @@ async def test_peer_port(cluster: LocalCluster) -> None:
         Caller("not yet valid", of(name="n2", valid=period(1, 2)), trusted=False),
         Caller("self-signed", self_signed(Role.NODE, "n2"), trusted=False),
         Caller(
-            "another authority",
+            "another CA",
             issue(CertificateAuthority.make("x", period()), Role.NODE, "n2"),
             trusted=False,
         ),

@@ -69,7 +69,7 @@ LEAST_CALLER = {
     """,
 }
 """Who of those below, with whoever comes after, may call a method for the keys that begin with "a/"."""
-NOT_LET_IN = ("no certificate", "other authority", "expired")
+NOT_LET_IN = ("no certificate", "other CA", "expired")
 HELD = b"a/held"
 """An election that has a leader."""
 REFUSALS = (errors.UNAUTHENTICATED, errors.PERMISSION_DENIED)
@@ -245,9 +245,9 @@ async def by_json(port, caller):
 async def test_who_may_call(tmp_path, program, via):
     made = EtcdCa(tmp_path, TOOLS["openssl"])
     other = EtcdCa(tmp_path / "other", TOOLS["openssl"])
-    other.issue("other authority", {"CN": "root"})
+    other.issue("other CA", {"CN": "root"})
     for ending in ("crt", "key"):
-        (tmp_path / "other" / f"other authority.{ending}").rename(tmp_path / f"other authority.{ending}")
+        (tmp_path / "other" / f"other CA.{ending}").rename(tmp_path / f"other CA.{ending}")
     made.issue("expired", {"CN": "root"}, start_days=-2, end_days=-1)
     made.issue("unknown name", {"CN": "unknown"})
     made.issue("certificate of writer", {"CN": "writer"})

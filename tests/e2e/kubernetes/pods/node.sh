@@ -36,7 +36,7 @@ install() {
   [[ -d $dir/base ]] || bootstrap
 }
 
-bootstrap() {  # This machine's Debian release, with its mirror and the authorities that it trusts.
+bootstrap() {  # This machine's Debian release, with its mirror and the CAs that it trusts.
   local mirror release new=$dir/base.new
   # shellcheck disable=SC2016  # apt expands it
   read -r mirror release < <(apt-get indextargets --format '$(REPO_URI) $(CODENAME)' 'Label: Debian')

@@ -90,8 +90,8 @@ def untrusted(listener: Listener) -> dict[str, Issued | None]:
         "expired": issue(listener.callers, valid=period(-2, -1)),
         "not yet valid": issue(listener.callers, valid=period(1, 2)),
         "self-signed": self_signed(),
-        "of another authority of the same name": issue(other),
-        "of the authority of servers": issue(listener.servers),
+        "of another CA of the same name": issue(other),
+        "of the CA of servers": issue(listener.servers),
         "for serving": issue(listener.callers, purposes=(SERVING,)),
     }
 
