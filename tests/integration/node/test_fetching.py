@@ -221,7 +221,7 @@ async def test_a_fetch_that_runs_out_of_space_leaves_nothing_behind(
             assert store.state.applied_index == SENT_INDEX
 
 
-async def test_a_silent_leader_is_given_up(
+async def test_a_fetch_from_a_silent_leader_is_abandoned(
     tmp_path: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another one may lead by now."""

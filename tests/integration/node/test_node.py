@@ -78,7 +78,7 @@ async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_c
         assert unapplied == [0, 1, 1]
 
 
-async def test_a_new_leader_applies_all_that_was_before_it(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_new_leader_applies_all_earlier_entries(tmp_path: Path, autojump_clock: MockClock) -> None:
     """Even though nobody waits for those entries: until then it knows neither the acknowledged writes nor the
     leases."""
     async with running_nodes(tmp_path) as nodes:

@@ -152,7 +152,9 @@ def test_a_follower_refuses_at_once(client: Client) -> None:
 
 
 @pytest.mark.parametrize("refusal", [NotLeader(None, 1), Overloaded(5)])
-def test_what_a_leader_cannot_take_now_waits(client: Client, refusal: NotLeader | Overloaded) -> None:
+def test_commands_wait_while_the_leader_cannot_accept_them(
+    client: Client, refusal: NotLeader | Overloaded
+) -> None:
     """While leadership is handed over, and while too much waits for a majority."""
     client.log.refused = refusal
     client.submit("one", b"1")
@@ -277,7 +279,7 @@ def test_what_was_proposed_cannot_be_withdrawn(client: Client) -> None:
 
 
 @pytest.mark.parametrize(("bound", "value"), [("MAX_PENDING_COMMANDS", 3), ("MAX_PENDING_BYTES", 6)])
-def test_too_much_is_refused_and_forgotten(
+def test_commands_beyond_the_limit_are_refused_and_forgotten(
     client: Client, monkeypatch: pytest.MonkeyPatch, bound: str, value: int
 ) -> None:
     """Hazard 95: load is shed before the log, and accepted again once there is capacity."""

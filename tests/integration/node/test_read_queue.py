@@ -36,7 +36,7 @@ async def test_a_slow_scan_does_not_delay_points(mock_clock: MockClock) -> None:
         await it.all_answered("point", "one scan more", *scans)
 
 
-async def test_scans_run_beside_each_other_time_and_again(mock_clock: MockClock) -> None:
+async def test_scans_repeatedly_run_concurrently(mock_clock: MockClock) -> None:
     """Up to the limit, even after an idle period: a task that missed its wake-up would be lost
     permanently."""
     async with harness() as it:
@@ -126,7 +126,9 @@ async def test_a_batch_may_mix_all_kinds_of_reads(
         await it.all_answered("too many", "local", "scan", "linearizable", "behind")
 
 
-async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_excess_requests_are_refused_at_once(
+    mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftd.node.read_scheduler.PENDING_READS_MAX", 1)
     async with harness() as it:
         it.ask("one")
@@ -143,7 +145,7 @@ async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: 
         await it.all_answered("one", "two", "three")
 
 
-async def test_a_read_that_goes_wrong_ends_alone(mock_clock: MockClock) -> None:
+async def test_a_failing_read_does_not_affect_the_others(mock_clock: MockClock) -> None:
     """Otherwise one request could crash one node after another."""
 
     def refuse(*_) -> bytes:

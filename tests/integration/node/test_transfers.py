@@ -42,7 +42,7 @@ def test_moving_data_count_as_contact(cluster, node_id, direction):
     ("node_id", "direction", "bytes_per_tick"),
     [(1, "sent", 0), (1, "received", 1), (2, "received", 1), (2, "sent", PROGRESS_BYTES)],
 )
-def test_anything_less_delays_no_election(cluster, node_id, direction, bytes_per_tick):
+def test_only_moving_data_delays_an_election(cluster, node_id, direction, bytes_per_tick):
     control = Cluster(3)
     control.elect(1)
     ticks = run_without_messages(cluster, node_id, direction, bytes_per_tick)

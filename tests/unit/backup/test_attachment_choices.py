@@ -128,7 +128,7 @@ async def choice_after(model, event, uploader, has_lineage):
 
 
 @pytest.mark.parametrize("event", EVENTS)
-async def test_the_choice(autojump_clock, model, event):
+async def test_which_timeline_is_chosen(autojump_clock, model, event):
     choices = [], []
     for has_lineage, row in zip((True, False), choices, strict=True):
         for uploader in UPLOADERS:

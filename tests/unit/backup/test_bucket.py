@@ -154,7 +154,7 @@ def test_wrong_settings_are_named(server, monkeypatch):
 
 @pytest.mark.parametrize("outage_s", [1, 50, 70])
 @pytest.mark.parametrize("fault", ["errors", "cut", "listing", "denied"])
-def test_a_reader_outlasts_a_transient_fault(server, monkeypatch, fault, outage_s):
+def test_a_reader_retries_after_a_transient_fault(server, monkeypatch, fault, outage_s):
     now_s = [0.0]
 
     def sleep(seconds):

@@ -179,7 +179,7 @@ class Unreliable(Directory):
 
 @pytest.mark.parametrize("fault", ["down", "truncating"])
 @pytest.mark.slow
-async def test_a_failing_storage_is_outlasted_with_bounded_memory(client, tmp_path, monkeypatch, fault):
+async def test_memory_stays_bounded_while_the_storage_fails(client, tmp_path, monkeypatch, fault):
     monkeypatch.setattr(config, "SEGMENT_BYTES_MAX", 1000)
     storage = Unreliable(tmp_path / "backup")
     backup = Backup(tmp_path, storage)

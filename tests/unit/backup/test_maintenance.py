@@ -31,7 +31,7 @@ def answers_once(cluster, method, other):
     setattr(cluster, method, answer)
 
 
-async def test_each_is_repeated_at_its_interval(autojump_clock, model, cluster):
+async def test_each_task_is_repeated_at_its_interval(autojump_clock, model, cluster):
     run = await model.start(cluster, for_s=125, snapshot_interval_s=50, verify_interval_s=30)
     assert pauses_s(cluster.times_of("save_snapshot")) == pytest.approx([51.3, 51.3], abs=1.4)
     # A new snapshot is verified at once.

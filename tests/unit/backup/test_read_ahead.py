@@ -34,7 +34,7 @@ def test_reads_overlap(stored):
 
 
 @pytest.mark.parametrize(("fitting", "expected"), [(0, 1), (2, 2), (100, WIDTH)])
-def test_the_bounds(stored, monkeypatch, fitting, expected):
+def test_reading_ahead_is_bounded(stored, monkeypatch, fitting, expected):
     repository, entries = stored
     started = []
     monkeypatch.setattr(repositories, "_started", lambda fetch: started.append(fetch) or fetch)
@@ -54,7 +54,7 @@ def test_a_failure_is_raised_in_its_turn_and_spares_the_others(stored, error):
     assert (first().hash, third().hash) == (0, 2)
 
 
-def test_without_threads_they_are_read_in_turn(stored, monkeypatch):
+def test_without_threads_objects_are_read_in_turn(stored, monkeypatch):
     def refuse(thread):
         raise RuntimeError("can't start new thread")
 

@@ -43,7 +43,7 @@ def unpacked(tmp_path, release):
     ],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
-def test_it_is_restored(backup, revision):
+def test_the_backup_of_a_release_is_restored(backup, revision):
     path, restored = backup.restore(revision)
     keys = keys_in(path)
     text = "".join(
@@ -72,7 +72,7 @@ def test_it_is_restored(backup, revision):
         "43c3d62c",
     ],
 )
-async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
+async def test_the_uploader_of_a_restored_cluster_recognizes_the_backup(backup):
     (old,) = backup.repository.timelines()
     backup.time_ms = old.last_ms
     with cluster_from(backup.restore()[0]) as cluster:
@@ -84,12 +84,12 @@ async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
 
 
 @pytest.mark.parametrize(("release", "limit"), [("4172837c", 36_963_571_712), ("c6501ba4", 38_560_251_904)])
-def test_its_default_size_limit_is_kept(backup, limit):
+def test_the_backups_default_size_limit_is_kept(backup, limit):
     assert Volume(backup.storage).read_record() == (limit, 16_126, 0)
 
 
 @pytest.mark.parametrize("release", ["7c876be1"])
-async def test_an_uploader_continues_it(backup):
+async def test_an_uploader_continues_the_backup(backup):
     """The original cluster has fixed ports, so a copy stands in for it, and gives the folder its id."""
     (old,) = backup.repository.timelines()
     backup.time_ms = old.last_ms

@@ -222,7 +222,7 @@ async def test_changes_that_exceed_the_limit_are_replaced_by_a_snapshot(client, 
 
 
 @pytest.mark.parametrize("record", [b"9000000000000000 4096 0\n", b"", b"1", b"\xff\xfe"])
-async def test_the_default_limit_outlasts_a_restart_and_a_damaged_one_is_replaced(client, roomy, record):
+async def test_the_default_limit_survives_a_restart_and_a_damaged_one_is_replaced(client, roomy, record):
     roomy.path.mkdir()
     (roomy.path / LIMIT_FILE).write_bytes(record)
     async with roomy.running(client) as status:

@@ -21,7 +21,7 @@ from raftd.core.ready import LogRead
 from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry, log_of
 
 
-def test_proposals_are_refused_when_too_much_waits() -> None:
+def test_proposals_are_refused_when_the_backlog_is_full() -> None:
     """Hazard 35: an unbounded backlog is never worked off. What is refused is surely not done."""
     cluster = Cluster(3, max_uncommitted_bytes=1000)
     cluster.elect(1)
@@ -34,7 +34,7 @@ def test_proposals_are_refused_when_too_much_waits() -> None:
     assert isinstance(cluster[1].propose(b"v" * 300), Proposed)
 
 
-def test_what_is_committed_but_not_applied_counts_as_waiting() -> None:
+def test_committed_but_unapplied_entries_count_towards_the_backlog() -> None:
     raft = Raft(RaftConfig(1, (1,), max_uncommitted_bytes=1000), Random(0), HardState(0, None), 0, 0, [], 0)
     raft.tick(1)
     raft.propose(b"v" * 900)
@@ -93,7 +93,7 @@ def test_a_follower_that_applies_too_slowly_takes_no_more() -> None:
 
 
 @pytest.mark.interpreted
-def test_a_follower_that_lags_is_not_sent_the_same_without_pause() -> None:
+def test_a_lagging_follower_is_not_sent_the_same_entries_without_pause() -> None:
     cluster = Cluster(3, max_uncommitted_bytes=1000, max_append_bytes=400)
     cluster.elect(1)
     follower = cluster[3]

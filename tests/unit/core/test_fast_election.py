@@ -45,7 +45,7 @@ def test_asks_for_pre_votes_after_it() -> None:
     assert cluster.sent(RequestVote) == [pre_vote(cluster, 1)] * 2
 
 
-def test_a_heartbeat_calls_it_off() -> None:
+def test_a_heartbeat_cancels_the_fast_election() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
     cluster[1].on_stream_broken(3)
@@ -116,7 +116,7 @@ def test_at_most_one_fast_attempt_for_each_break() -> None:
     assert asked == []
 
 
-def test_a_repeated_report_of_one_break_does_not_draw_again() -> None:
+def test_a_repeated_report_of_one_break_does_not_restart_the_timer() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
     cluster[1].on_stream_broken(3)

@@ -123,7 +123,7 @@ def test_nobody_votes_where_a_leader_is_known() -> None:
     assert RequestVoteReply(1, False, False) in cluster.ask(1, 3, RequestVote(1, 0, 0, False, False))
 
 
-def test_a_second_leader_in_one_term_is_not_believed() -> None:
+def test_a_second_leader_in_one_term_is_ignored() -> None:
     """Hazard 5: it cannot be; so the message is wrong, and this node must not trip over it."""
     cluster = Cluster(3)
     cluster.elect(1)

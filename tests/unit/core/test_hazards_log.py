@@ -141,7 +141,7 @@ def test_the_next_probe_follows_the_leaders_last_entry_of_the_conflicting_term()
     assert progress(cluster, 2) == (0, 2, ProgressState.PROBE)
 
 
-def test_stale_appends_cut_nothing() -> None:
+def test_stale_appends_truncate_nothing() -> None:
     """Hazard 26: a late append, shorter than what came after it, cut acknowledged entries."""
     cluster = leader_with_five_entries()
     cluster[2].step(1, AppendEntries(1, 1, 1, 1, (entry(2, 1),)))
@@ -185,7 +185,7 @@ def test_a_write_that_was_overwritten_and_came_back_is_not_durable() -> None:
     assert raft.status().durable_index == 2
 
 
-def test_what_is_cut_is_not_durable_any_more() -> None:
+def test_truncated_entries_are_no_longer_durable() -> None:
     """Hazard 27: this node, become leader, must not count itself for entries that replaced durable ones."""
     raft = Raft(RaftConfig(1, (1, 2, 3)), Random(0), HardState(1, None), 0, 0, log_of(1, 1, 1), 0)
     assert raft.status().durable_index == 3
@@ -209,7 +209,7 @@ def test_a_report_of_an_unknown_write_is_a_bug_of_the_node() -> None:
         raft.on_written(7, 1)
 
 
-def test_a_commit_beyond_the_log_is_not_believed() -> None:
+def test_a_commit_index_beyond_the_log_is_ignored() -> None:
     """Hazard 28: after a lost tail or a restored backup, "tocommit out of range" crashed the node over
     and over. It must neither crash nor apply what stands there now."""
     cluster = Cluster(3, logs={2: log_of(1, 1)})
@@ -231,7 +231,7 @@ def test_a_follower_that_lost_its_tail_does_not_crash_the_leader() -> None:
     assert cluster.nodes[2].committed_payloads()[-1] == b"a"
 
 
-def test_an_append_against_what_is_committed_is_not_believed() -> None:
+def test_an_append_that_conflicts_with_committed_entries_is_ignored() -> None:
     """A committed entry is never replaced (§5.4); who asks for it is wrong."""
     cluster = leader_with_five_entries()
     for append in (

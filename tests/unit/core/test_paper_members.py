@@ -163,7 +163,7 @@ def test_a_new_leader_waits_for_its_first_entry() -> None:
     assert isinstance(cluster[1].change_members(payload([1, 2, 3, 4])), ChangeInProgress)
 
 
-def test_a_change_that_is_cut_counts_no_more() -> None:
+def test_a_truncated_change_no_longer_counts() -> None:
     cluster = growing([1, 2, 3], 4)
     cluster.elect(1)
     cluster.isolate(1)

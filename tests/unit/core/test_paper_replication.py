@@ -327,7 +327,7 @@ def test_a_follower_asked_below_its_window_compares_from_its_commit_index() -> N
     assert cluster[2].last_index == 51
 
 
-def test_a_leader_never_cuts_its_own_log() -> None:
+def test_a_leader_never_truncates_its_own_log() -> None:
     """ "A leader never overwrites or deletes entries in its own log." (§5.3, Leader Append-Only)"""
     cluster = Cluster(3, logs={1: log_of(1, 1, 2)}, terms={2: 2, 3: 2})
     cluster.elect(1)
@@ -368,7 +368,7 @@ def test_a_repeated_append_of_committed_entries_from_two_terms_is_acknowledged()
     ]
 
 
-def test_a_write_is_told_from_an_earlier_one_that_ends_at_the_same_index() -> None:
+def test_a_write_is_distinguished_from_an_earlier_one_that_ends_at_the_same_index() -> None:
     follower = Cluster()[2]
     for term, leader in ((1, 1), (2, 3)):
         follower.step(leader, AppendEntries(term, 0, 0, 0, (entry(1, term),)))

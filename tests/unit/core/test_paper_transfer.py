@@ -61,7 +61,7 @@ def test_timeout_now_starts_an_election_at_once() -> None:
     assert cluster.leaders() == [2]
 
 
-def test_is_given_up_after_an_election_timeout() -> None:
+def test_a_transfer_is_aborted_after_an_election_timeout() -> None:
     """ "If leadership transfer does not complete after about an election timeout, the prior leader aborts the
     transfer and resumes accepting client requests." (thesis §3.10)"""
     cluster = leader()
@@ -84,7 +84,7 @@ def test_goes_to_the_best_follower_when_none_is_named() -> None:
     assert cluster.leaders() == [3]
 
 
-def test_cannot_begin_towards_what_cannot_lead() -> None:
+def test_a_transfer_to_a_member_that_cannot_lead_is_refused() -> None:
     cluster = leader()
     assert not cluster[1].transfer_leadership(1)
     assert not cluster[1].transfer_leadership(9)

@@ -61,7 +61,7 @@ def test_a_follower_that_falters_is_replaced_within_these_ticks(cluster: Cluster
     assert cluster[1].commit_index == 4, "now the other one is relied on"
 
 
-def test_a_follower_that_is_gone_is_replaced_at_once(cluster: Cluster) -> None:
+def test_a_disconnected_follower_is_replaced_at_once(cluster: Cluster) -> None:
     cluster.isolate(2)
     cluster[1].on_stream_broken(2)
     cluster.put(1)

@@ -36,7 +36,7 @@ def test_a_leader_with_a_hung_disk_steps_down(entries, is_quorum_slow, timeouts)
     assert cluster.nodes[leader].committed_payloads() == [b"a"] * entries + [b"b"]
 
 
-def test_it_does_not_come_back_before_its_disk_does() -> None:
+def test_a_deposed_leader_does_not_return_before_its_disk_recovers() -> None:
     """ "A node with an overdue sync neither starts nor grants a PreVote." """
     cluster = Cluster(3)
     cluster.elect(1)
@@ -73,7 +73,7 @@ def test_one_fast_follower_is_no_majority() -> None:
     assert cluster.leaders() == [1]
 
 
-def test_a_slow_disk_that_moves_deposes_nobody() -> None:
+def test_a_slow_disk_that_makes_progress_deposes_nobody() -> None:
     """Each sync ends within the election timeout: the followers carry the commits meanwhile (hazard 78)."""
     cluster = Cluster(3)
     cluster.elect(1)

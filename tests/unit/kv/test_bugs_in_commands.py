@@ -95,7 +95,7 @@ def test_the_other_commands_of_the_entry_are_executed(monkeypatch):
     assert again.code == errors.UNKNOWN, "the result stays, though the command would succeed now"
 
 
-def test_errors_of_one_node_alone_end_it(monkeypatch):
+def test_errors_that_are_local_to_a_node_stop_the_node(monkeypatch):
     """Replicas would differ if a node that lacks memory continued without the command."""
     replica, _ = filled()
 

@@ -242,7 +242,7 @@ def test_addresses(good: str) -> None:
 @pytest.mark.parametrize(
     "bad", ["", "host", ":1", "host:", "host:65536", "host:-1", "::1:1", "a/b:1", "u@h:1", "h:١", "h:1/x"]
 )
-def test_no_addresses(bad: str) -> None:
+def test_invalid_addresses(bad: str) -> None:
     with pytest.raises(ValueError, match="HOST:PORT"):
         host_port(bad)
     with pytest.raises(ValueError, match="http://HOST:PORT"):
@@ -256,7 +256,7 @@ def test_choices() -> None:
 
 
 @pytest.mark.parametrize("bad", ["", "-", "1.0", "1e3", " 1", "+1", "٣", "9" * 30, "--5"])
-def test_no_whole_numbers(bad: str) -> None:
+def test_invalid_integers(bad: str) -> None:
     with pytest.raises(ValueError, match="a whole number from -5 to 5"):
         integer(-5, 5)(bad)
 

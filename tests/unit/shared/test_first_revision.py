@@ -9,7 +9,7 @@ NOW_S = EPOCH_S + YEAR_S
 
 
 @pytest.mark.parametrize("years", [0.1, 1, 30, 60])
-def test_lua_clients_can_write_it_for_decades(years):
+def test_lua_clients_can_represent_the_revision_for_decades(years):
     revision = first_revision(5, EPOCH_S + years * YEAR_S) + 1
     assert f"{revision:.14g}" == str(revision)
 
@@ -21,6 +21,6 @@ def test_a_second_restore_of_one_snapshot_is_above_all_writes_since_the_first(sa
 
 
 @pytest.mark.parametrize("now_s", [0, EPOCH_S, NOW_S - 60])
-def test_a_clock_that_is_behind_neither_takes_it_back_nor_lengthens_it(now_s):
+def test_a_slow_clock_neither_lowers_the_revision_nor_adds_digits(now_s):
     reached = first_revision(5, NOW_S)
     assert reached + 10**6 < first_revision(reached, now_s) < 10**14

@@ -99,7 +99,7 @@ def test_a_damaged_record_is_not_served(directory: Path, index: int) -> None:
         store.load_entries(2, 1 << 20)
 
 
-def test_what_lies_before_the_damage_is_served(directory: Path) -> None:
+def test_entries_before_the_damage_are_served(directory: Path) -> None:
     damage(directory, b"log", flip(log_key(5)))
     with open_member(directory) as store:
         assert store.load_entries(3, 1) == (1, [entry(3, b"b=2")])
@@ -136,7 +136,7 @@ def test_a_record_missing_at_the_end_is_named(directory: Path) -> None:
         assert problems(store) == ["table log, record 6: the log should end at 6, but ends at 5"]
 
 
-def test_a_record_too_many_is_named(directory: Path) -> None:
+def test_an_extra_record_is_named(directory: Path) -> None:
     damage(directory, b"log", replace(log_key(7), encode_entry(0, entry(7))[0]))
     with open_member(directory) as store:
         with pytest.raises(CorruptRecord, match=r"record 7: the log should end at 6"):
@@ -246,7 +246,7 @@ def test_a_record_missing_in_the_applied_part_of_the_log_stops_the_recovery(dire
         store.recover()
 
 
-def test_a_key_too_many_is_noticed_by_the_count(directory: Path) -> None:
+def test_an_extra_key_is_noticed_by_the_count(directory: Path) -> None:
     damage(directory, b"results", replace(b"a", encode_rows([b"a"], [b""])[0][0]))
     with open_member(directory) as store:
         assert problems(store) == ["table results: 1 keys instead of 0"]

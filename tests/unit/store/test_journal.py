@@ -122,7 +122,7 @@ def test_the_journal_wraps_around_when_it_is_full(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("torn_block", [0, 1, 2])
-def test_a_record_that_a_power_loss_tore_was_never_there(directory: Path, torn_block: int) -> None:
+def test_a_record_torn_by_a_power_loss_is_discarded(directory: Path, torn_block: int) -> None:
     """Hazard 74: any of its blocks may be missing."""
     write_and_die(directory, [entry(2), entry(3, b"\1" * 10_000)])
     change(directory, (1 + torn_block) * BLOCK_BYTES, lambda block: bytes(len(block)))
@@ -133,7 +133,9 @@ def test_a_record_that_a_power_loss_tore_was_never_there(directory: Path, torn_b
 
 @pytest.mark.parametrize("damage", [flipped, lambda block: bytes(len(block))])
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_damaged_record_is_no_end(directory: Path, number: int, damage: Callable[[bytes], bytes]) -> None:
+def test_a_damaged_record_is_not_taken_for_the_end(
+    directory: Path, number: int, damage: Callable[[bytes], bytes]
+) -> None:
     """Hazard 75: those after it were acknowledged, and so was this one."""
     write_and_die(directory, [entry(2, b"\1" * 200), entry(3, b"\1" * 200), entry(4)])
     change(directory, number * BLOCK_BYTES, damage)
@@ -172,7 +174,7 @@ def test_another_journal_is_refused(tmp_path: Path, directory: Path) -> None:
         open_member(directory)
 
 
-def test_what_the_database_does_not_show_yet_the_core_has(directory: Path) -> None:
+def test_the_core_has_the_entries_that_the_database_lacks(directory: Path) -> None:
     """Nobody asks `Store.load_entries` for it: what a follower lacks is older."""
     assert RaftConfig(1, (1,)).log_cache_bytes > 2 * MAX_JOURNAL_BYTES
     entries = [entry(index, bytes(256 << 10)) for index in range(2, 2 + (MAX_JOURNAL_BYTES >> 18))]
@@ -183,7 +185,7 @@ def test_what_the_database_does_not_show_yet_the_core_has(directory: Path) -> No
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("step", ["store.append_entries", "log.journal.Journal.append"])
-def test_an_interrupted_write_leaves_no_half(directory: Path, step: str) -> None:
+def test_an_interrupted_write_leaves_no_partial_data(directory: Path, step: str) -> None:
     with open_member(directory) as store:
         log(store, HardState(2, 7))
         interrupt = mock.patch(f"raftd.store.{step}", side_effect=KeyboardInterrupt)

@@ -18,7 +18,7 @@ def reads_ahead(store):
 @pytest.mark.parametrize(
     ("memory_bytes", "value_bytes", "is_kept"), [(1, 10, False), (1 << 40, 10, True), (1, 20_000, True)]
 )
-def test_it_is_off_only_for_small_rows_that_do_not_fit(
+def test_read_ahead_is_off_only_for_small_rows_that_do_not_fit(
     tmp_path, monkeypatch, memory_bytes, value_bytes, is_kept
 ):
     monkeypatch.setattr("raftd.shared.budgets.limit_bytes", lambda: memory_bytes)

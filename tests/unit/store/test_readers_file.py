@@ -25,7 +25,7 @@ def test_a_database_opens_on_a_full_xfs(tmp_path):
 
 @pytest.mark.needs("root", "mount", "mkfs.btrfs", "lsattr")
 @pytest.mark.parametrize("content", [b"", bytes(8192)], ids=["new", "of an earlier release"])
-def test_btrfs_writes_it_in_place(tmp_path, content):
+def test_btrfs_writes_the_readers_file_in_place(tmp_path, content):
     """Otherwise the first read on a full disk ends the process with SIGBUS."""
     with mounted(tmp_path, "btrfs", 300) as volume:
         (readers := volume.path / "data.mdb-lock").write_bytes(content)

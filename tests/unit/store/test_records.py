@@ -30,7 +30,7 @@ KEY = b"state"
 
 
 @given(entry=ENTRIES, predecessor_crc=CRCS)
-def test_an_entry_comes_back(entry: Entry, predecessor_crc: int) -> None:
+def test_an_entry_survives_its_encoding(entry: Entry, predecessor_crc: int) -> None:
     record, crc = encode_entry(predecessor_crc, entry)
     assert decode_entry(entry.index, predecessor_crc, record) == (entry, crc)
     assert stored_crc(entry.index, record) == crc == chained_crc(predecessor_crc, entry)
@@ -166,6 +166,6 @@ def test_a_damaged_membership_is_named(garbage: bytes) -> None:
         decode_membership(garbage, "log", 1)
 
 
-def test_a_membership_comes_back() -> None:
+def test_a_membership_survives_its_encoding() -> None:
     cluster: ClusterIdentity = form_cluster("token", MEMBERS)
     assert decode_membership(encode_membership(cluster), "log", 1) == cluster

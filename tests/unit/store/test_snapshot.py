@@ -81,7 +81,7 @@ def test_newer_entries_of_the_same_history_stay(tmp_path: Path, sent: Path) -> N
         assert verify(store).problems == ()
 
 
-def test_entries_of_another_history_go(tmp_path: Path, sent: Path) -> None:
+def test_entries_of_another_history_are_dropped(tmp_path: Path, sent: Path) -> None:
     directory = tmp_path / "data"
     with open_member(directory) as store:
         store.write_log([(HardState(3, None), history(SENT_INDEX + 5, term=1))])
@@ -105,7 +105,7 @@ def damaged(content: bytes) -> bytes:
         (lambda content: b"", "corrupt data: table meta, record state: it is missing"),
     ],
 )
-def test_what_is_damaged_is_not_installed(tmp_path: Path, sent: Path, change: object, reason: str) -> None:
+def test_a_damaged_snapshot_is_not_installed(tmp_path: Path, sent: Path, change: object, reason: str) -> None:
     directory = tmp_path / "data"
     with open_member(directory) as store:
         write(store, entry(2, b"mine=1"))
@@ -138,7 +138,9 @@ def test_a_copy_that_lacks_a_row_is_not_installed(tmp_path: Path, sent: Path) ->
 
 
 @pytest.mark.parametrize("change", [lambda content: content[:5000], damaged, lambda content: b""])
-def test_what_is_not_as_it_was_sent_is_not_installed(tmp_path: Path, sent: Path, change: object) -> None:
+def test_a_snapshot_that_was_altered_in_transit_is_not_installed(
+    tmp_path: Path, sent: Path, change: object
+) -> None:
     with open_member(tmp_path / "data") as store:
         (store.directory / SNAPSHOT_PART_FILE).write_bytes(change(sent.read_bytes()))
         with pytest.raises(StoreRefused, match="the snapshot's checksum does not match"):

@@ -154,7 +154,7 @@ def test_an_insert_of_a_row_that_lmdb_has_fails(tmp_path: Path) -> None:
             assert dict(reader.scan("keys", b"")) == {b"a": b"1"}
 
 
-def test_an_inserted_row_that_goes_again_never_reaches_lmdb(store: Store) -> None:
+def test_a_row_that_is_inserted_and_deleted_never_reaches_lmdb(store: Store) -> None:
     with changing(store) as writing:
         writing.insert("keys", b"a", b"1")
         assert scanned(writing) == [b"a"]
@@ -166,7 +166,7 @@ def test_an_inserted_row_that_goes_again_never_reaches_lmdb(store: Store) -> Non
 
 
 @pytest.mark.parametrize("change", ["put", "delete"])
-def test_a_key_that_was_once_not_there_may_be_inserted_later(
+def test_a_key_that_was_looked_up_and_missing_may_be_inserted_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     """Rows that are cached in different places are evicted at different times."""
@@ -431,7 +431,7 @@ def _check_tallies(store: Store) -> None:
 
 
 @pytest.mark.parametrize("new", [1, 1000])
-def test_a_scan_sees_what_came_after_the_one_before(store: Store, new: int) -> None:
+def test_a_scan_sees_rows_written_since_the_previous_scan(store: Store, new: int) -> None:
     keys = [b"%04d" % number for number in range(2 * new)]
     with changing(store) as writing:
         for part in (keys[::2], keys[1::2]):

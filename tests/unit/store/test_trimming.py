@@ -50,7 +50,7 @@ def test_trimming_keeps_up_with_writes_that_skip_the_journal(store, per_write):
     assert last - store.position.base_index < TRIM_BATCH_ENTRIES
 
 
-def test_what_the_tables_lack_on_disk_stays(store: Store) -> None:
+def test_unflushed_entries_stay(store: Store) -> None:
     """Applied entries that no commit has are applied again after a crash."""
     store.trimming.kept_entries = 0
     with writing(store) as writer:
@@ -67,7 +67,7 @@ def test_a_large_log_keeps_fewer_entries(store: Store) -> None:
     assert verify(store).problems == ()
 
 
-def test_what_follows_a_pinned_entry_stays(store: Store) -> None:
+def test_entries_after_a_pinned_entry_stay(store: Store) -> None:
     """So a follower that installs a snapshot finds what comes next (hazard 58)."""
     store.trimming.kept_entries = 0
     store.trimming.pin("fetch", 70)

@@ -250,7 +250,7 @@ def test_a_light_load_is_flushed_early(tmp_path, monkeypatch, count, after_s, is
 
 
 @pytest.mark.parametrize("burden", ["views", "tombstones"])
-def test_what_slows_reads_down_is_flushed_early(tmp_path, monkeypatch, burden):
+def test_rows_that_slow_down_reads_are_flushed_early(tmp_path, monkeypatch, burden):
     monkeypatch.setattr(applied_state, "MAX_IMMUTABLE_MEMTABLES", 3)
     monkeypatch.setattr(applied_state, "MAX_TOMBSTONES_SKIPPED", 1 + 2 + 3)
     keys = [b"a", b"b", b"c"]

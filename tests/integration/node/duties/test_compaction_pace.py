@@ -160,7 +160,7 @@ async def test_a_physical_compaction_returns_when_the_size_shows_it(
 
 
 @pytest.mark.parametrize("caller", ["stock client", "library"])
-async def test_a_physical_compaction_outlasts_a_failover(tmp_path, monkeypatch, only_when_hurried, caller):
+async def test_a_physical_compaction_survives_a_failover(tmp_path, monkeypatch, only_when_hurried, caller):
     async with serving(tmp_path, 3) as members, proxy_of(members) as proxy:
         leader = await members.leader()
         revision = await write_history(leader)
@@ -176,7 +176,7 @@ async def test_a_physical_compaction_outlasts_a_failover(tmp_path, monkeypatch, 
         assert not (await members.leader()).node.tables.compaction_pending
 
 
-async def test_a_wait_that_fails_does_not_deny_the_compaction(tmp_path, monkeypatch):
+async def test_a_failed_wait_does_not_report_the_compaction_as_not_done(tmp_path, monkeypatch):
     async with serving(tmp_path, 1) as members:
         monkeypatch.setattr("raftd.duties.space_reclamation.PHYSICAL_WAIT_S", 0)
         revision = await write_history(members.all[0])

@@ -71,14 +71,14 @@ def test_ages_of_another_lineage_and_damaged_ones_are_ignored(tmp_path):
         ("revision", "1000", 300),
     ],
 )
-def test_values_as_in_etcd(mode: str, value: str, interval_s: float) -> None:
+def test_retention_values_are_parsed_as_in_etcd(mode: str, value: str, interval_s: float) -> None:
     found = retention(mode, value)
     assert found is not None
     assert found.interval_s == pytest.approx(interval_s)
 
 
 @pytest.mark.parametrize(("mode", "value"), [("periodic", "0"), ("periodic", "0s"), ("revision", "0")])
-def test_nothing_is_compacted_by_itself(mode: str, value: str) -> None:
+def test_a_retention_of_zero_disables_compaction(mode: str, value: str) -> None:
     assert retention(mode, value) is None
 
 
@@ -99,7 +99,7 @@ async def write(nodes: Nodes, count: int) -> None:
 
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("keep", [KeepRevisions(3), KeepPeriod(10)])
-async def test_the_leader_compacts_by_itself(
+async def test_the_leader_compacts_automatically(
     tmp_path: Path, autojump_clock: MockClock, keep: Retention
 ) -> None:
     keep.interval_s = 1.0
@@ -200,7 +200,7 @@ class BusyNode:
 
 
 @pytest.mark.parametrize(("answer_s", "together"), [(0.004, 1), (0.012, 3), (0.1, 4), (2.0, 4)])
-async def test_old_versions_go_as_fast_when_answers_are_late(
+async def test_late_replies_do_not_slow_down_the_removal_of_old_versions(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, answer_s: float, together: int
 ) -> None:
     node: Any = BusyNode(100, answer_s)

@@ -202,7 +202,7 @@ async def test_no_writes_while_no_majority_agrees(tmp_path: Path) -> None:
     "options", [{"corrupt_check_s": 0.2}, {}], ids=["regularly", "when a member has come back"]
 )
 @pytest.mark.slow
-async def test_the_leader_compares_by_itself(
+async def test_the_leader_compares_the_members_automatically(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, float]
 ) -> None:
     monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 0.02)

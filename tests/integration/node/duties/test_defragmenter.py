@@ -73,7 +73,7 @@ async def test_a_node_with_little_to_gain_does_not_restart(tmp_path: Path) -> No
         assert alone.server is server
 
 
-async def test_a_node_stays_while_another_one_is_away(
+async def test_a_node_does_not_restart_while_another_one_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log may be trimmed meanwhile."""
@@ -90,7 +90,7 @@ async def test_a_node_stays_while_another_one_is_away(
         assert not leader.server.core.store.trimming._pins
 
 
-async def test_it_is_refused_while_a_snapshot_is_fetched(
+async def test_defragmenting_is_refused_while_a_snapshot_is_fetched(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both write the same file."""

@@ -54,7 +54,7 @@ async def sums(members: list[Member]) -> set[tuple[int, int]]:
     return {(reply.hash, reply.compact_revision) for reply in replies}
 
 
-async def test_a_watch_gets_them_all_before_what_comes_later(tmp_path: Path, may_resume: list[bool]) -> None:
+async def test_a_watch_gets_all_deletions_before_later_events(tmp_path: Path, may_resume: list[bool]) -> None:
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         await fill(member)

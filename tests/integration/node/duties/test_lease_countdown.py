@@ -64,12 +64,12 @@ def test_unknown_leases() -> None:
     assert clock.due_at_ms() is None
 
 
-def test_whole_seconds_are_left() -> None:
+def test_the_remaining_time_is_in_whole_seconds() -> None:
     clock = LeaseCountdown([Lease(1, 5, 1)], 0, 0)
     assert [clock.remaining_s(1, now_ms) for now_ms in (0, 1, 1000, 4001, 5000, 9000)] == [5, 4, 4, 0, 0, 0]
 
 
-def test_an_id_granted_again_has_all_its_time() -> None:
+def test_a_regranted_id_gets_its_full_ttl() -> None:
     first, second = Lease(1, 5, 1), Lease(1, 50, 2)
     clock = LeaseCountdown([first], 0, 0)
     clock.follow(revoked(first), 1000)

@@ -14,9 +14,7 @@ from raftd.shared import errors
 from tests.integration.node.duties.lease_cluster import TTL_S, cluster_of
 
 
-async def test_a_lease_ends_after_its_time_and_its_keys_with_it(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
+async def test_a_lease_expires_with_its_keys_after_its_ttl(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with cluster_of(tmp_path) as cluster:
         await cluster.grant(2)
         assert await cluster.ask(2) in (TTL_S - 1, TTL_S)
@@ -31,7 +29,7 @@ async def test_a_lease_ends_after_its_time_and_its_keys_with_it(
         assert await cluster.ask(1) == -1
 
 
-async def test_a_kept_lease_lives(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_renewed_lease_does_not_expire(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with cluster_of(tmp_path) as cluster:
         await cluster.grant(1)
         for _ in range(10):

@@ -339,7 +339,7 @@ async def test_deleting_and_compacting_ends_the_alarm(
         assert status.dbSizeInUse < MIB < full.dbSizeInUse < status.dbSize
 
 
-def test_a_small_disk_need_not_have_as_much_left() -> None:
+def test_a_small_disk_needs_a_smaller_reserve() -> None:
     alarm = SpaceAlarm(QUOTA_BYTES)
     for free, is_raised in ((40, False), (31, True), (33, True), (40, False)):
         alarm.update(Space(used_bytes=0, size_bytes=0, free_bytes=free * MIB, disk_bytes=256 * MIB))

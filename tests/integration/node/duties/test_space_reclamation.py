@@ -37,13 +37,13 @@ QUOTA = {"quota_backend_bytes": 4 * MIB}
         pytest.param(mib(100, 100), 1000, 0, False, id="another program has filled the disk"),
     ],
 )
-def test_when_history_must_go(space: Space, quota: int, least: int, needs: bool) -> None:
+def test_when_history_must_be_compacted(space: Space, quota: int, least: int, needs: bool) -> None:
     alarm = SpaceAlarm(quota * MIB)
     alarm.update(space)
     assert alarm.needs_compaction(space, least * MIB) is needs
 
 
-def test_no_more_history_goes_once_there_is_space_although_the_alarm_lasts() -> None:
+def test_compaction_stops_once_there_is_space_even_if_the_alarm_lasts() -> None:
     alarm = SpaceAlarm(1000 * MIB)
     for space in (mib(1001, 50_000), mib(500, 50_000)):
         alarm.update(space)

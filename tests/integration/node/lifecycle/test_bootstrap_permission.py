@@ -57,7 +57,7 @@ def frequent_enquiries(monkeypatch):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-async def test_the_file_lets_nodes_found_one_cluster(tmp_path, size):
+async def test_the_permission_file_lets_nodes_bootstrap_one_cluster(tmp_path, size):
     async with serving(tmp_path, size, started=0, **EXISTING) as members:
         permits = [create(member, "NEW-CLUSTER") for member in members.all]
         await start(members, *members.all)
@@ -109,7 +109,7 @@ async def test_the_log_says_why_a_peer_is_not_reached(tmp_path):
         )
 
 
-async def test_a_snapshot_in_the_configuration_founds_no_cluster(tmp_path):
+async def test_a_snapshot_in_the_configuration_bootstraps_no_cluster(tmp_path):
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         snapshot = await save(members)

@@ -32,7 +32,7 @@ async def members(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("is_graceful", [True, False])
-async def test_the_buffer_outlasts_the_process(members, is_graceful):
+async def test_the_buffer_survives_a_restart(members, is_graceful):
     (member,) = members.all
     await (member.stop() if is_graceful else crash(member))
     with Store.open(member.configuration.directory, tables=TABLES) as store:

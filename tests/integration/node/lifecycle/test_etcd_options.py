@@ -138,7 +138,7 @@ def test_asking_for_lease_checkpoints_gets_no_warning(flag, is_silent):
     assert (not configured(flag).ignored) == is_silent
 
 
-def test_what_etcd_takes_for_no_bound_or_by_an_older_name() -> None:
+def test_etcds_unlimited_values_and_older_names_are_accepted() -> None:
     it = configured("--quota-backend-bytes=-1", "--log-output", "stderr")
     assert it.quota_bytes == configured().quota_bytes
     assert "log-output" in it.ignored

@@ -59,7 +59,7 @@ def test_no_code_of_the_node_relies_on_path_exists():
     assert [source.name for source in sources if b".exists()" in source.read_bytes()] == []
 
 
-async def test_a_node_that_has_just_started_does_not_deny_an_alarm(tmp_path, monkeypatch):
+async def test_a_node_that_has_just_started_does_not_hide_an_alarm(tmp_path, monkeypatch):
     may_report, report = trio.Event(), alarms.Alarms._report
 
     async def report_late(self, leader):

@@ -18,7 +18,7 @@ from tests.support.waiting import until
 @pytest.mark.parametrize(
     ("owner", "step"), [(Store, "write_log"), (forcing, "_write_mark")], ids=["entry", "mark"]
 )
-async def test_a_start_that_was_cut_off_does_not_spend_the_flag(tmp_path, monkeypatch, owner, step):
+async def test_an_interrupted_start_does_not_use_up_the_force_flag(tmp_path, monkeypatch, owner, step):
     def cut_off(*_):
         raise InterruptedError
 

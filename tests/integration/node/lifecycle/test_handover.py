@@ -47,7 +47,7 @@ async def test_a_leader_that_stops_hands_over(tmp_path, patient):
 
 
 @pytest.mark.interpreted
-async def test_it_retries_if_timeout_now_is_lost(tmp_path, patient):
+async def test_the_handover_is_retried_if_timeout_now_is_lost(tmp_path, patient):
     async with serving(tmp_path, 3) as members:
         old, followers = await members.leader(), await members.followers()
         old.kept_back.add(TimeoutNow)
@@ -57,7 +57,7 @@ async def test_it_retries_if_timeout_now_is_lost(tmp_path, patient):
 
 
 @pytest.mark.interpreted
-async def test_it_retries_if_the_followers_catch_up_late(tmp_path, patient):
+async def test_the_handover_is_retried_if_the_followers_catch_up_late(tmp_path, patient):
     async with serving(tmp_path, 3) as members:
         old, followers = await members.leader(), await members.followers()
         await members.register_sessions()
@@ -73,7 +73,7 @@ async def test_it_retries_if_the_followers_catch_up_late(tmp_path, patient):
         assert await followers[0].get(b"k") == b"v"
 
 
-async def test_it_passes_over_a_preferred_successor_that_stalls(tmp_path, patient, monkeypatch):
+async def test_the_handover_skips_a_preferred_successor_that_stalls(tmp_path, patient, monkeypatch):
     async with serving(tmp_path, 3) as members:
         old, (stalled, other) = await members.leader(), await members.followers()
         monkeypatch.setattr(LeaderPriority, "successor", lambda self: stalled.node.raft.node_id)

@@ -37,7 +37,7 @@ def test_a_new_member_is_a_learner_at_first() -> None:
         ["http://[:1"],
     ],
 )
-def test_urls_that_nobody_can_reach(urls: list[str]) -> None:
+def test_unreachable_urls_are_refused(urls: list[str]) -> None:
     assert refusal("ADD", peer_urls=urls) == errors.MEMBER_BAD_URLS
     if urls:
         assert refusal("UPDATE", id=1, peer_urls=urls) == errors.MEMBER_BAD_URLS
@@ -59,13 +59,13 @@ def test_no_two_members_share_an_address() -> None:
     assert change("UPDATE", id=2, peer_urls=["http://10.0.0.2:2380"]) == CLUSTER
 
 
-def test_a_cluster_has_a_bound() -> None:
+def test_the_number_of_members_is_limited() -> None:
     full = ClusterIdentity(1, tuple(member(number) for number in range(1, config.MAX_MEMBERS + 1)))
     assert "at most" in refusal("ADD", full, peer_urls=["http://new:1"])[1]
 
 
 @pytest.mark.parametrize("action", ["REMOVE", "UPDATE", "PROMOTE"])
-def test_a_member_that_is_not_there(action: str) -> None:
+def test_an_unknown_member_is_not_found(action: str) -> None:
     assert refusal(action, id=9) == errors.MEMBER_NOT_FOUND
 
 
@@ -75,7 +75,7 @@ def test_a_removed_member_is_remembered() -> None:
 
 
 @pytest.mark.parametrize(("reachable", "may_go"), [((1, 2), {3}), ((1, 2, 3), {1, 2, 3}), ((1,), set())])
-def test_the_rest_must_be_a_majority(reachable: tuple[int, ...], may_go: set[int]) -> None:
+def test_the_remaining_members_must_be_a_majority(reachable: tuple[int, ...], may_go: set[int]) -> None:
     view = ClusterView(reachable, (), NEW_ID)
     for number in (1, 2, 3):
         if number in may_go:
@@ -116,7 +116,7 @@ def test_only_added_members_can_join() -> None:
 
 
 @pytest.mark.interpreted
-def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
+def test_a_member_is_contacted_as_soon_as_the_log_names_it() -> None:
     """After a restart the tables may lack a change that Raft already uses. Without that member, the cluster
     may be unable to elect a leader to commit the change."""
     added = change("ADD", peer_urls=["http://10.0.0.4:2380"])

@@ -60,7 +60,7 @@ async def emptied(members, member):
 
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("former", [3, 1])
-async def test_former_members_found_no_cluster_after_a_restart(tmp_path, former):
+async def test_former_members_bootstrap_no_cluster_after_a_restart(tmp_path, former):
     async with serving(tmp_path, 3) as members:
         await crash(*members.all)
         for member in members.all[:former]:
@@ -74,7 +74,7 @@ async def test_former_members_found_no_cluster_after_a_restart(tmp_path, former)
             assert not member.process.is_ready.is_set()
 
 
-async def test_a_former_member_that_lists_only_itself_says_how_to_found_a_cluster(tmp_path):
+async def test_a_former_member_that_lists_only_itself_says_how_to_bootstrap_a_cluster(tmp_path):
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         await member.stop()

@@ -209,7 +209,7 @@ async def test_an_entry_of_a_newer_format_stops_the_node_permanently(
         (AddressInUse("127.0.0.1:1"), shell.EXIT_FAILURE),
     ],
 )
-def test_each_end_has_its_line_and_exit_status(
+def test_each_fatal_error_has_its_message_and_exit_status(
     error: Exception,
     status: int,
     monkeypatch: pytest.MonkeyPatch,

@@ -9,7 +9,7 @@ from tests.support.nodes.growing import growing, join
 from tests.support.waiting import until
 
 
-async def test_it_stops_once_a_member_reaches_it_and_stays_stopped_until_it_is_forced(tmp_path):
+async def test_a_split_off_node_stops_once_a_member_reaches_it_and_stays_stopped_until_forced(tmp_path):
     def copy(name):
         """A refused start keeps its directory locked, so each start gets a copy."""
         return shutil.copytree(first.configuration.directory, tmp_path / name)

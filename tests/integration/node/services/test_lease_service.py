@@ -61,7 +61,7 @@ async def test_the_server_chooses_ids(tmp_path: Path) -> None:
         assert all(lease > 0 for lease in chosen)
 
 
-async def test_what_is_not_there(tmp_path: Path) -> None:
+async def test_requests_for_an_unknown_lease(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         for member in members.all:
             assert [reply.TTL for reply in await keep_alive(member, 7, 8)] == [0, 0]
@@ -74,7 +74,7 @@ async def test_what_is_not_there(tmp_path: Path) -> None:
             assert await refused(member, KV["Put"], put) == errors.LEASE_NOT_FOUND
 
 
-async def test_what_cannot_be_granted(tmp_path: Path) -> None:
+async def test_invalid_grants_are_refused(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         await grant(member, 60, 5)

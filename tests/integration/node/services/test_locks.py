@@ -138,7 +138,7 @@ async def test_an_abandoned_attempt_does_not_release_what_its_retry_holds(
         ).kv.lease == second
 
 
-async def test_a_lock_under_a_lease_that_is_not_there(tmp_path: Path) -> None:
+async def test_a_lock_under_an_unknown_lease(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as members:
         with pytest.raises(Status) as raised:
             await lock(members.all[0], b"name", 77)

@@ -53,7 +53,7 @@ async def create_watch(stream, key, **options):
     return (await responses_until(stream, lambda sent: sent.created))[0]
 
 
-async def test_what_it_has_acknowledged_holds_in_its_next_reply(tmp_path, cheap_hashes):
+async def test_a_members_next_reply_reflects_what_it_has_acknowledged(tmp_path, cheap_hashes):
     async with serving(tmp_path, 3) as members, address_of(members, "behind"):
         slow = members.all[0]
         revision = (await slow.put(b"k", b"v")).header.revision

@@ -284,7 +284,7 @@ async def test_large_values_read_together_come_in_messages_of_their_own(tmp_path
 
 
 @pytest.mark.slow
-async def test_nothing_is_read_for_a_client_that_takes_no_replies(
+async def test_no_reads_are_executed_for_a_client_that_reads_no_replies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 93: a thousand gets of a large value would be more than a gigabyte."""
@@ -412,7 +412,7 @@ async def test_session_0_only_registers(tmp_path: Path, autojump_clock: MockCloc
         assert (await client.result(session, 1)).code == errors.INVALID_ARGUMENT
 
 
-async def test_too_much_at_once_is_certainly_not_done(
+async def test_an_overload_is_refused_as_not_done(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 95. The same number may be sent again."""
@@ -428,7 +428,7 @@ async def test_too_much_at_once_is_certainly_not_done(
         assert (await client.result(session, 1, times=2)).code == errors.OK
 
 
-async def test_a_client_that_takes_no_replies_waits(
+async def test_a_client_that_reads_no_replies_is_held_back(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 93: the memory held for it is bounded, however small each result is, and nothing is lost."""

@@ -332,7 +332,7 @@ def test_a_compaction_takes_nothing_that_was_read_before_it() -> None:
 
 
 @pytest.mark.parametrize(("start", "canceled"), [(2, True), (4, True), (5, False)])
-def test_what_is_kept_can_be_watched(start: int, canceled: bool) -> None:
+def test_retained_history_can_be_watched(start: int, canceled: bool) -> None:
     bench = Bench()
     for _ in range(6):
         bench.write(b"k")
@@ -439,7 +439,7 @@ def test_periodic_progress_for_quiet_watchers_alone() -> None:
     assert [reply.watch_id for reply in client.receive()] == [1, 2]
 
 
-def test_a_stream_that_leaves_leaves_nothing() -> None:
+def test_a_closed_stream_leaves_nothing_behind() -> None:
     bench = Bench()
     client = Client(bench)
     client.watch(b"a", watch_id=1, prev_kv=True)

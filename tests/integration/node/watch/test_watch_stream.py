@@ -243,7 +243,7 @@ async def test_a_watch_below_the_compacted_revision_is_cancelled_after_it_was_cr
         assert await client.events(3) == [(5, b"k"), (6, b"k"), (7, b"k")]
 
 
-async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(tmp_path: Path) -> None:
+async def test_a_watch_below_the_compacted_revision_does_not_affect_other_watches(tmp_path: Path) -> None:
     """Hazard 41: both are served from one reading of the history."""
     async with running_nodes(tmp_path, threads=True) as nodes:
         node = await nodes.leader()
@@ -408,7 +408,7 @@ async def test_progress_without_a_leader(tmp_path: Path, autojump_clock: MockClo
             assert (await client.receive()).header.revision == 1
 
 
-async def test_a_stream_that_wants_a_leader_ends_without_one(
+async def test_a_stream_that_requires_a_leader_ends_without_one(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     async with running_nodes(tmp_path) as nodes:
@@ -500,7 +500,7 @@ async def test_what_is_sent_at_once_is_bounded_too(monkeypatch: pytest.MonkeyPat
     assert not send_at_once(theirs, pacing, b"")  # its writer will notice
 
 
-async def test_a_watch_that_cannot_be_served_ends_alone(
+async def test_a_watch_that_cannot_be_served_does_not_affect_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Watches of the past are served together. If that fails, one after the other is tried."""

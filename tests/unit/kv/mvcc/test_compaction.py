@@ -92,7 +92,7 @@ def test_a_fresh_store_can_be_compacted_at_0() -> None:
     assert not replica.compaction_pending()
 
 
-def test_reads_are_refused_at_once_and_versions_go_later() -> None:
+def test_reads_are_refused_at_once_and_versions_are_removed_later() -> None:
     replica = filled()
     before = {revision: everything(replica, revision) for revision in range(2, 25)}
     compact(replica, 20)

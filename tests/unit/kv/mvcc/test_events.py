@@ -89,7 +89,7 @@ def test_below_the_compacted_revision_nothing_is_shown(replica: Replica) -> None
         replica.step_compaction()
 
 
-def test_what_was_there_before(replica: Replica) -> None:
+def test_events_carry_the_previous_value(replica: Replica) -> None:
     def before() -> list[bytes | None]:
         found = []
         for _, events in events_from(replica.transaction, 4, wants_prev=True):

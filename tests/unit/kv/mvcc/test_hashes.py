@@ -34,7 +34,7 @@ def compact(replica: Replica, revision: int) -> None:
     replica.call(rpc_pb2.CompactionRequest(revision=revision))
 
 
-def test_the_sums_of_etcd() -> None:
+def test_hashes_equal_those_of_etcd() -> None:
     """etcd 3.4.23's answers for this history; revision -1 is not an error there, but the hash of nothing."""
     replica = filled()
     sums = {revision: hash_kv(replica, revision) for revision in (2, 7, 14, 0)}
@@ -53,7 +53,7 @@ def test_the_sums_of_etcd() -> None:
 
 
 @pytest.mark.parametrize("compacted", range(1, 15))
-def test_the_sum_does_not_see_how_far_a_compaction_is(compacted: int) -> None:
+def test_the_hash_does_not_depend_on_the_progress_of_a_compaction(compacted: int) -> None:
     """Hazard 31: two replicas at different steps must agree; so must one that lags in its log."""
     replica = filled()
     compact(replica, compacted)
@@ -67,7 +67,7 @@ def test_the_sum_does_not_see_how_far_a_compaction_is(compacted: int) -> None:
 
 
 @pytest.mark.parametrize("compacted", range(1, 14, 3))
-def test_a_sum_in_steps(compacted: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hash_can_be_computed_in_steps(compacted: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Writes and compaction steps between hashing steps do not affect the hash; a new compaction aborts
     it."""
     replica = filled()
@@ -94,7 +94,7 @@ def test_a_sum_in_steps(compacted: int, monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize(
     ("revision", "error"), [(8, COMPACTED), (1, COMPACTED), (15, FUTURE_REVISION), (1 << 62, FUTURE_REVISION)]
 )
-def test_a_revision_that_has_no_sum(revision: int, error: tuple[int, str]) -> None:
+def test_a_revision_that_has_no_hash(revision: int, error: tuple[int, str]) -> None:
     replica = filled()
     compact(replica, 9)
     with pytest.raises(Status) as refused:
@@ -102,7 +102,7 @@ def test_a_revision_that_has_no_sum(revision: int, error: tuple[int, str]) -> No
     assert (refused.value.code, refused.value.text) == error
 
 
-def test_replicas_of_one_log_have_equal_sums_over_their_tables() -> None:
+def test_replicas_of_one_log_have_equal_table_hashes() -> None:
     replica = filled()
     other = replay(replica.log, Limits(compaction_step_rows=1))
     before = replica.machine.hash(replica.transaction)

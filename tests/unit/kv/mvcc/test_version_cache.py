@@ -30,7 +30,7 @@ def test_only_unknown_versions_are_read():
 
 
 @pytest.mark.interpreted
-def test_what_is_read_often_stays_and_the_rest_goes():
+def test_frequently_read_versions_stay_and_the_rest_are_evicted():
     asked, get_all = recent(kept_bytes=2500)
     get_all(b"0")
     for revision_key in TABLE:

@@ -160,7 +160,7 @@ def test_a_revoke_deletes_its_keys_in_order_at_one_revision() -> None:
     check_tables(replica.transaction)
 
 
-def test_a_lease_without_keys_goes_without_a_revision() -> None:
+def test_revoking_a_lease_without_keys_takes_no_revision() -> None:
     replica = Replica()
     grant(replica, 9)
     replica.call(rpc_pb2.LeaseRevokeRequest(ID=9))
@@ -235,7 +235,7 @@ def test_an_entry_says_which_leases_it_changed() -> None:
     assert leases_of(replica) == [second]
 
 
-def test_the_time_to_live_of_no_lease() -> None:
+def test_the_time_to_live_of_an_unknown_lease() -> None:
     replica = Replica()
     put(replica, b"k")
     response = replica.call(rpc_pb2.LeaseTimeToLiveRequest(ID=3, keys=True))

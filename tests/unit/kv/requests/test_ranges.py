@@ -165,7 +165,7 @@ def test_count_only_has_no_keys(replica: Replica, fields: dict[str, int]) -> Non
     assert (len(response.kvs), response.count, response.more) == (0, 3, False)
 
 
-def test_a_snapshot_does_not_move(replica: Replica) -> None:
+def test_a_read_at_a_revision_does_not_see_later_writes(replica: Replica) -> None:
     """A read at a revision is the same for ever, whatever is written later."""
     store = Replica()
     for entry in replica.log:

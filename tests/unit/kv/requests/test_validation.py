@@ -232,7 +232,7 @@ def test_the_limit_of_a_request_is_exact(
         check(size_of(LIMIT - overhead + 1))
 
 
-def test_apply_checks_what_the_log_brings_again() -> None:
+def test_apply_validates_commands_from_the_log_again() -> None:
     """A command in the log is refused by every node alike, whichever node accepted it."""
     replica = Replica()
     bad_put = PutRequest(value=b"v").SerializeToString()

@@ -65,7 +65,7 @@ def test_a_recreated_key_begins_at_version_1() -> None:
     assert (kv.version, kv.create_revision, kv.mod_revision) == (1, 6, 6)
 
 
-def test_a_delete_reports_what_it_took_in_order() -> None:
+def test_a_delete_reports_the_deleted_keys_in_order() -> None:
     replica = Replica()
     for key in (b"b", b"a", b"c"):
         put(replica, key=key, value=key * 2)

@@ -9,14 +9,14 @@ from tests.support.kv.memory_transaction import MemoryTransaction
 KEY = b"state"
 
 
-def test_a_state_survives() -> None:
+def test_a_state_survives_its_encoding() -> None:
     transaction = MemoryTransaction([STATE])
     state = State(9, 4, 1_000, 3, 2, 2_000, 5, 4, 7)
     state.save(transaction)
     assert State.load(transaction) == state
 
 
-def test_no_record_is_an_empty_store() -> None:
+def test_a_missing_record_means_an_empty_store() -> None:
     assert State.load(MemoryTransaction([STATE])) == State(revision=1, compacted_revision=-1)
 
 

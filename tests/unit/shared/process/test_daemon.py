@@ -228,7 +228,7 @@ async def test_a_third_signal_kills_what_cannot_be_cancelled(program: Path) -> N
         ("bug", 1, "demo: unexpected KeyError: 'surprise'"),
     ],
 )
-def test_the_exit_status_and_one_line_say_how_it_ended(
+def test_the_exit_status_and_one_line_say_how_the_daemon_ended(
     program: Path, deed: str, status: int, line: str
 ) -> None:
     ended = run(program, "--deed", deed)
@@ -241,7 +241,7 @@ def test_the_exit_status_and_one_line_say_how_it_ended(
     assert len(tracebacks) == (deed == "bug")
 
 
-def test_wrong_options_end_it_before_it_begins(program: Path) -> None:
+def test_invalid_options_stop_the_daemon_before_it_starts(program: Path) -> None:
     ended = run(program, "--deed", "nothing")
     assert (ended.returncode, ended.stdout) == (2, "")
     [line] = ended.stderr.splitlines()
@@ -278,7 +278,7 @@ def test_help_may_be_cut_off(program: Path) -> None:
     assert (ended.returncode, ended.stderr) == (0, b"")
 
 
-def test_it_refuses_to_run_without_assertions(program: Path) -> None:
+def test_a_daemon_refuses_to_run_without_assertions(program: Path) -> None:
     ended = run(program, python=("-O",))
     assert ended.returncode == 2
     assert ended.stderr == "demo: python -O removes the checks that protect the data; run without it\n"

@@ -50,7 +50,7 @@ def run(tmp_path):
 @pytest.mark.sample(first=2)
 @pytest.mark.parametrize("command", STATUSES)
 @pytest.mark.parametrize("state", ["closed", "closed with the input", "full", "broken pipe"])
-def test_its_state_changes_no_result(run, state, command):
+def test_the_state_of_standard_error_changes_no_result(run, state, command):
     reader, writer = os.pipe()
     os.close(reader)
     starts = {

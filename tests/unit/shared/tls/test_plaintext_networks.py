@@ -44,7 +44,7 @@ def test_the_refusal_names_the_setting_that_lifts_it(program, flag):
     program(flag, "--plaintext-networks=private")
 
 
-def test_what_it_does_not_allow():
+def test_what_plaintext_networks_do_not_allow():
     with pytest.raises(ConfigurationError, match="must be private, or networks"):
         node("--plaintext-networks=true")
     with pytest.raises(ConfigurationError, match="needs certificates"):

@@ -78,7 +78,7 @@ async def test_another_protocol_gets_a_readable_answer(said):
         assert answer.splitlines()[-1].startswith(b"this port")
 
 
-async def test_a_page_that_is_no_http():
+async def test_a_malformed_http_request_is_refused():
     """The connection ends with an answer; the application is not asked."""
     async with trio.open_nursery() as nursery:
         serve = partial(grpc_server.serve, ["127.0.0.1:0"], [], application=application)

@@ -196,7 +196,7 @@ async def test_our_client_at_a_stock_server(stock_server):
             assert refused.value.code == UNIMPLEMENTED
 
 
-async def test_what_is_no_grpc_server():
+async def test_a_server_that_does_not_speak_grpc():
     """It is named, and nobody waits for it."""
 
     async def answer(stream):
