@@ -86,7 +86,8 @@ class Delivery:
             options = options._replace(software=options.software._replace(is_pure=was_pure))
         self._options = options
         self._lineage_began_at = -math.inf
-        """When this run gave the nodes other data. An older backup is not of this cluster."""
+        """When this run bootstrapped or restored the cluster. A backup from before that time belongs to the
+        previous cluster."""
         self._check_directory()
         machines = folders.in_service().machines
         progress("checking the machines")
@@ -102,7 +103,7 @@ class Delivery:
         """Each machine's services that need a restart, as of its last reply."""
         self._fallback = Fallback(self._seen, options.software, logins, self.outcomes, self._start_again)
         self._is_unproven = self._has_fallen_back = False
-        """The first is true from a server's restart until it is seen to serve."""
+        """`_is_unproven` is true from a server's restart until that server is seen to serve."""
 
     def apply(self) -> None:
         """Run each phase of the plan for the machines that it names, except those that have failed."""
@@ -139,9 +140,9 @@ class Delivery:
             self._fallback.run()
 
     def _has_switch_failed(self, phase: Phase) -> bool:
-        """Any release fails if a server cannot install it. One that is on trial also fails by a server that
-        does not start on it, or is unhealthy on it. A node that is unhealthy on another release is no reason:
-        the installed one may be its remedy."""
+        """True if an upgrade or a rollback has failed. That is the case if a server cannot install the
+        release. A release that is on trial also fails if a server does not start on it, or is unhealthy on
+        it. A node that is unhealthy on another release does not count, because the new release may fix it."""
         is_switching = phase <= Phase.RESTART_OTHERS if self._fallback.on_trial else phase < Phase.BOOTSTRAP
         if not (self._options.software.replaces and is_switching):
             return False
@@ -196,13 +197,13 @@ class Delivery:
             raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH access are {', '.join(nodes)}")
 
     def _remember(self) -> None:
-        """Record in the directory what the machines have told, and whether to compile."""
+        """Record in the directory what the machines have reported, and whether to compile."""
         if self._folders.manifest() != self._seen.manifest:
             raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
         delivered = (manifests.Manifest.parse(claim["manifest"]) for claim in self._seen.claims.values())
         manifests.save(self._directory, self._seen.manifest.following(delivered))
         seen = self._seen.last_seen
-        if self.plan.names_in(Phase.BOOTSTRAP):  # so that the next delivery finishes an interrupted one alike
+        if self.plan.names_in(Phase.BOOTSTRAP):  # so that a resumed delivery makes the same choice
             seen = seen._replace(requires_auth=bool(self.plan.names_in(Phase.CHANGE_USERS)))
         self._folders.note_last_seen(seen)
         if not self._options.software.replaces:
@@ -220,18 +221,19 @@ class Delivery:
             (self._directory / PURE_FILE).unlink(missing_ok=True)
 
     def _record_attempt(self) -> None:
-        """Complete the caller's record."""
+        """Add the number of the servers' last upgrade to the attempt that the command has recorded."""
         if self._options.records_attempt and not self._seen.inspection.unreachable.keys() & self._servers():
             attempts.record(self._directory, self._seen.servers.number)
 
     def _resume_attempt(self) -> None:
-        """An upgrade that is resumed has its record on the servers."""
+        """Delete the directory's record of the attempt if the upgrade is being resumed, because the servers
+        then have their own record of it."""
         offered = self._seen.software.release
         if self._options.records_attempt and offered and self._seen.servers.is_upgrading_to(offered["name"]):
             attempts.forget(self._directory)
 
     def _record_last_seen(self) -> None:
-        """Tell the directory and the machines what the cluster is like now, if it serves."""
+        """Store the cluster's `LastSeen` in the directory and on the machines, if the cluster is serving."""
         if CLUSTER in self.outcomes.dropped:
             return
         seen = LastSeen.of_status(observation.fetch_status_over_ssh(self._folders, self._logins))
@@ -272,7 +274,7 @@ class Delivery:
         request = Request.TAKE_OVER if self.plan.names_in(Phase.TAKE_OVER) else Request.INSTALL
 
         def install(machine: Machine) -> None:
-            # First, so that even half an installation is safe from older directories.
+            # Record this first, so that an outdated directory cannot overwrite even a partial installation.
             self._logins.to(machine).call(claim.record, manifest=record)
             self._send(request, machine)
 
@@ -291,7 +293,8 @@ class Delivery:
         self.outcomes.note(proxy.name, "masked nginx")
 
     def _stop_revoked(self, machines: Iterable[Machine]) -> None:
-        """Each is tried once only, because it may be gone for good."""
+        """Stop the services on revoked machines. Each machine is tried only once, because it may be gone for
+        good."""
 
         def stop(machine: Machine) -> None:
             try:
@@ -333,7 +336,7 @@ class Delivery:
         self._lineage_began_at = time.monotonic()
 
     def _replace(self, nodes: Sequence[Machine]) -> None:
-        """Start each node without its data, once the cluster has agreed to do without its member."""
+        """Remove each node's member from the cluster, and then start the node without its data."""
         for node in nodes:
             if node.name in self.outcomes.dropped:
                 raise Blocked(f"{node.name} was not replaced, because the delivery to it failed")
@@ -342,10 +345,12 @@ class Delivery:
             self._ask(Request.JOIN, [node])
 
     def _start(self, machines: Sequence[Machine]) -> None:
-        """Give up at once if it is plain that no leader can be elected."""
+        """Start the machines' services. Raises Blocked at once if too many nodes have failed for a leader to
+        be elected."""
         nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
         machines = [machine for machine in machines if machine.name not in self._returning()]
-        # A proxy that gets or loses NGINX closes its port for a moment, so the others must serve then.
+        # A proxy that gets or loses NGINX closes its port for a moment, so such proxies are started one at a
+        # time, while the others serve.
         switching = [machine for machine in machines if self._preview(machine).surplus]
         self._ask(Request.START, [machine for machine in machines if machine not in switching])
         for machine in switching:
@@ -356,7 +361,8 @@ class Delivery:
             raise Blocked(f"it cannot serve without {', '.join(sorted(missing))}")
 
     def _change_members(self) -> None:
-        """Even if this is blocked, it retires the nodes whose members are gone."""
+        """Add, move and remove members to match the description. Even if a change is blocked, retire the
+        nodes whose members have been removed."""
         declared = {machine.name: peer_url(machine) for machine in self._description.of(Role.NODE)}
         former = (*self._seen.retiring, *self._seen.revoked)
         retired = {machine.name: peer_url(machine) for machine in former if machine.role is Role.NODE}
@@ -412,7 +418,7 @@ class Delivery:
         )
 
     def _restart_nodes(self, nodes: Sequence[Machine]) -> None:
-        """Restart each while all others are healthy, and the leader last."""
+        """Restart one node at a time while all others are healthy, and the leader last."""
         if not (stale := self._still_stale(nodes)):
             return
         if failed := self._failed_nodes():
@@ -421,11 +427,14 @@ class Delivery:
                 f"{names} must be restarted, which has to wait until {', '.join(failed)} works again"
             )
         state = self._until_one_may_restart(stale)
-        for node in sorted(stale, key=lambda it: (it.name not in state.ailing, it.name == state.leader)):
+        for node in sorted(
+            stale, key=lambda node: (node.name not in state.ailing, node.name == state.leader)
+        ):
             self._restart(node, self._until_healthy)
 
     def _until_one_may_restart(self, nodes: Sequence[Machine]) -> ClusterState:
-        """If only one of these nodes stays unhealthy, the restart may be its remedy, and harms no other."""
+        """Wait until all members are healthy. Accept a single unhealthy member too if it is one of `nodes`:
+        its restart may fix it, and cannot harm the other members."""
         try:
             return self._until_healthy()
         except Blocked:
@@ -458,7 +467,8 @@ class Delivery:
             raise Blocked(_ENDED_BY.format(", ".join(failed)))
 
     def _check_servers(self) -> None:
-        """Proxies lose the cluster when all nodes have moved, for example."""
+        """Wait for healthy nodes, and reconnect the proxies that have lost the cluster, for example because
+        all nodes have moved."""
         if not self._failed_nodes():
             self._until_healthy()
         lost = trio.run(verification.lost_proxies, self._client(), self._description.of(Role.PROXY))
@@ -472,8 +482,9 @@ class Delivery:
             )
 
     def _change_users(self) -> None:
-        """The plan may not have seen the cluster. Only a missing user that gets no more than its own prefix
-        needs no step in it."""
+        """Make the users match the description. The cluster may have been down when the plan was made, so a
+        change may be missing from the plan. Such a change is made only if it creates a user who gets no more
+        than their own prefix, or an admin whom the plan has announced."""
         planned = {step.text for step in self.plan.steps if step.phase is Phase.CHANGE_USERS}
         has_admins = ENABLE_AUTH in self.plan.steps or any(text.startswith(UNSEEN_USERS) for text in planned)
 
@@ -491,8 +502,8 @@ class Delivery:
         trio.run(change, self._client(), self._description.users, self._wait_s)
 
     def _returning(self) -> set[str]:
-        """Return the nodes whose data the plan moves aside. It may be another cluster's, so they are neither
-        started nor asked for the members before that."""
+        """Return the nodes whose data the plan moves aside. That data may belong to another cluster, so these
+        nodes are neither started nor asked for the members until it has been moved."""
         phases = (Phase.REPLACE, Phase.CHANGE_MEMBERS)
         named = {step.name for step in self.plan.steps if step.is_final and step.phase in phases}
         return named & {node.name for node in self._description.of(Role.NODE)}
@@ -508,8 +519,8 @@ class Delivery:
     # The end
 
     def _restart_others(self, machines: Sequence[Machine]) -> None:
-        """Restart proxies and the uploader, until one fails. Those that already run the release on trial
-        must serve first."""
+        """Restart proxies and the uploader, until one fails. Before that, wait until the proxies that already
+        run the release on trial are serving."""
         for proxy in self._fallback.trying(Role.PROXY):
             if not self._stale.get(proxy.name):
                 self._prove(partial(self._until_proxy_serves, proxy))
@@ -519,7 +530,8 @@ class Delivery:
             self._restart(machine, partial(self._until_proxy_serves, machine))
 
     def _until_proxy_serves(self, machine: Machine) -> None:
-        """Without a working cluster, it cannot."""
+        """Wait until a proxy serves. Skip the wait if the cluster has failed, because no proxy can serve
+        then."""
         if machine.role is Role.PROXY and CLUSTER not in self.outcomes.dropped:
             client = self._client()
             trio.run(verification.until_proxy_serves, client, machine, self._wait_s, self._check_restarted)
@@ -557,7 +569,7 @@ class Delivery:
         if servers := [
             machine for machine in machines if not machine.ssh and machine.role is not Role.CLIENT
         ]:
-            with suppress(Blocked):  # the cluster's outcome has it already
+            with suppress(Blocked):  # the cluster's outcome already reports this failure
                 found, versions = (
                     trio.run(fetch_cluster_status, self._client()),
                     self._folders.certificates.list_versions(),
@@ -569,7 +581,7 @@ class Delivery:
     # Requests
 
     def _still_stale(self, machines: Sequence[Machine]) -> list[Machine]:
-        """Return those of the machines that no earlier phase has restarted."""
+        """Return the machines that still need a restart after the earlier phases."""
         return [machine for machine in self._remaining(machines) if self._stale.get(machine.name)]
 
     def _due_for_restart(self, machine: Machine) -> list[str]:
@@ -577,8 +589,9 @@ class Delivery:
         return list(dict.fromkeys((*for_settings, *self._outdated(machine))))
 
     def _outdated(self, machine: Machine) -> dict[str, str]:
-        """Return the invocations that the plan restarts. A machine knows only of those that its settings call
-        for, which include every reload of NGINX."""
+        """Return the invocation id of each running service that the plan restarts. The machine has to be
+        told, because it knows only of the restarts that changed settings require. NGINX is left out, because
+        it is reloaded only for changed settings."""
         planned = {unit for step in self.plan.steps if step.name == machine.name for unit in step.units}
         facts = self._seen.inspection.facts.get(machine.name)
         if facts is None:

@@ -22,8 +22,8 @@ from clientctl.tools.machines.system_python import claim, releases, renewer
 from clientctl.tools.machines.system_python.host import Refused, entries_of
 from raftd.shared.tls.identity import Role
 
-_OF_RENEWAL: Final = [REGISTER_FILE, "[!.]*/[!.]*", "[!.]*/operator/[!.]*"]
-_OF_MACHINE: Final = [
+_RENEWAL_FILES: Final = [REGISTER_FILE, "[!.]*/[!.]*", "[!.]*/operator/[!.]*"]
+_MACHINE_FILES: Final = [
     *("delivered/*.toml", "delivered/backup.env", "operator/client.key", "operator/client.crt"),
     *(f"tls/{kind}.{suffix}" for kind in ("client", "peer", "server") for suffix in ("key", "crt")),
 ]
@@ -44,10 +44,10 @@ def rebuild(
         raise InvalidSetup(f"{directory} is not empty; move it aside, or give another --dir")
     source = Machine(host, Role.CLIENT, (), ssh_destination(destinations.get(host, host), (), user))
     directory.parent.mkdir(parents=True, exist_ok=True)
-    with logins(key, say) as made, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
+    with logins(key, say) as connections, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
         (draft := Path(scratch, "certs")).mkdir(mode=0o700)
-        file = _fetch_cas(source, made, draft, say)
-        if _runs_plain_python(source, made):
+        file = _fetch_cas(source, connections, draft, say)
+        if _runs_plain_python(source, connections):
             (draft / PURE_FILE).touch()
         file.set("ssh-user", user or None)
         file.set("ssh-key", key or None)
@@ -55,10 +55,10 @@ def rebuild(
             file.set_ssh(name, destination)
         file.save()
         description = file.description()
-        made.open(description.machines)
+        connections.open(description.machines)
         for machine in description.machines:
             try:
-                _fetch_folder(machine, description.identity_of(machine), made, draft / machine.name)
+                _fetch_folder(machine, description.identity_of(machine), connections, draft / machine.name)
             except Refused as refused:
                 say(
                     f"Warning: {machine.name} will get new keys and default settings ({refused}). To keep "
@@ -67,14 +67,19 @@ def rebuild(
         draft.rename(directory.resolve())
 
 
-def _fetch_cas(source: Machine, made: Logins, draft: Path, say: Callable[[str], None]) -> DescriptionFile:
-    """Copy what the renewal has, and return the description of the last delivery."""
+def _fetch_cas(
+    source: Machine, connections: Logins, draft: Path, say: Callable[[str], None]
+) -> DescriptionFile:
+    """Copy the renewing machine's CAs and certificates into `draft`, and return the description of the last
+    delivery."""
     if not source.ssh:
         raise InvalidSetup("--rebuild-from needs the SSH address of the machine that renews the certificates")
-    made.open([source])
+    connections.open([source])
     try:
-        files = made.to(source).call(claim.read_files, directory=str(renewer.DIRECTORY), patterns=_OF_RENEWAL)
-        manifest = Manifest.parse(made.to(source).call(claim.read, name="")["manifest"])
+        files = connections.to(source).call(
+            claim.read_files, directory=str(renewer.DIRECTORY), patterns=_RENEWAL_FILES
+        )
+        manifest = Manifest.parse(connections.to(source).call(claim.read, name="")["manifest"])
     except Refused as refused:
         raise InvalidSetup(f"{source.name}: {refused}") from None
     where = manifest.settings.get("renew-on")
@@ -103,11 +108,11 @@ def _fetch_cas(source: Machine, made: Logins, draft: Path, say: Callable[[str], 
     return file
 
 
-def _runs_plain_python(source: Machine, made: Logins) -> bool:
+def _runs_plain_python(source: Machine, connections: Logins) -> bool:
     """Raises InvalidSetup."""
     try:
-        name = made.to(source).call(releases.installed_release)
-        release = made.to(source).call(releases.stored_releases).get(name)
+        name = connections.to(source).call(releases.installed_release)
+        release = connections.to(source).call(releases.stored_releases).get(name)
     except Refused as refused:
         raise InvalidSetup(f"{source.name}: {refused}") from None
     return release is not None and release["kept"] != releases.PACKAGE and not release["is_compiled"]
@@ -124,14 +129,16 @@ def _described(manifest: Manifest, file: DescriptionFile) -> DescriptionFile:
     return file
 
 
-def _fetch_folder(machine: Machine, identity: str, made: Logins, folder: Path) -> None:
+def _fetch_folder(machine: Machine, identity: str, connections: Logins, folder: Path) -> None:
     """Raises Refused."""
     if not machine.ssh:
         raise Refused("it has no SSH address")
-    if (found := made.to(machine).call(claim.read, name=machine.name)["identity"]) != identity:
+    if (found := connections.to(machine).call(claim.read, name=machine.name)["identity"]) != identity:
         raise Refused(f"the machine at {machine.ssh} is {found or 'new'}")
     for name, text in (
-        made.to(machine).call(claim.read_files, directory="/etc/raftd", patterns=_OF_MACHINE).items()
+        connections.to(machine)
+        .call(claim.read_files, directory="/etc/raftd", patterns=_MACHINE_FILES)
+        .items()
     ):
         _write(folder, name.removeprefix("tls/").removeprefix("delivered/"), text)
 

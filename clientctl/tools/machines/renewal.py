@@ -71,7 +71,7 @@ def main(directory: Path, folders: Sequence[Path]) -> int:
     try:
         file = DescriptionFile(directory)
         key = file.description().ssh_key if file.exists else ""
-    except CertificatesRefused as refused:  # an edit that is half done must not let the certificates expire
+    except CertificatesRefused as refused:  # a broken cluster.toml must not let the certificates expire
         _complain(str(refused))
         key = ""
     with ssh_command(key) as ssh, ThreadPoolExecutor(PARALLEL_MACHINES) as pool:

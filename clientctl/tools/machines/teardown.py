@@ -25,7 +25,7 @@ from raftd.shared.tls.identity import Role
 class Phase(IntEnum):
     END_RENEWAL = auto()
     STOP_BACKUP = auto()
-    """While the nodes still serve it."""
+    """The uploader is stopped first, while the nodes still serve it."""
     STOP = auto()
     UNINSTALL = auto()
     DELETE_DATA = auto()
@@ -43,7 +43,8 @@ class Deletions(NamedTuple):
 def plan_teardown(
     inventories: Mapping[str, Inventory], failures: Mapping[str, str], conflict: str, deletes: Deletions
 ) -> Plan:
-    """`inventories` are those of the cluster's machines, and `failures` tell why others have none."""
+    """Return the plan. `inventories` has each machine that was inspected, and `failures` the error of each
+    machine that could not be."""
     if conflict:
         remedy = (
             "Use the directory that the last delivery was made from; if it is lost, first run `clientctl "
@@ -113,7 +114,7 @@ class Teardown:
         self.outcomes = self.plan.begin([machine.name for machine in self._machines])
 
     def apply(self) -> None:
-        # Also on a machine that has no steps, because its first installation was interrupted.
+        # Include machines without steps: an interrupted first installation leaves only temporary files.
         reached = [machine for machine in self._machines if machine.name not in self.outcomes.dropped]
         remove_remains(reached, self._logins, self.outcomes)
         for phase in Phase:

@@ -19,8 +19,8 @@ _PROGRESS: Final = "building the release"
 def build(
     packed: bytes, name: str, processor: str, progress: Callable[[str], None], *, is_pure: bool
 ) -> bytes:
-    """Return the archive of the release `name`, from its packed source. It is built only if the user's cache
-    lacks it. Raises Refused."""
+    """Return the archive of the release `name`, from its packed source. The builder reuses the archive if it
+    is in the user's cache. Raises Refused."""
     lines: deque[str] = deque(maxlen=REASON_LINES)
     with TemporaryDirectory() as directory:
         try:

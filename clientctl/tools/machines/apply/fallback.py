@@ -1,6 +1,5 @@
-"""Watches the services that a delivery has restarted, and falls back to what worked if one of them fails.
-
-A service that runs is never stopped for that, however slow it is.
+"""Watches the services that a delivery has restarted, and returns to the previous release and settings if one
+of them fails. The fallback never stops a running service, however slow that service is.
 """
 
 from collections import defaultdict
@@ -24,8 +23,8 @@ _TRY_AGAIN: Final = "fix the cause and run the same command again"
 class Fallback:
     """`start` starts a machine's stopped services, and may raise Refused.
 
-    `on_trial` is the release of an upgrade, until all servers run it. It is empty for a rollback, whose
-    release has worked before.
+    `on_trial` is the release that an upgrade installs. It counts as untested until all servers run it. For a
+    rollback, `on_trial` is empty, because that release has worked before.
     """
 
     def __init__(
@@ -45,9 +44,9 @@ class Fallback:
             for machine in seen.description.machines
             if machine.name in self._facts and machine.name not in outcomes.dropped
         ]
-        """Without those that the plan leaves alone."""
+        """The machines that were inspected, except those that the plan has excluded."""
         self._started: defaultdict[Machine, dict[str, str]] = defaultdict(dict)
-        """The invocation of each watched service."""
+        """The systemd invocation id of each watched service, by machine and unit."""
         self._exited: defaultdict[Machine, set[str]] = defaultdict(set)
         self.on_trial = self._proven = ""
         record, offered = seen.software.upgrade, seen.software.release
@@ -56,7 +55,7 @@ class Fallback:
             self.on_trial, self._proven = offered["name"], record["before"]
 
     def watch(self, machine: Machine, started: Mapping[str, str]) -> None:
-        """Take note of the `started` of a reply."""
+        """Watch the services in a `Reply.started`. A service without an invocation id has exited already."""
         for unit, invocation in started.items():
             if invocation:
                 self._started[machine][unit] = invocation
@@ -77,7 +76,8 @@ class Fallback:
         ]
 
     def note_failing_uploader(self, machine: Machine) -> None:
-        """An uploader may exit once while the cluster starts, so its own check has to tell."""
+        """Record that the backup check has found the uploader failing. `failed` ignores the uploader, because
+        a healthy one may exit once while the cluster starts."""
         was_running = BACKUP_UNIT in self._facts[machine.name]["running"]
         if was_running and BACKUP_UNIT in self._started.get(machine, ()):
             self._exited[machine].add(BACKUP_UNIT)
@@ -95,7 +95,8 @@ class Fallback:
         return sorted(machine.name for machine in self._exited)
 
     def run(self) -> None:
-        """Return the machines to their former releases and settings, first those whose services are down."""
+        """Return the machines to their former releases and settings, beginning with the machines whose
+        services are down."""
         self.failed()
         failed = [machine for machine in self._machines if machine in self._exited]
         blames_release = self._choice.replaces or any(
@@ -124,8 +125,9 @@ class Fallback:
             self._outcomes.drop(name, f"could not go back: {refused}")
 
     def _former_release(self, machine: Machine, installed: str) -> str:
-        """Return the release that a machine's services ran before the installed one. If none ran, prefer the
-        last that all servers ran, because an unfinished upgrade may have installed one that fails."""
+        """Return the release that a machine's services ran before the installed one. If no service was
+        running, prefer the last release that all servers ran, because an unfinished upgrade may have
+        installed a broken release."""
         facts = self._facts[machine.name]
         units: Collection[str] = self._exited.get(machine) or facts["units"]
         candidates = [found["release"] for unit, found in facts["units"].items() if unit in units]
@@ -142,7 +144,7 @@ class Fallback:
 
     def _switch(self, machine: Machine, former: str, exited: list[str]) -> None:
         connection = self._logins.to(machine)
-        if exited:  # or systemd would start them with half a release
+        if exited:  # otherwise systemd could restart them in the middle of the switch
             connection.call(undoing.stop, units=exited)
         try:
             if former:

@@ -49,7 +49,7 @@ class Installation:
         self._progress = progress
 
     def run(self, machines: Sequence[Machine]) -> None:
-        """Install the release on these machines, and drop those on which that fails."""
+        """Install the release on these machines, and drop each machine on which the installation fails."""
         self._progress(f"installing {self._release} on {', '.join(machine.name for machine in machines)}")
         has_copy = self._logins.each(self._has_working_copy, machines)
         switching = [machine for machine, has in zip(machines, has_copy, strict=True) if has]
@@ -57,8 +57,8 @@ class Installation:
         for machine in machines:
             if machine not in switching and machine.name not in self._outcomes.dropped:
                 groups[self._rollout.source_for(machine.name)].append(machine)
-        for source, alike in groups.items():
-            self._send_to(alike, source)
+        for source, group in groups.items():
+            self._send_to(group, source)
         self._logins.each(self._switch, switching)
 
     def _has_working_copy(self, machine: Machine) -> bool:

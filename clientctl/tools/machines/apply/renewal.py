@@ -19,7 +19,8 @@ def arrange(
     logins: Logins,
     outcomes: Outcomes,
 ) -> None:
-    """Give these machines their parts: `renew_on` renews with the `files_to_renew`, and no other does."""
+    """Make the machine `renew_on` the only one that renews certificates, send it `files` (see
+    `files_to_renew`), and authorize its SSH key on these machines."""
     chosen = next((machine for machine in description.machines if machine.name == description.renew_on), None)
     key = ""
     if chosen is not None and chosen.name not in outcomes.dropped:
@@ -30,7 +31,7 @@ def arrange(
         with outcomes.catching(machine.name):
             if machine != chosen:
                 _resign(machine, logins, outcomes)
-            # While the chosen machine cannot be asked, its key stays authorized.
+            # If the chosen machine is unreachable, leave its present key authorized.
             if key or not description.renew_on:
                 logins.to(machine).call(renewer.authorize, key=key)
 
@@ -45,13 +46,14 @@ def arrange(
 
 
 def _report(undelivered: Mapping[str, str], chosen: Machine, outcomes: Outcomes) -> None:
-    """Blame the machines that a renewal has not reached, unless they have failed already."""
+    """Report a failure for each machine that the renewal has not reached, unless that machine has failed
+    already."""
     for name in sorted(undelivered.keys() - outcomes.dropped):
         outcomes.fail(name, f"{chosen.name} cannot renew its certificates ({undelivered[name]})")
 
 
 def withdraw(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
-    """Let a retired machine neither make nor take renewals. Raises Refused."""
+    """Stop a retired machine from renewing certificates, and from accepting renewed ones. Raises Refused."""
     _resign(machine, logins, outcomes)
     logins.to(machine).call(renewer.authorize, key="")
 

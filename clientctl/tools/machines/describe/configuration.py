@@ -102,8 +102,8 @@ def client_settings(endpoints: Sequence[str], folder: str) -> dict[str, str]:
 
 
 def listening_host(machine: Machine) -> str:
-    """Return where a server listens. A machine's own name often resolves to loopback there, so one without an
-    address listens on all."""
+    """Return where a server listens. On the machine itself, its host name often resolves to loopback. So a
+    machine that is listed by name instead of by IP address listens on all addresses."""
     return machine.hosts[0] if is_address(machine.hosts[0]) else "0.0.0.0"
 
 

@@ -220,12 +220,13 @@ class DescriptionFile:
 
 
 def _dotted_name(name: str, entry: object) -> str:
-    """Return the name that TOML has split at its dots into nested tables; empty if it has not."""
+    """TOML splits an unquoted name with dots into nested tables. Return the whole name if that has happened,
+    or else an empty string."""
     whole = name
     while isinstance(entry, dict) and entry and entry.keys().isdisjoint(("hosts", "ssh")):
         part, entry = next(iter(entry.items()))
         whole += f".{part}"
-    # `host` is a misspelt field.
+    # NAME.host is not a dotted name, but a misspelling of the field `hosts`.
     return "" if whole in (name, f"{name}.host") else whole
 
 
@@ -345,7 +346,7 @@ def _checked(description: Description) -> Description:
             port = machine.ssh.rpartition(":")[2]
             if not 0 < int(port) <= _PORT_MAX:
                 raise InvalidSetup(f"{machine.ssh!r} has no valid port; give one from 1 to {_PORT_MAX}")
-        # Each would overwrite the other's certificates in /etc/raftd/tls.
+        # Two names for one host would overwrite each other's certificates in /etc/raftd/tls.
         if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
             raise InvalidSetup(f"{other} and {machine.name} are both at {host}; give each its own machine")
     if any(holder.name == OPERATOR for holder in description.holders):

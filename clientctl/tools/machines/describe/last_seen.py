@@ -1,5 +1,5 @@
-"""What deliveries have seen of the cluster, kept in the directory and on each machine, so that it survives
-the loss of either one, and of all the cluster's data."""
+"""What deliveries have last seen of the cluster. The record is kept both in the directory and on each
+machine, so that it survives the loss of either, and the loss of all the cluster's data."""
 
 import json
 from collections.abc import Iterable, Sequence
@@ -14,7 +14,8 @@ LAST_SEEN_FILE: Final = "last-seen.json"
 
 class LastSeen(NamedTuple):
     requires_auth: bool | None = None
-    """True from when authentication was on until the operator accepts that it is off; None if unknown."""
+    """Becomes true when authentication is seen to be on, and stays true until the operator accepts that it is
+    off; None if unknown."""
     lineage: Sequence[int] = ()
     """The cluster's id, and that of its oldest ancestor, which may be the same; empty if unknown."""
     backup: Settings = frozendict()
@@ -22,7 +23,7 @@ class LastSeen(NamedTuple):
 
     @classmethod
     def of_texts(cls, texts: Iterable[str]) -> LastSeen:
-        """Combine the copies of the file. An unreadable one counts for nothing, and is replaced."""
+        """Combine the copies of the file. An unreadable copy is ignored, and is overwritten later."""
         copies = []
         for text in texts:
             with suppress(ValueError, KeyError, TypeError):
@@ -34,13 +35,14 @@ class LastSeen(NamedTuple):
 
     @classmethod
     def of_status(cls, found: ClusterStatus) -> LastSeen:
-        """Without a leader, nodes may not know yet that authentication is on."""
+        """Build the record from the servers' reports. Without a leader, nodes may not know yet that
+        authentication is on, so "off" counts as unknown then."""
         reports = [*filter(None, [found.leader]), *(report for _, report in found.servers())]
         tables = [report.table for report in reports if report.table.cluster_id]
         if not tables:
             return cls()
         ids = [tables[0].cluster_id, *(fork.parent for fork in tables[0].history.ancestors)]
-        has_auth = any(table.policy for table in tables if table.member_id)  # a proxy's may be outdated
+        has_auth = any(table.policy for table in tables if table.member_id)  # a proxy's may be stale
         return cls(has_auth if has_auth or found.leader else None, [ids[0], ids[-1]])
 
     @classmethod

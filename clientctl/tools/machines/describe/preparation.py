@@ -86,10 +86,10 @@ class Change(NamedTuple):
     text: str
     make: Callable[[], object]
     warning: str = ""
-    """What happens to the operator's own lines, if the change touches any."""
+    """What happens to the lines that the operator has added or edited, if the change touches any."""
     is_incidental: bool = False
-    """No service of the cluster depends on it, so a delivery does not ask for `setup`. It makes the change
-    itself, unless that has a warning."""
+    """True if no service depends on the change, so that `deliver` does not require `setup` first. `deliver`
+    makes such a change itself, unless the change has a warning."""
 
 
 class MachineFolders:
@@ -164,7 +164,8 @@ class MachineFolders:
         ]
 
     def revoked(self) -> list[Machine]:
-        """Return the revoked machines. Those whose services may still run have an `ssh`."""
+        """Return the revoked machines. A machine's `ssh` is set as long as its services may still be
+        running."""
         return [self._machine(holder) for holder in self.certificates.holders(revoked=True) if holder.hosts]
 
     def revoked_elsewhere(self) -> list[str]:
@@ -250,7 +251,7 @@ class MachineFolders:
                 yield Change(name, "issued an operator key", issue)
 
     def _is_too_short(self, holder: Holder) -> bool:
-        """True if the description has come to ask for a longer lifetime."""
+        """True if the holder's certificates have a shorter lifetime than the description now asks for."""
         wanted_days = min(self._days, self.description.lifetime_days)
         return self.certificates.lifetime_days(holder.name, holder.role) < wanted_days
 
@@ -276,7 +277,8 @@ class MachineFolders:
         for server in (machine for machine in description.machines if machine.role in _SERVERS):
             folder = self._directory / server.name
             file = folder / (f"{server.name}.toml" if server.role is Role.NODE else PROXY_FILE)
-            # The machine itself says what is wrong with its settings, and the others still get theirs.
+            # If the settings are invalid, skip the targets. The machine reports the error itself, and the
+            # other machines still get their files.
             with suppress(ValueError):
                 wanted[folder / TARGETS_FILE] = scrape_targets(server, description, wanted[file] or "")
         people = [person.name for person in description.people]
@@ -309,11 +311,13 @@ class MachineFolders:
             # Only the endpoints count: the other lines name this directory, which may have moved.
             written = operator_settings(self._in_service_at(last), "")["endpoints"]
             yield _overwritten(path, content, with_value(_read(path) or "", ("endpoints",), written))
-        elif person := next((it for it in self.description.people if it.name == name), None):
+        elif person := next((listed for listed in self.description.people if listed.name == name), None):
             yield _overwritten(path, content, as_toml(person_settings(self._in_service_at(last), person)))
         elif path.suffix == ".toml" and name in machines and manifests.is_edited(path, last):
             earlier = self._in_service_at(last)
-            files = next((settings_of(it, earlier) for it in earlier.machines if it.name == name), {})
+            files = next(
+                (settings_of(listed, earlier) for listed in earlier.machines if listed.name == name), {}
+            )
             yield _overwritten(path, content, as_toml(files.get(path.name, {})))
 
     def _in_service_at(self, manifest: manifests.Manifest) -> Description:
@@ -371,7 +375,8 @@ def set_up(certificates: CertificateDirectory, file: DescriptionFile, days: floa
     """Save the description, and make the folders match it. A description that is refused changes nothing."""
     description = file.description()
     if description.backup:
-        # Recorded, so that a later proxy does not take the backup away from its directory.
+        # Record the default. Otherwise a proxy that is added later would become the default, and the backup
+        # would move away from the machine that has its files.
         file.set("backup-on", description.backup_on)
     folders = MachineFolders(certificates, description, days)
     if certificates.exists:
@@ -428,7 +433,8 @@ def _has_keys(folder: Path, *kinds: str) -> bool:
 
 
 def _with_settings(path: Path, settings: Mapping[str, str]) -> str:
-    """Return the file's text with the addresses of `settings`, or all of these if it does not exist."""
+    """Return the file's text with its address settings updated from `settings`. If the file does not exist,
+    return all of `settings`."""
     if (text := _read(path)) is None:
         return as_toml(settings)
     # The operator's own settings name this directory, which may have moved.

@@ -14,12 +14,14 @@ from clientctl.tools.machines.system_python.host import read_text
 from clientctl.tools.machines.system_python.inspection import Facts
 
 OTHER_HOLDERS: Final = "others"
-"""In the renewing machine's register: those that it does not renew, for a rebuilt directory to revoke."""
+"""The key in the renewing machine's register that lists the holders which that machine does not renew. A
+directory that is rebuilt from the machine needs the list to revoke them."""
 
 
 def files_to_renew(description: Description, directory: Path, facts: Mapping[str, Facts]) -> dict[str, str]:
-    """Return the renewing machine's certificate directory. It reaches the others at the cluster's addresses,
-    which outlast their SSH addresses. For one that has not been inspected, it keeps how it logs in."""
+    """Return the renewing machine's certificate directory. That machine logs in to the others at their
+    cluster addresses, which change less often than their SSH addresses. For a machine that has not been
+    inspected, no login is sent, so the renewing machine keeps the previous one."""
     machines = [machine for machine in description.machines if machine.ssh]
     paths = [*directory.glob("authorities/[!.]*.cr[tl]"), *directory.glob("authorities/[!.]*-ca.key")]
     paths += [path for machine in machines for path in public_files(directory / machine.name)]
@@ -29,15 +31,15 @@ def files_to_renew(description: Description, directory: Path, facts: Mapping[str
     register["holders"] = {machine.name: others.pop(machine.name) for machine in machines}
     files[REGISTER_FILE] = json.dumps(register)
     for machine in (machine for machine in machines if machine.name in facts):
-        own, host = facts[machine.name], machine.hosts[0]
-        user, port = own["user"], own["ssh_port"]
+        machine_facts, host = facts[machine.name], machine.hosts[0]
+        user, port = machine_facts["user"], machine_facts["ssh_port"]
         address = f"[{host}]" if ":" in host else host
         files[f"{machine.name}/{SSH_FILE}"] = (
             f"{user}@{host}" if port == 22 else f"ssh://{user}@{address}:{port}"
         )
         known_as = host if port == 22 else f"[{host}]:{port}"
         files[f"{machine.name}/{renewer.HOST_KEYS}"] = "".join(
-            f"{known_as} {key}" for key in own["host_keys"]
+            f"{known_as} {key}" for key in machine_facts["host_keys"]
         )
     return files
 

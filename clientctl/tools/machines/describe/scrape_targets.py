@@ -18,7 +18,8 @@ _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def scrape_targets(machine: Machine, description: Description, settings: str) -> str:
-    """`settings` is the text of its server's settings. Raises ValueError."""
+    """Return a machine's targets as JSON. `settings` is the text of its server's TOML file. Raises
+    ValueError."""
     groups = []
     for job, instance, url in _programs(machine, description, settings):
         if url:
@@ -31,7 +32,7 @@ def scrape_targets(machine: Machine, description: Description, settings: str) ->
 
 
 def _programs(machine: Machine, description: Description, settings: str) -> Iterator[tuple[str, str, str]]:
-    """Yield the job, the instance and the URL of each."""
+    """Yield the job, the instance and the metrics URL of each program on the machine."""
     name = machine.name
     if machine.role is Role.NODE:
         yield "raftd", name, _metrics_url(settings)
@@ -46,7 +47,7 @@ def _programs(machine: Machine, description: Description, settings: str) -> Iter
 
 
 def _metrics_url(settings: str) -> str:
-    """Prefer one that needs no certificate."""
+    """Return one of the server's metrics URLs, preferring plain HTTP, which needs no certificate."""
     values = {key.replace("_", "-"): value for key, value in tomllib.loads(settings).items()}
     given = values.get("listen-metrics-urls", "")
     urls = [str(url).strip() for url in (given if isinstance(given, list) else str(given).split(","))]

@@ -1,7 +1,7 @@
 """The directory's record of an upgrade that may have changed no server.
 
-The machines record an upgrade only once they have installed it, and one that fails earlier may not even have
-reached them. Without this record, a rollback would then undo the upgrade before it.
+The machines record an upgrade only once they have installed it, and an upgrade that fails earlier may not
+even have reached them. Without this record, a rollback would then undo the previous, successful upgrade.
 
 Functions may raise Refused or OSError.
 """
@@ -17,7 +17,8 @@ FILE: Final = ".attempted-upgrade"
 
 
 def record(directory: Path, number: int | None = None) -> None:
-    """`number` is that of the servers' last upgrade or rollback, once it is known."""
+    """Record an attempt. `number` is the number of the servers' last upgrade or rollback, once it is
+    known."""
     write_text(directory / FILE, json.dumps({"number": number}))
 
 
@@ -29,6 +30,6 @@ def changed_no_server(directory: Path, number: int) -> bool:
     """True if an upgrade was attempted after the one with this number."""
     if (text := read_text(directory / FILE)) is None:
         return False
-    with suppress(ValueError, TypeError, KeyError):  # no number, so it ended before it could change anything
+    with suppress(ValueError, TypeError, KeyError):  # without a number, the attempt ended before any change
         return bool(json.loads(text)["number"] >= number)
     return True

@@ -34,7 +34,8 @@ def lock(
     wait_s: float,
     progress: Callable[[str], None],
 ) -> None:
-    """Keep other runs off the machines until `logins` closes. Raises InvalidSetup if another one stays."""
+    """Keep other runs off the machines until `logins` closes. Raises InvalidSetup if another run still holds
+    a lock after `wait_s`."""
     holder = f"the run {secrets.token_hex(3)} of {signature(directory)}"
     # All runs take the locks in one order, so that no two wait for each other.
     for machine in sorted(
@@ -59,7 +60,8 @@ def lock(
 
 
 def read(machines: Sequence[Machine], logins: Logins) -> tuple[dict[str, Claim], dict[str, str]]:
-    """Return the claims of the machines with SSH, and why those of the others are unknown, by name."""
+    """Ask the machines that have SSH. Return their claims, and the error of each machine that could not be
+    asked, both by name."""
 
     def ask(machine: Machine) -> Claim | str:
         try:

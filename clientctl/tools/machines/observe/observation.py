@@ -39,7 +39,8 @@ from raftd.shared.tls.identity import Role
 
 @dataclass(frozen=True)
 class Observation:
-    """The mappings are by machine name."""
+    """The state of the directory, the machines and the cluster, from which a plan is made. The mappings are
+    by machine name."""
 
     # The directory
     description: Description
@@ -57,24 +58,26 @@ class Observation:
     retention: Mapping[str, Mapping[str, Settings]] = field(default_factory=dict)
     """The result of `retention_in` for each folder."""
     renewal_digest: str = ""
-    """Of the files that the renewing machine should have."""
+    """The digest of the files that the renewing machine should have."""
     software: Offer = field(default_factory=Offer)
 
     # The machines
     inspection: Inspection = field(default_factory=Inspection)
     claims: Mapping[str, Claim] = field(default_factory=dict)
     previews: Mapping[str, remote.Reply] = field(default_factory=dict)
-    """Of those that have raftd, and no other machine's identity."""
+    """What a delivery would change, for each machine that has raftd and is not installed under another
+    identity."""
 
     cluster: ClusterStatus = field(default_factory=ClusterStatus)
     volumes: Mapping[str, restorer.Volume] = field(default_factory=dict)
-    """Of the nodes."""
+    """The nodes' data volumes."""
     format_level: int = 0
-    """Of the nodes' data. It is read only if the offered release could be too old for it."""
+    """The format level of the nodes' data. It is read only if the offered release could be too old for that
+    data."""
     last_seen: LastSeen = field(default_factory=LastSeen)
-    """Including what the servers report now."""
+    """The stored records, combined with what the servers report now."""
     accounts: Accounts | None = None
-    """None if the cluster has not told."""
+    """The cluster's users and roles; None if they could not be read."""
 
     # Only for a restore
     data: Mapping[str, DataContents] = field(default_factory=dict)
@@ -97,7 +100,8 @@ class Observation:
 
     @property
     def servers(self) -> Servers:
-        """Leaves out machines that belong to another cluster, or under another name."""
+        """The nodes and proxies, except machines that are installed for another cluster or under another
+        name."""
         identity_of = self.description.identity_of
         own = [
             machine
@@ -180,7 +184,7 @@ def format_level_for(
     wanted: Release, seen: Observation, logins: Logins, beside: Release | None = None
 ) -> int:
     """Return the format level of the nodes' data, or 0 if it cannot be too high for the `wanted` release.
-    `beside` is a release that they may have run since they were seen."""
+    `beside` is a further release, which the nodes may have run since `seen` was observed."""
 
     def read(node: Machine) -> int:
         facts = seen.inspection.facts[node.name]
@@ -197,7 +201,7 @@ def format_level_for(
 
 
 def fetch_status_over_ssh(folders: MachineFolders, logins: Logins) -> ClusterStatus:
-    # An invalid key of the operator's must not hold up revocations. A later phase reports it.
+    # An invalid operator key must not block revocations. A later phase reports the invalid key.
     with suppress(ValueError):
         return trio.run(fetch_cluster_status, operator_client(folders, logins))
     return ClusterStatus()
@@ -210,7 +214,7 @@ def accounts_of(folders: MachineFolders, logins: Logins) -> Accounts | None:
 
 
 def read_volumes(description: Description, logins: Logins, found: Inspection) -> dict[str, restorer.Volume]:
-    """Return the nodes' volumes by name. A node that does not tell becomes unreachable in `found`."""
+    """Return the nodes' volumes by name. A node that does not answer is added to `found.unreachable`."""
     volumes = {}
 
     def read(node: Machine) -> None:

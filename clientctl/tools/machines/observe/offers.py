@@ -16,7 +16,7 @@ from clientctl.tools.members.cluster_status import Problem
 from clientctl.tools.remedies import Command
 from raftd.shared.tls.identity import Role
 
-_NAME_IT: Final = "run `clientctl deliver --upgrade --software PATH` with the release that you want"
+_NAME_THE_RELEASE: Final = "run `clientctl deliver --upgrade --software PATH` with the release that you want"
 _FINISH_BY_HAND: Final = (
     "run `sudo /opt/raftd/venv/share/raftd/rolling-restart.sh && sudo systemctl try-restart raftd-backup` "
     "there, or install the running release again"
@@ -63,24 +63,40 @@ class Servers:
 
     def prevailing(self, but: str = "") -> str:
         """Return the release that most servers run, or would run if they were started."""
-        in_use = (name for own in self.facts.values() for name in running_on(own) or [own["release"]])
+        in_use = (
+            name
+            for server_facts in self.facts.values()
+            for name in running_on(server_facts) or [server_facts["release"]]
+        )
         return _commonest(name for name in in_use if name != but)
 
     def find(self, name: str) -> Release | None:
-        return next((own["releases"][name] for own in self.facts.values() if name in own["releases"]), None)
+        return next(
+            (
+                server_facts["releases"][name]
+                for server_facts in self.facts.values()
+                if name in server_facts["releases"]
+            ),
+            None,
+        )
 
     def in_use(self) -> set[str]:
         """Return the releases that any server runs or has installed."""
-        return {name for own in self.facts.values() for name in (own["release"], *running_on(own))} - {""}
+        return {
+            name
+            for server_facts in self.facts.values()
+            for name in (server_facts["release"], *running_on(server_facts))
+        } - {""}
 
     @property
     def number(self) -> int:
-        """Of the last upgrade or rollback; 0 if there has been none."""
+        """The number of the last upgrade or rollback; 0 if there has been none."""
         return max((record["number"] for record in self._records()), default=0)
 
     @property
     def last_upgrade(self) -> Upgrade | None:
-        """None if there has been none, or if a release was installed by other means since."""
+        """The record of the last upgrade; None if there has been none, or if a release was installed by other
+        means since."""
         last = max(self._records(), key=lambda record: record["number"], default=None)
         return last if last and self.in_use() <= releases_in(last) else None
 
@@ -91,14 +107,18 @@ class Servers:
 
     def was_missed_by(self, client: Facts) -> bool:
         """True if a client machine has another release because it was off for an upgrade or a rollback."""
-        last, own = self.last_upgrade, client["last_upgrade"]
+        last, server_facts = self.last_upgrade, client["last_upgrade"]
         is_different = client["release"] not in ("", self.prevailing())
-        return is_different and last is not None and (own["number"] if own else 0) < last["number"]
+        return (
+            is_different
+            and last is not None
+            and (server_facts["number"] if server_facts else 0) < last["number"]
+        )
 
     def upgrade_to(self, name: str) -> Upgrade:
-        """Return the record of an upgrade. While a server is still on the release from which the last one
-        began, that stays the one to return to, because no later one has worked on all servers. An upgrade to
-        it is a rollback."""
+        """Return the record for an upgrade to the release `name`. If a server still runs the release from
+        which the last upgrade began, that release remains the rollback target, because no later release has
+        worked on all servers. An upgrade to the rollback target counts as a rollback."""
         last, number = self.last_upgrade, self.number + 1
         if last is None or (last["after"] != name and last["before"] not in self._serving()):
             before = self.prevailing(but=name)
@@ -110,11 +130,17 @@ class Servers:
     def _serving(self) -> set[str]:
         """Return the releases that the nodes and proxies run, or would run if they were started."""
         return {
-            name for own in self.facts.values() for name in serving(releases_by_unit(own)) or [own["release"]]
+            name
+            for server_facts in self.facts.values()
+            for name in serving(releases_by_unit(server_facts)) or [server_facts["release"]]
         } - {""}
 
     def _records(self) -> list[Upgrade]:
-        return [own["last_upgrade"] for own in self.facts.values() if own["last_upgrade"]]
+        return [
+            server_facts["last_upgrade"]
+            for server_facts in self.facts.values()
+            if server_facts["last_upgrade"]
+        ]
 
 
 def releases_in(record: Upgrade) -> set[str]:
@@ -131,8 +157,8 @@ def releases_by_unit(facts: Facts) -> dict[str, str]:
 
 
 def serving(releases: Mapping[str, str]) -> set[str]:
-    """Return the releases that a machine's node or proxyd run, given those of its services by unit. The
-    uploader proves nothing about them."""
+    """Given the release of each of a machine's units, return the releases that its node or proxyd run. The
+    uploader is left out, because it does not show that a release works for servers."""
     return {release for unit, release in releases.items() if release and unit != BACKUP_UNIT}
 
 
@@ -179,14 +205,14 @@ def _previous_release(servers: Servers, directory: Path) -> Offer:
     last = servers.last_upgrade
     if not (last and last["before"]):
         reason = "the servers did not get their release from `clientctl deliver --upgrade`"
-        return Offer(blocker=f"there is nothing to roll back to: {reason}; {_NAME_IT}")
+        return Offer(blocker=f"there is nothing to roll back to: {reason}; {_NAME_THE_RELEASE}")
     if attempts.changed_no_server(directory, servers.number):
         return Offer(
             blocker="there is nothing to roll back: the last attempt to upgrade changed no server; to undo "
             f"the upgrade before it, delete {directory / attempts.FILE}, and run this again"
         )
     if not (release := servers.find(last["before"])):
-        return Offer(blocker=f"no server has the previous release, {last['before']}; {_NAME_IT}")
+        return Offer(blocker=f"no server has the previous release, {last['before']}; {_NAME_THE_RELEASE}")
     return Offer(release, upgrade={**last, "number": servers.number + 1})
 
 

@@ -18,8 +18,8 @@ CALL_TIMEOUT_S: Final = 10.0
 
 
 def refresh_operator(certificates: CertificateDirectory) -> None:
-    """Extend the operator's certificate if it is due. It never leaves the directory, so no machine of the
-    cluster renews it. Raises CertificatesRefused if it cannot be read."""
+    """Extend the operator's certificate if it is due. That certificate never leaves the directory, so the
+    daily renewal does not cover it. Raises CertificatesRefused if it cannot be read."""
     if certificates.is_due(OPERATOR, Role.ADMIN):
         with suppress(CertificatesRefused, OSError), certificates.alone():  # it may still be valid
             certificates.extend(certificates.directory / OPERATOR, None)
@@ -28,7 +28,8 @@ def refresh_operator(certificates: CertificateDirectory) -> None:
 def operator_client(
     folders: MachineFolders, logins: Logins, *, without: Collection[str] = ()
 ) -> Administration:
-    """The machines named in `without` are no endpoints. Raises ValueError for invalid files."""
+    """Return a client for the cluster. The machines named in `without` are not used as endpoints, unless no
+    other machine remains. Raises ValueError for invalid files."""
     description = folders.in_service()
     if others := [machine for machine in description.machines if machine.name not in without]:
         description = replace(description, machines=others)

@@ -23,9 +23,10 @@ from raftd.shared.tls.identity import Role
 CLOCK_SKEW_MAX_S: Final = 120
 """Well within the five minutes by which certificates are backdated."""
 MEMORY_MIN_MIB: Final = 400
-"""What the kernel leaves of 512 MiB."""
+"""The memory that a machine with 512 MiB reports, after the kernel's share."""
 MEMORY_FOR_UPDATES_MIB: Final = 850
-"""What the kernel leaves of 1 GiB, at least. With less, the updates of all but Debian may exhaust it."""
+"""The least memory that a machine with 1 GiB reports. With less, system updates may run out of memory on
+every distribution except Debian."""
 DISK_MIN_MIB: Final = 500
 SYSTEMD_MIN: Final = 250
 PROCESSORS: Final = ("x86_64", "aarch64")
@@ -55,7 +56,7 @@ class Inspection:
     unreachable: dict[str, str] = field(default_factory=dict)
     problems: list[Problem] = field(default_factory=list)
     cut_off: set[str] = field(default_factory=set)
-    """The nodes that have a working peer connection neither to nor from any other."""
+    """The nodes that have no working peer connection with any other node, in either direction."""
     misaddressed: set[str] = field(default_factory=set)
     """The machines that do not have the address on which they should listen."""
 
@@ -82,8 +83,8 @@ def expected_units(machine: Machine, description: Description) -> list[str]:
 
 
 def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Inspection:
-    """Inspect the machines that `logins` has opened. With `stands_in`, listen for a moment in the place of
-    the servers that do not run, so that their ports can be tried too."""
+    """Inspect the machines that `logins` has opened. With `stands_in`, listen briefly on the ports of the
+    servers that are not running, so that the paths to those ports can be tested too."""
     found = Inspection()
     skews_s: dict[str, float] = {}
 
@@ -144,7 +145,8 @@ def lacks_memory_for_updates(facts: Facts) -> bool:
 
 
 def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
-    """Yield a problem for each machine whose SSH destination is another's too: one would get both folders."""
+    """Yield a problem for each machine whose SSH destination is shared with another machine, because one host
+    would get both folders."""
     for machine in (machine for machine in machines if machine.ssh):
         if others := [other.name for other in machines if other.ssh == machine.ssh and other != machine]:
             problem = f"it shares the SSH address {machine.ssh} with {', '.join(others)}"
@@ -155,9 +157,9 @@ def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
             )
 
 
-def _skew_s(asked_at: float, theirs: float, answered_at: float) -> float:
+def _skew_s(asked_at: float, machine_time: float, answered_at: float) -> float:
     """Return how far a machine's clock is certainly ahead of ours; negative if it is behind."""
-    return max(0.0, theirs - answered_at) + min(0.0, theirs - asked_at)
+    return max(0.0, machine_time - answered_at) + min(0.0, machine_time - asked_at)
 
 
 def _clocks(skews_s: Mapping[str, float]) -> Iterator[Problem]:
@@ -176,7 +178,8 @@ def _difference(skew_s: float) -> str:
 
 
 def _needed_paths(description: Description, reached: Sequence[Machine], found: Inspection) -> list[_Path]:
-    """Each target also tries its own port, which tells whether anything listens there."""
+    """Return the connections that must work between the machines. Each target also connects to its own port,
+    which shows whether anything listens there."""
     paths = []
     for target in (machine for machine in reached if machine.name not in found.misaddressed):
         for source in reached:
@@ -195,10 +198,12 @@ def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> Non
     results: dict[_Path, Attempt] = {}
 
     def probe_from(source: Machine) -> None:
-        own = [path for path in paths if path.source == source]
-        targets = [(path.target.hosts[0], path.port) for path in own]
+        source_paths = [path for path in paths if path.source == source]
+        targets = [(path.target.hosts[0], path.port) for path in source_paths]
         with suppress(Refused):  # the next request fails too
-            results.update(zip(own, logins.to(source).call(inspection.probe, targets=targets), strict=True))
+            results.update(
+                zip(source_paths, logins.to(source).call(inspection.probe, targets=targets), strict=True)
+            )
 
     logins.each(probe_from, {path.source for path in paths})
     sources: defaultdict[tuple[str, str, int, str, str], list[str]] = defaultdict(list)
@@ -209,7 +214,7 @@ def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> Non
         error, text = results[path]["error"], results[path]["text"]
         is_down = error == "ECONNREFUSED" and path._replace(source=path.target) not in open_paths
         if error and not is_down:
-            # A new machine is to blame rather than one that serves.
+            # If a new machine cannot reach a configured one, report the problem for the new machine.
             is_source_new = found.facts[target]["is_configured"] and not found.facts[source]["is_configured"]
             sources[source if is_source_new else target, target, path.port, error, text].append(source)
         elif path.port == PEER_PORT:

@@ -19,7 +19,8 @@ PURE_FILE: Final = ".pure"
 """Exists in the certificates' directory from a delivery with --pure until one with --no-pure."""
 BYTES_MAX: Final = 256 * 1024 * 1024
 _CONTROL_HEADER_AT: Final = 72
-"""In a package, after the signature and the member `debian-binary`."""
+"""The offset of the header of control.tar in a Debian package. It follows the signature and the member
+`debian-binary`."""
 _HEADER_BYTES: Final = 60
 _SIZE_FIELD: Final = slice(48, 58)
 _INSTALLER: Final = "deploy/install.sh"

@@ -13,14 +13,14 @@ from raftd.shared.settings.units import format_duration, format_size, parse_dura
 
 
 class _Bound(NamedTuple):
-    """How much a setting keeps. Without a `unit`, the amount compares with any other."""
+    """How much data a setting keeps. A bound without a `unit` can be compared with a bound in any unit."""
 
     text: str
     amount: float
     unit: str = ""
 
     def is_below(self, other: _Bound) -> bool:
-        """True if it keeps less, or may."""
+        """True if this bound keeps less than `other`, or may do so because their units differ."""
         return self.amount < other.amount or len({self.unit, other.unit} - {""}) > 1
 
 
@@ -31,8 +31,9 @@ _AS_MUCH_AS_FITS: Final = _Bound("as much as fits", 2**64)
 
 
 def deletions(seen: Observation, name: str) -> Iterator[str]:
-    """Describe each setting that will keep less on this machine. One that is new to the backup, or a new
-    node, is compared with the others: it takes over their files, or compacts for all when it leads."""
+    """Describe each setting that will keep less on this machine. A machine that newly runs the backup is
+    compared with the previous uploader, whose files it takes over. A new node is compared with the other
+    nodes, because it compacts for all of them when it leads."""
     preview = seen.previews.get(name)
     present = preview.retention if preview else {}
     for subject, settings in seen.coming_retention(name).items():
@@ -51,11 +52,12 @@ def deletions(seen: Observation, name: str) -> Iterator[str]:
 
 
 def _of_stopped_backup(seen: Observation, name: str, coming: Settings) -> list[Settings]:
-    """Return what is on record of the settings with which the backup at the coming URL has last run."""
+    """Return the recorded settings with which a backup last ran at the URL in `coming`."""
     if recorded := seen.last_seen.backup:
         default = {key: value for key, value in coming.items() if key == DEFAULT_LIMIT}
         return [{**recorded, **default}] if recorded.get(URL) == coming.get(URL) else []
-    # Earlier releases have recorded only the limit of cluster.toml, and only while the backup ran.
+    # An older last-seen.json has no `backup`. The machines' records then give only the size limit of
+    # cluster.toml, and only if the backup was configured at their last delivery.
     delivered = (Manifest.parse(claim["manifest"]).settings for claim in seen.claims.values())
     return [
         {**coming, "max-size": str(settings.get("backup-max-size", ""))}

@@ -32,7 +32,7 @@ class Change(NamedTuple):
 
 
 class Rollout:
-    """How the offered release gets to the machines. `targets` are those that get it."""
+    """How the offered release gets to the machines. `targets` are the machines that get the release."""
 
     def __init__(self, seen: Observation, choice: Choice) -> None:
         self._seen, self._choice = seen, choice
@@ -64,19 +64,23 @@ class Rollout:
         if software is not None and software.kind is not Kind.CHECKOUT:
             return ReleaseSource(software.kind, processor)
         holders = {
-            server: own
-            for server, own in self._servers.facts.items()
-            if server != name and self.name in own["releases"]
+            server: server_facts
+            for server, server_facts in self._servers.facts.items()
+            if server != name and self.name in server_facts["releases"]
         }
-        kept = {server: own["releases"][self.name]["kept"] for server, own in holders.items()}
-        alike = tuple(server for server, own in holders.items() if own["processor"] == processor)
-        with_package = tuple(server for server in alike if kept[server] == Kind.PACKAGE)
+        kept = {
+            server: server_facts["releases"][self.name]["kept"] for server, server_facts in holders.items()
+        }
+        same_processor = tuple(
+            server for server, server_facts in holders.items() if server_facts["processor"] == processor
+        )
+        with_package = tuple(server for server in same_processor if kept[server] == Kind.PACKAGE)
         if with_package and _takes_packages(facts):
             return ReleaseSource(Kind.PACKAGE, processor, with_package)
         if facts["is_packaged"]:
             return None
-        if alike:
-            return ReleaseSource(Kind.ARCHIVE, processor, alike)
+        if same_processor:
+            return ReleaseSource(Kind.ARCHIVE, processor, same_processor)
         if software is not None:
             return ReleaseSource(Kind.CHECKOUT, processor)
         with_source = tuple(server for server in holders if kept[server] == Kind.CHECKOUT)
@@ -174,7 +178,7 @@ class Rollout:
         return Change(f" with release {new}, replacing {old}{back}", bool(back))
 
     def mismatch(self) -> str:
-        """Say which machines will have another release than a new one gets."""
+        """Return a warning if the targets will get a different release from the other machines."""
         if self._choice.replaces or not self.targets or not (others := self._with_other_release()):
             return ""
         return (

@@ -43,7 +43,7 @@ class Outcomes:
 
     @contextmanager
     def catching(self, name: str) -> Iterator[None]:
-        """Drop a machine that refuses within the block."""
+        """If the block raises Refused, report the failure and drop the machine."""
         try:
             yield
         except Refused as refused:

@@ -33,14 +33,14 @@ from raftd.shared.tls.identity import Role
 
 
 class Phase(IntEnum):
-    """The folders come before all that needs the cluster, so that revocations take effect whatever its
-    state."""
+    """The phases of a delivery, in order. The folders are installed before any phase that needs the cluster,
+    so that revocations take effect even if the cluster is down."""
 
     TAKE_OVER = auto()
     RECOVER_REVOCATIONS = auto()
     INSTALL_SOFTWARE = auto()
     VACATE = auto()
-    """Retire the proxies and client machines whose addresses others take."""
+    """Retire the proxies and client machines whose addresses are taken over by new machines."""
     INSTALL_FOLDERS = auto()
     RETIRE_OTHERS = auto()
     INSTALL_NGINX = auto()
@@ -57,7 +57,7 @@ class Phase(IntEnum):
     RESTART_NODES = auto()
     CHECK_SERVERS = auto()
     CHANGE_USERS = auto()
-    """Leaves authentication on."""
+    """Authentication is enabled at the end of this phase."""
     RESTART_OTHERS = auto()
     ADMIT_USERS = auto()
     ARRANGE_RENEWAL = auto()
@@ -66,11 +66,12 @@ class Phase(IntEnum):
 
     @property
     def needs_cluster(self) -> bool:
-        """If such a phase is blocked, the later ones of this kind are skipped."""
+        """True if the phase needs a working cluster. If one such phase is blocked, the later ones are
+        skipped."""
         return Phase.BOOTSTRAP <= self <= Phase.CHANGE_USERS or self >= Phase.CHECK_CLIENTS
 
 
-_OF_ROLLBACK: Final = frozenset(
+_ROLLBACK_PHASES: Final = frozenset(
     {
         *(Phase.TAKE_OVER, Phase.INSTALL_SOFTWARE, Phase.START, Phase.RESTART_NODES, Phase.RESTART_OTHERS),
         *(Phase.CHECK_SERVERS, Phase.CHECK_CLIENTS, Phase.CHECK_BACKUP),
@@ -92,14 +93,16 @@ class Options(NamedTuple):
     restores: bool = False
     """The caller adds steps that stop all nodes and give them data."""
     accepts_open: bool = False
-    """The cluster may be without authentication although it is new, or has had it."""
+    """--without-auth: the cluster may run without authentication, although it is new or has had
+    authentication before."""
     records_attempt: bool = False
-    """The caller has begun the directory's record of this upgrade."""
+    """True if the caller has recorded this upgrade as attempted (`observe.attempts`)."""
     place: Place = Place()
     """Where the commands that messages suggest will be typed."""
 
     def needs_cluster(self, phase: Phase) -> bool:
-        """Like `Phase.needs_cluster`. A proxy gets another release only after all nodes have."""
+        """Like `Phase.needs_cluster`. During an upgrade or a rollback, the proxies' restart needs the cluster
+        too, because proxies change their release only after all nodes have."""
         return phase.needs_cluster or (phase is Phase.RESTART_OTHERS and self.software.replaces)
 
 
@@ -112,7 +115,8 @@ def plan_delivery(seen: Observation, options: Options) -> Plan:
 
 
 def revoked_elsewhere(name: str) -> str:
-    """Only the operator knows whether such a holder has left, or has newer keys."""
+    """Return the problem of a holder that another copy of the directory has revoked. It names two remedies,
+    because only the operator knows whether the holder has left or has newer keys."""
     return (
         f"revoked after this directory was copied; run `clientctl setup --remove {name}`, "
         f"or `clientctl certs renew {name}` for new keys"
@@ -120,8 +124,8 @@ def revoked_elsewhere(name: str) -> str:
 
 
 def missing_initial_nodes(seen: Observation, failed: Set[str]) -> str:
-    """Say why no cluster is bootstrapped while these machines have failed: such a node may have the data of
-    one."""
+    """Return why no cluster can be bootstrapped, if a node is among the `failed` machines: that node may have
+    the data of an existing cluster."""
     if not (
         nodes := [
             machine.name
@@ -166,7 +170,7 @@ class _Planner:
             blocker := self._reason_not_to_bootstrap() if is_new else self._foreign_nodes()
         ):
             self._exclude(CLUSTER, blocker)
-        steps = [*self._of_cluster(conflict, is_new=is_new), *self._retirements()]
+        steps = [*self._cluster_steps(conflict, is_new=is_new), *self._retirements()]
         for machine in (
             machine for machine in seen.in_service if machine.ssh and machine.name not in self._excluded
         ):
@@ -182,14 +186,14 @@ class _Planner:
         )
         warnings = list(self._warnings(steps))
         if self._options.software.rolls_back:
-            steps, pending = self._of_rollback(steps)
+            steps, pending = self._rollback_steps(steps)
             if pending:
                 warnings.append(
                     f"a rollback changes only the release; run {seen.mention('deliver')} for the other "
                     f"changes to {', '.join(sorted(pending))}"
                 )
         for problem in self._unfinished_upgrades(steps):
-            if restores:  # it must not count as failed for that
+            if restores:  # an unfinished upgrade must not make a restore fail
                 warnings.append(f"{problem.subject}: {problem}")
             else:
                 self._problems.append((problem.subject, str(problem)))
@@ -217,7 +221,8 @@ class _Planner:
             for problem in self._rollout.blocking_problems(machine):
                 self._exclude(machine.name, str(problem))
         for name, facts in self._with_nginx().items():
-            # A machine that has raftd says so itself, and still takes its certificates.
+            # A machine that already has raftd reports a lack of memory itself, and must still get its
+            # certificates.
             if not facts["is_installed"] and (
                 lack := lack_of_memory(self._description.nginx, facts["memory_mib"])
             ):
@@ -287,7 +292,8 @@ class _Planner:
         return missing_initial_nodes(seen, self._excluded)
 
     def _foreign_nodes(self) -> str:
-        """Say which nodes run beside a serving cluster. Only the operator knows whose data is to stay."""
+        """Return an error text if some nodes belong to another cluster than the serving one. Only the
+        operator can decide whose data to keep."""
         tables = [report.table for report in self._seen.cluster.nodes.values() if report.table.cluster_id]
         leaders = [table for table in tables if table.leader == table.member_id]
         if not leaders:
@@ -295,7 +301,12 @@ class _Planner:
         size = max(len(table.members) for table in leaders)
         largest = {table.cluster_id: table for table in leaders if len(table.members) == size}
         if len(largest) > 1:
-            names = [it.name for table in largest.values() for it in table.members if it.id == table.leader]
+            names = [
+                member.name
+                for table in largest.values()
+                for member in table.members
+                if member.id == table.leader
+            ]
             command = self._seen.mention("deliver", "--replace", "NAME")
             return (
                 f"left alone, because {' and '.join(sorted(names))} lead different clusters; stop raftd on "
@@ -318,7 +329,10 @@ class _Planner:
 
     def _warnings(self, steps: Sequence[Step]) -> Iterator[str]:
         if self._requires_auth() and not self._options.restores:
-            found, changes_users = self._seen.accounts, any(it.phase is Phase.CHANGE_USERS for it in steps)
+            found, changes_users = (
+                self._seen.accounts,
+                any(step.phase is Phase.CHANGE_USERS for step in steps),
+            )
             if found and found.is_enabled:
                 yield from deleted_by_hand(self._description.users, found)
             elif is_open(self._seen.cluster) and not changes_users:
@@ -359,21 +373,24 @@ class _Planner:
 
     # Steps
 
-    def _of_rollback(self, steps: Sequence[Step]) -> tuple[list[Step], set[str]]:
-        """Return the steps that a rollback takes, and the machines whose other changes it leaves pending. It
-        starts and checks no service on a machine that has yet to join, or to get other services."""
+    def _rollback_steps(self, steps: Sequence[Step]) -> tuple[list[Step], set[str]]:
+        """Return the steps that a rollback takes, and the machines whose other changes it leaves pending. A
+        rollback neither starts nor checks the services of a machine that has yet to join the cluster, or
+        whose set of services has yet to change."""
         waiting = {step.name for step in steps if step.phase is Phase.CHANGE_MEMBERS and step.is_final}
         waiting |= {machine.name for machine in self._description.machines if not self._is_set_up(machine)}
-        of_services = (Phase.START, Phase.CHECK_CLIENTS, Phase.CHECK_BACKUP)
+        service_phases = (Phase.START, Phase.CHECK_CLIENTS, Phase.CHECK_BACKUP)
         taken = [
             step
             for step in steps
-            if step.phase in _OF_ROLLBACK and not (step.phase in of_services and step.name in waiting)
+            if step.phase in _ROLLBACK_PHASES and not (step.phase in service_phases and step.name in waiting)
         ]
         with_files = {name for name, preview in self._seen.previews.items() if preview.files}
-        return taken, waiting | with_files | {it.name for it in steps if it.is_final and it not in taken}
+        return taken, waiting | with_files | {
+            step.name for step in steps if step.is_final and step not in taken
+        }
 
-    def _of_cluster(self, conflict: str, *, is_new: bool) -> Iterator[Step]:
+    def _cluster_steps(self, conflict: str, *, is_new: bool) -> Iterator[Step]:
         if conflict:
             yield Step(Phase.TAKE_OVER, CLUSTER, f"take over, although {conflict}", is_final=True)
         if self._recovers:
@@ -404,10 +421,12 @@ class _Planner:
         if found is None:
             if enables:
                 names = ", ".join(
-                    (ROOT, *(f"{it.name} (as root)" if it.is_admin else it.name for it in declared))
+                    (ROOT, *(f"{user.name} (as root)" if user.is_admin else user.name for user in declared))
                 )
                 text = f"{UNSEEN_USERS} {names}"
-                yield Step(Phase.CHANGE_USERS, CLUSTER, text, is_final=any(it.is_admin for it in declared))
+                yield Step(
+                    Phase.CHANGE_USERS, CLUSTER, text, is_final=any(user.is_admin for user in declared)
+                )
         elif enables or found.is_enabled:
             for change in changes_for(declared, found):
                 is_final = change.withdraws or (change.widens and is_in_use)
@@ -440,7 +459,8 @@ class _Planner:
             yield Step(Phase.INSTALL_FOLDERS, CLUSTER, f"revoke {', '.join(revoked)}", is_final=True)
 
     def _newly_revoked(self) -> list[str]:
-        """Return the holders that `setup` has revoked, and that a machine still takes for valid."""
+        """Return the holders that `setup` has revoked, and that a machine's last delivery still lists as
+        valid."""
         delivered = [Manifest.parse(claim["manifest"]) for claim in self._seen.claims.values()]
         return [
             name
@@ -510,7 +530,7 @@ class _Planner:
         if starting := [unit for unit in units if unit in stopped]:
             is_stopped = self._options.restores and machine.role is Role.NODE
             change = self._rollout.by_starting(
-                name, [it for it in starting if is_stopped or it not in running]
+                name, [unit for unit in starting if is_stopped or unit not in running]
             )
             text = f"enable and start {', '.join(starting)}{change.text}"
             yield Step(Phase.START, name, text, is_final=change.goes_back)
@@ -536,21 +556,21 @@ class _Planner:
 
     def _renewal(self, machine: Machine) -> Iterator[Step]:
         name, chosen, parts = machine.name, self._description.renew_on, self._seen.inspection.renewals
-        if (own := parts.get(name)) is None:
+        if (part := parts.get(name)) is None:
             return
         phase = Phase.ARRANGE_RENEWAL
-        if name != chosen and own["has_ca_keys"]:
+        if name != chosen and part["has_ca_keys"]:
             yield Step(phase, name, "stop renewing, and delete the CA keys", is_final=not chosen)
-        if not chosen and own["accepted_keys"]:
+        if not chosen and part["accepted_keys"]:
             yield Step(phase, name, "remove the SSH key used for renewals")
-        if chosen not in parts:  # while it cannot be asked, its key stays authorized
+        if chosen not in parts:  # if that machine is unreachable, its key stays authorized
             return
         will_change = self._seen.retiring or self._recovers
         is_incomplete = not parts.keys() <= set(parts[chosen]["renewed"])
         is_outdated = (
             will_change or is_incomplete or parts[chosen]["working_with"] != self._seen.renewal_digest
         )
-        if own["login_keys"] != [parts[chosen]["key"]]:
+        if part["login_keys"] != [parts[chosen]["key"]]:
             yield Step(phase, name, f"accept renewals from {chosen}")
         if name == chosen and is_outdated:
             yield Step(phase, name, "renew all certificates now and daily, using the CA keys")
@@ -561,7 +581,7 @@ class _Planner:
         return bool(self._seen.last_seen.requires_auth) and not self._options.accepts_open
 
     def _is_set_up(self, machine: Machine) -> bool:
-        """False if a machine is seen to have other services than its folder."""
+        """False if a machine's enabled services are known to differ from those in its folder."""
         if (facts := self._facts.get(machine.name)) is None:
             return True
         units = (facts["units"][unit] for unit in expected_units(machine, self._description))
@@ -574,7 +594,7 @@ class _Planner:
         return {proxy.name: self._facts[proxy.name] for proxy in proxies if proxy.name in self._facts}
 
     def _preview(self, machine: Machine) -> Reply | None:
-        """Nothing is known of an installation that does not work, and is about to be replaced."""
+        """Return a machine's preview; None if its installation is broken and is about to be replaced."""
         preview = self._seen.previews.get(machine.name)
         return None if preview and not preview.node and machine in self._gets_software else preview
 

@@ -11,10 +11,11 @@ from clientctl.tools.machines.plan.outcomes import CLUSTER, Outcomes
 class Step(NamedTuple):
     phase: Enum
     name: str
-    """That of a machine, or `CLUSTER`."""
+    """The name of a machine, or `CLUSTER`."""
     text: str
     is_final: bool = False
-    """Whether it needs confirmation: it cannot be undone, widens access, or goes to an older release."""
+    """True if the step needs confirmation, because it cannot be undone, widens access, or goes to an older
+    release."""
     units: Sequence[str] = ()
     """The services that it restarts or reloads."""
 

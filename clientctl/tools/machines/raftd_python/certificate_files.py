@@ -28,7 +28,8 @@ _CA_FILES: Final = ("client-ca.crt", "peer-ca.crt", "server-ca.crt", "operator/s
 _LISTS: Final = {"client.crl": "client-ca.crt", "peer.crl": "peer-ca.crt"}
 _PAIRS: Final = {f"{kind}.key": f"{kind}.crt" for kind in ("client", "peer", "server", "operator/client")}
 NAMES: Final = (*_CA_FILES, *_LISTS, *(name for pair in _PAIRS.items() for name in pair))
-"""All that is installed, in this order. A program that reads between a key and its certificate retries."""
+"""The files that are installed, in this order. A program that reads a new key before its certificate is
+installed sees the mismatch, and retries."""
 ARCHIVE_BYTES_MAX: Final = 16 * 1024 * 1024
 _BAD_CONFIGURATION: Final = "2"
 """The exit status after which systemd does not restart a service."""
@@ -40,7 +41,7 @@ class _Verdict(Enum):
     INSTALL = auto()
     UNCHANGED = auto()
     DROPS_REVOCATIONS = auto()
-    """A list that would take a revocation back."""
+    """A revocation list that lacks a revocation of the installed list."""
     DAMAGED = auto()
     """A list that its CA has not signed."""
     INSTALLED_IS_NEWER = auto()
@@ -60,7 +61,7 @@ def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str
     for name, ca in _LISTS.items():
         if drops_revocations(new[ca], installed[name], new[name]):
             verdicts[name], verdicts[ca] = _Verdict.DROPS_REVOCATIONS, _Verdict.COUNTERPART_KEPT
-        # While nothing is revoked, a damaged list takes nothing back.
+        # If nothing is revoked, a damaged list drops no revocation, so it needs a check of its own.
         elif lists_by(new[ca], installed[name]) and not lists_by(new[ca], new[name]):
             verdicts[name] = _Verdict.DAMAGED
     for key, certificate in _PAIRS.items():
@@ -72,8 +73,8 @@ def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str
 
 
 class CertificateFiles:
-    """Compares the `offered` texts with the installed files, by their names in a folder. Other names than
-    `NAMES` are ignored. May raise OSError."""
+    """Compares the `offered` texts with the installed files, by their names in a folder. Names that are not
+    in `NAMES` are ignored. May raise OSError."""
 
     def __init__(self, offered: Mapping[str, str], tls: Path, operator: Path) -> None:
         self._tls, self._operator = tls, operator
@@ -120,8 +121,8 @@ class CertificateFiles:
         ]
 
     def is_old_copy(self, name: str) -> bool:
-        """True if the installed list is of the same CAs as the offered one, and has all its
-        revocations."""
+        """True if the installed revocation list is from the same CAs as the offered list, and has all the
+        offered list's revocations."""
         ca_bundle = self._offered.get(_LISTS[name], "")
         is_of_same = self.installed[_LISTS[name]] == ca_bundle
         return is_of_same and not drops_revocations(ca_bundle, self._offered[name], self.installed[name])
@@ -170,7 +171,8 @@ def _unpacked(stream: IO[bytes]) -> dict[str, str]:
 
 
 def _revive_services() -> None:
-    """Running services notice new files. One that started with expired certificates has stopped for good."""
+    """Restart the services that have exited because of their configuration, such as expired certificates.
+    systemd does not restart those. Running services notice new files by themselves."""
     systemd = Systemd()
     for unit in systemd.services("failed"):
         if systemd.show(unit, "ExecMainStatus") == _BAD_CONFIGURATION:

@@ -27,7 +27,7 @@ UNKNOWN: Final = None
 _SMALL_BUCKETS: Final = ("meta", "auth", "authRoles", "authUsers")
 _CRC_BYTES: Final = 4
 _FORMAT_LEVEL_AT: Final = 4
-"""Its place among the fields of a membership (`raftd.store.meta.membership`)."""
+"""The index of the format level among the fields of a membership (`raftd.store.meta.membership`)."""
 _READ_BYTES: Final = 1 << 20
 
 
@@ -82,7 +82,8 @@ def replace_buckets(path: str, buckets: HexBuckets) -> None:
 
 
 def of_directories(paths: list[str]) -> dict[str, DataContents]:
-    """Return the contents by path, of those that can be read. It changes no file, and takes no lock."""
+    """Return the contents of each data directory that can be read, by path. This changes no file, and takes
+    no lock."""
     found = {}
     for path in paths:
         with suppress(lmdb.Error, OSError, ValueError, TypeError, IndexError):

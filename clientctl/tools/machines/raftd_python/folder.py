@@ -19,7 +19,8 @@ TARGETS_FILE: Final = "prometheus-targets.json"
 
 
 def read_folder(folder: Path) -> dict[str, str]:
-    """Return the files that a machine gets of its folder, by relative path. It gets no other names."""
+    """Return the files of a folder that are sent to its machine, by relative path. Files with unknown names
+    are not sent."""
     names = [*NAMES, CLIENT_FILE]
     if (folder / "peer.crt").exists():
         names += [f"{_node_of(folder)}.toml", BACKUP_FILE, TARGETS_FILE]
@@ -29,7 +30,7 @@ def read_folder(folder: Path) -> dict[str, str]:
 
 
 def stray_files(folder: Path) -> list[Path]:
-    """Return the files that look as if the machine would get them, although it does not."""
+    """Return the settings and certificates in a folder that are not sent, because their names are unknown."""
     taken, suffixes = read_folder(folder), (".toml", *PEM_SUFFIXES)
     return [
         path for path in sorted(folder.glob("[!.]*")) if path.suffix in suffixes and path.name not in taken
@@ -61,7 +62,8 @@ def units_of(files: Mapping[str, str]) -> dict[str, str]:
 
 
 def _node_of(folder: Path) -> str:
-    """The certificate tells, because a copy of the folder may have any name."""
+    """Return the name of a folder's node. It is read from the certificate, because a copy of the folder may
+    have any name."""
     with suppress(ValueError, IndexError, x509.ExtensionNotFound):
         certificate = x509.load_pem_x509_certificate((read_text(folder / "peer.crt") or "").encode())
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

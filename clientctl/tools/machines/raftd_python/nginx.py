@@ -33,7 +33,8 @@ SIBLINGS_DIRECTORY: Final = "/run/raftd-proxyd"
 MEMORY_PER_PROXYD_MIB: Final = 128
 PROXYD_FILES: Final = 65536
 MEMORY_PER_CLIENT_BYTES: Final = 128 * 1024
-"""What bounds a proxyd's connections, as in its unit and in `raftd.serving.transport.descriptors`."""
+"""These two limit a proxyd's connections. They repeat the values in its systemd unit and in
+`raftd.serving.transport.descriptors`."""
 NGINX_FILES: Final = 1024 * 1024
 """The most that Linux allows by default."""
 BACKLOG: Final = 4096
@@ -212,7 +213,8 @@ def _stride(ports: set[int]) -> int:
 
 
 def worker_connections(count: int, memory_bytes: int) -> int:
-    """Return enough for one worker to carry all that the proxyd admit, and a full backlog."""
+    """Return NGINX's `worker_connections`: enough for one worker to carry all clients that the proxyd
+    processes admit, and a full backlog."""
     rounded_bytes = 1 << (memory_bytes - 1).bit_length()  # or each update of the kernel would change the file
     clients = min(count * PROXYD_FILES, rounded_bytes // MEMORY_PER_CLIENT_BYTES)
     return min(2 * (clients + BACKLOG), NGINX_FILES)
@@ -225,7 +227,9 @@ def configuration(address: str, count: int) -> str:
         addresses.append(address.replace("0.0.0.0", "[::]"))
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     text = _CONFIGURATION.format(
-        process="\n".join([*(f"include {it};" for it in STREAM_MODULES), "pid /run/raftd-nginx/nginx.pid;"]),
+        process="\n".join(
+            [*(f"include {module};" for module in STREAM_MODULES), "pid /run/raftd-nginx/nginx.pid;"]
+        ),
         access_log="syslog:server=unix:/dev/log,nohostname",
         log_prefix="",
         **_fields(addresses, range(FIRST_PORT, FIRST_PORT + count), memory_bytes),

@@ -64,13 +64,15 @@ from clientctl.tools.machines.system_python.host import (
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT, Systemd
 
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
-"""The states of a node. The middle ones begin its status text in systemd."""
+"""The states of a node. While a node is FORMING or JOINING, its status text in systemd begins with that
+word."""
 BOOTSTRAPPED_FILE: Final = "founded"
 """This file exists in the CAs' directory, and in each node's folder, once a delivery has seen the
 cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
 RESTART_ROUNDS_MAX: Final = 4
-"""The proxyd behind NGINX restart in this many groups after the first, so that it takes under a minute."""
+"""After the first proxyd behind NGINX, the others restart in at most this many groups, so that the whole
+restart takes under a minute."""
 _SERVICE_CHECK: Final = "clientctl.tools.backup.service_check"
 
 
@@ -100,8 +102,9 @@ class _Edit(NamedTuple):
 
 
 class Receiver:
-    """This machine. Below a `root` other than "", only files change. `changes` says what has been done.
-    `outdated` has the invocations of the services that need a restart for another reason than their settings.
+    """Carries out requests on this machine. With a `root` directory, it changes only files below that
+    directory, and no services. `changes` describes what has been done. `outdated` has the invocations of the
+    services that need a restart for another reason than their settings.
 
     Methods may raise Refused or OSError.
     """
@@ -111,7 +114,8 @@ class Receiver:
     ) -> None:
         self.changes: list[str] = []
         self.started: dict[str, str] = {}
-        """The invocation of each service that was started or restarted; empty for one that has failed to."""
+        """The invocation of each service that was started or restarted; empty for a service that has failed
+        to start."""
         self._outdated = outdated
         self._files = files
         self._root = root
@@ -197,10 +201,11 @@ class Receiver:
             self.changes.append(f"stopped {BACKUP_UNIT}")
 
     def start(self) -> None:
-        """Enable the services, and start those that are not running. Then remove the proxyd and the NGINX
-        whose place they take."""
+        """Enable the services, and start any that are not running. Then remove the proxyd or NGINX services
+        that they replace."""
         surplus = self._surplus_proxies()
-        # The first proxyd behind NGINX has the metrics port of the single one, so the others serve meanwhile.
+        # The first proxyd behind NGINX uses the same metrics port as a proxyd without NGINX, so those two
+        # cannot run together. The other instances serve during the switch.
         first, *others = instances(proxyd_count(self._files) or 1).values()
         if "proxyd" in surplus.values():
             for unit in others:
@@ -227,8 +232,8 @@ class Receiver:
     def reload_nginx(self) -> None:
         """Give NGINX its new configuration, if it has one, and move all clients to its new workers.
 
-        Former workers serve their connections by the former configuration. A proxyd that restarts sends its
-        clients away gracefully.
+        NGINX's old workers keep serving their connections with the old configuration. Restarting each proxyd
+        ends those connections gracefully, and the clients reconnect to the new workers.
         """
         if NGINX_UNIT in self._stale():
             for unit in self._instances:
@@ -261,7 +266,7 @@ class Receiver:
         return bool(self._node) and not settings.exists() and not entries_of(self._data)
 
     def join(self) -> None:
-        """Start the node so that it can join. The caller knows that it is no member."""
+        """Start the node so that it can join. The caller has checked that the node is not a member."""
         if self._node_state() == MEMBER:
             self._systemd.control("stop", self._node)
             self._set_data_aside()
@@ -312,8 +317,9 @@ class Receiver:
             raise Refused(f"the folder's {mismatches[0]}; give it new ones with `clientctl certs renew`")
 
     def _install_certificates(self, *, updates: bool, takes_over: bool) -> None:
-        """Somebody may install an old copy of a folder by hand, which is without `updates`. That does no
-        harm, because the machine keeps its own lists."""
+        """Install the certificates, unless the folder would drop revocations. An installation by hand, which
+        has no `updates`, may use an old copy of the folder. That is allowed, because the machine keeps its
+        newer revocation lists."""
         files = self._certificates
         if files.shrinking and (updates or not all(map(files.is_old_copy, files.shrinking))):
             raise Refused(
@@ -323,7 +329,7 @@ class Receiver:
         files.install("" if self._root else "raftd", takes_over=takes_over)
         kinds = ("revocation lists" if name.endswith(".crl") else "certificates" for name in files.changed)
         self.changes += [f"installed {kind}" for kind in dict.fromkeys(kinds)]
-        if not updates:  # a delivery expects newer ones, because a machine may renew them
+        if not updates:  # in a delivery, newer files are normal: they come from the daily renewal
             self.changes += [
                 f"kept {files.path(name)}, which is newer" for name in (*files.shrinking, *files.newer)
             ]
@@ -436,8 +442,8 @@ class Receiver:
             or not differs_only_in_machines(installed, text)
         ):
             return unit
-        # A proxy follows the members, or else is told to `reconnect`.
-        # A member is not harmed by listing former ones.
+        # Only the lists of machines differ. A proxy needs no restart for that, because it follows the
+        # members, or else is told to `reconnect`. A member needs none if its list only loses entries.
         is_harmless = unit != self._node or (
             not adds_members(installed, text) and self._node_state() == MEMBER
         )
@@ -447,7 +453,7 @@ class Receiver:
         return BACKUP_FILE not in self._files and (self._delivered / BACKUP_FILE).exists()
 
     def _start(self, unit: str) -> None:
-        # First, because systemd may still succeed with a start that fails now.
+        # Enable first: if the start fails now, systemd's later retry may still succeed.
         if not self._systemd.is_enabled(unit):
             self._systemd.control("enable", unit)
             if self._systemd.is_running(unit):
@@ -456,19 +462,22 @@ class Receiver:
             self._run_unit("start", unit)
 
     def _restart_instances(self) -> None:
-        """The first restarts alone, because it may fail."""
+        """Restart the stale proxyd instances in groups. The first instance restarts alone, so that broken
+        settings stop only that one."""
         stale = list(filter(self._systemd.is_stale, self._instances))
         size = math.ceil(len(self._instances) / RESTART_ROUNDS_MAX)
         for group in filter(None, (stale[:1], *batched(stale[1:], size, strict=False))):
             self._run_unit("restart", *group)
 
     def _stand_in_for_proxyd(self) -> None:
-        """Let `systemctl start proxyd` start NGINX and its proxyd. Disabling them undoes this."""
+        """Make `systemctl start proxyd` start NGINX and the proxyd instances behind it. Disabling those units
+        undoes this."""
         if self._instances:
             self._systemd.control("add-wants", "proxyd.service", *self._instances, NGINX_UNIT)
 
     def _hand_ports_over(self, former: list[str], unit: str) -> None:
-        """Start `unit` in the place of the `former` services, which return if that fails."""
+        """Start `unit` in place of the `former` services. If it fails to start, start the former services
+        again."""
         # Enabling and disabling are slow, so they come before the port closes.
         self._systemd.control("enable", unit)
         self._systemd.control("disable", *former)
@@ -525,7 +534,8 @@ class Receiver:
             return EMPTY
         status = self._systemd.show(self._node, "StatusText") if self._systemd.is_running(self._node) else ""
         state = next((state for state in (FORMING, JOINING) if status.startswith(state)), MEMBER)
-        # A node that forms a cluster, and would have marked an empty directory, has been restored.
+        # A node without data would have marked its directory as empty. So a node that has data and is still
+        # forming a cluster has been restored, and counts as a member.
         return MEMBER if state == FORMING else state
 
     def _run_unit(self, verb: str, *units: str) -> None:
@@ -535,7 +545,9 @@ class Receiver:
         try:
             systemd.control(verb, *units)
         except Refused as refused:
-            self.started |= {it: systemd.invocation(it) if systemd.is_running(it) else "" for it in units}
+            self.started |= {
+                name: systemd.invocation(name) if systemd.is_running(name) else "" for name in units
+            }
             unit = min(units, key=self.started.__getitem__)
             raise Refused(f"{unit} failed to start: {journal.failure(unit) or refused}") from None
         if systemd.is_present:
@@ -544,12 +556,14 @@ class Receiver:
 
 
 def _only_moves_endpoints(edit: _Edit) -> bool:
-    """Such an edit is never undone, because the former machines may be gone."""
+    """True if an edit changes only the endpoints in clientctl.toml. Such an edit is never undone, because the
+    former machines may be gone."""
     return edit.path.name == CLIENT_FILE and differs_only_in_machines(read_text(edit.path) or "", edit.text)
 
 
 def _hand_over(directory: Path) -> None:
-    """Let the user raftd write to a directory. One with other files keeps its owner."""
+    """Make sure that the user raftd can write to a directory. The directory's owner is changed only if it is
+    empty."""
     if not entries_of(directory):
         with suppress(OSError):  # the next check decides
             shutil.chown(directory, "raftd", "raftd")

@@ -14,7 +14,7 @@ from clientctl.tools.machines.raftd_python.folder import unit_of
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, environment_of
 
 Settings = Mapping[str, str]
-"""By the name of the flag, without dashes in front. Those that are not set are absent."""
+"""The values by flag name, without the leading dashes. Flags that are not set are absent."""
 BACKUP, HISTORY = "backup", "history"
 DEFAULT_LIMIT: Final = "default-limit"
 """Among a backup's settings: the default size limit that its uploader has recorded, in bytes."""

@@ -10,7 +10,8 @@ from clientctl.tools.machines.raftd_python.toml_text import with_value
 BACKUP_FILE: Final = "backup.env"
 _STATE: Final = "initial-cluster-state"
 _LISTS: Final = ("initial-cluster", "endpoints", _STATE)
-"""The settings that say where a server's cluster is. The folder's replace a machine's own."""
+"""The settings that say where a server's cluster is. The folder's values always replace those on the
+machine."""
 _QUOTED: Final = r"""'[^']*'|"(?:[^"\\]|\\.)*\""""
 _VARIABLE: Final = re.compile(
     rf"^[ \t]*([A-Za-z_]\w*)[ \t]*=((?:[ \t]*(?:{_QUOTED}))*)((?:\\.|[^\n])*)\n?",
@@ -139,7 +140,7 @@ def differences(name: str, installed: str, wanted: str) -> list[str]:
 
 
 def differs_only_in_machines(installed: str, text: str) -> bool:
-    """True if two TOML texts are equal but for where they say that the cluster is."""
+    """True if two TOML texts differ at most in the settings in `_LISTS`."""
     lists = dict.fromkeys(_LISTS)
     return tomllib.loads(installed) | lists == tomllib.loads(text) | lists
 

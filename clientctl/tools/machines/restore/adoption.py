@@ -1,5 +1,5 @@
-"""The rules that make restored data fit the delivered cluster, and that say what changes with it: whose data
-it is, authentication, the users and the backup. They do no I/O."""
+"""Adapts restored data to the cluster that *adopts* it, and describes what will change: the origin of the
+data, authentication, the users and the backup. This module does no I/O."""
 
 import time
 from collections.abc import Collection, Iterator, Sequence
@@ -47,16 +47,19 @@ def with_evidence_of_auth(seen: Observation) -> Observation:
 
 
 def of_snapshot(seen: Observation, options: Options, snapshot: Snapshot) -> Adoption:
-    """For a snapshot that the nodes are about to restore. Raises InvalidSetup."""
+    """Return the adoption of a snapshot that the nodes are about to restore. Raises InvalidSetup."""
     forks = ancestors_in(_rows(snapshot, "meta").get(SNAPSHOT_KEY, b""), snapshot.revision)
     lineage, ids = seen.last_seen.lineage, [fork.parent for fork in forks]
     # A restore point of the backup has no digest, and is always of this cluster's lineage.
     is_unrelated = bool(snapshot.digest) and set(lineage).isdisjoint(ids)
-    # A file that names a cluster may well be ours, if we do not know our own lineage.
+    # If this cluster's lineage is unknown, a snapshot that names a cluster may well be this cluster's, so it
+    # does not count as foreign.
     auth = _adopt_auth(seen, options, snapshot, is_foreign=is_unrelated and bool(lineage or not ids))
     buckets = _adopt_lineage(snapshot, forks, lineage) if is_unrelated and lineage else {}
     reached, now_s = reached_revision(seen), time.time()
-    if first_revision(reached, now_s) > first_revision(snapshot.revision, now_s):  # it is ahead of the clock
+    if first_revision(reached, now_s) > first_revision(
+        snapshot.revision, now_s
+    ):  # revisions ahead of the clock
         meta = from_hex(buckets["meta"]) if buckets else _rows(snapshot, "meta")
         meta[REACHED_KEY] = max(meta.get(REACHED_KEY, b""), reached.to_bytes(8))
         buckets = {"meta": in_hex(meta.items())}
@@ -69,7 +72,8 @@ def of_snapshot(seen: Observation, options: Options, snapshot: Snapshot) -> Adop
 
 
 def _adopt_auth(seen: Observation, options: Options, snapshot: Snapshot, *, is_foreign: bool) -> Adoption:
-    """Keep authentication on if the snapshot or the cluster has it, and then let the delivered users in."""
+    """Keep authentication on if the snapshot or the cluster has it, and in that case add the users that
+    `deliver` declares."""
     head, roles, users = (_rows(snapshot, name) for name in ("auth", "authRoles", "authUsers"))
     had_auth = head.get(_ENABLED) == b"\1"
     if not (had_auth or snapshot.is_newest):
@@ -89,8 +93,9 @@ def _adopt_auth(seen: Observation, options: Options, snapshot: Snapshot, *, is_f
 
 
 def _adopt_lineage(snapshot: Snapshot, forks: Sequence[Fork], lineage: Sequence[int]) -> HexBuckets:
-    """Add this cluster's lineage to the snapshot's ancestors, so that the proxies and the uploader follow.
-    They share no revision with it, so no client resumes."""
+    """Add this cluster's lineage to the snapshot's ancestors, so that the proxies and the uploader accept the
+    restored cluster as a successor. The added ancestors share no revision with the snapshot, so no client
+    resumes a watch."""
     adopted = [Fork(parent, 0) for parent in dict.fromkeys(lineage)]
     ancestors = pack([list(fork) for fork in (*forks[: ANCESTORS_MAX - len(adopted)], *adopted)])
     return {"meta": in_hex((_rows(snapshot, "meta") | {SNAPSHOT_KEY: ancestors}).items())}
@@ -103,8 +108,8 @@ def _rows(snapshot: Snapshot, bucket: str) -> dict[bytes, bytes]:
 def of_data(
     seen: Observation, options: Options, copies: Sequence[DataContents], *, is_in_use: bool
 ) -> Adoption:
-    """For data that the nodes have already, when a restore is finished or undone. `is_in_use` is true if the
-    running cluster has it. Raises InvalidSetup."""
+    """Return the adoption of data that the nodes already have, when a restore is finished or undone.
+    `is_in_use` is true if the cluster is running on that data. Raises InvalidSetup."""
     newest = max(copies, key=lambda copy: (copy["auth_revision"], copy["written_ms"]), default=None)
     had_auth = not is_open(seen.cluster) if is_in_use else bool(newest and newest["has_auth"])
     has_auth = had_auth or _must_protect(seen, options)
@@ -119,7 +124,9 @@ def of_data(
             notes.insert(
                 0, f"Data: from cluster {newest['cluster_id']:x}, as of {_moment(newest['written_ms'])}"
             )
-        missing = [it.name for it in _delivered_users(seen) if has_auth and it.name not in newest["users"]]
+        missing = [
+            user.name for user in _delivered_users(seen) if has_auth and user.name not in newest["users"]
+        ]
         notes.append(_users_note(seen, [*newest["users"], *missing], missing))
     return Adoption([*notes, *_backup_notes(seen, "continues with that data")], has_auth, {})
 
@@ -144,30 +151,38 @@ def _delivered_users(seen: Observation) -> list[User]:
 def _add_users(
     declared: Sequence[User], users: dict[bytes, bytes], roles: dict[bytes, bytes], *, is_foreign: bool
 ) -> list[str]:
-    """Give a snapshot's rows the declared users that they lack, and return the names that this concerns. A
-    user or a record in the snapshot stays as it is, unless it was meant for a holder of the same name in
-    another cluster."""
+    """Add the missing declared users to a snapshot's `users` and `roles`, and return the names of the users
+    who got a role. A user that the snapshot already has, or has a record of, is left alone, unless the
+    snapshot `is_foreign`: that user then belongs to a holder of the same name in another cluster."""
     granted = []
-    for it in declared:
-        name, record = it.name.encode(), (RECORD + it.name).encode()
-        if (name in users or record in roles) and not is_foreign and it.name != ROOT:
+    for declared_user in declared:
+        name, record = declared_user.name.encode(), (RECORD + declared_user.name).encode()
+        if (name in users or record in roles) and not is_foreign and declared_user.name != ROOT:
             continue
-        if name in users and it.is_admin and it.name != ROOT:  # its password is somebody else's
+        if (
+            name in users and declared_user.is_admin and declared_user.name != ROOT
+        ):  # others know its password
             continue
         user = StoredUser(name=name, options=UserAddOptions(no_password=True))
         if name in users:
             user = StoredUser.FromString(users[name])
-        role = StoredRole(name=it.role.encode(), keyPermission=as_messages(it.permissions))
+        role = StoredRole(
+            name=declared_user.role.encode(), keyPermission=as_messages(declared_user.permissions)
+        )
         # A role of that name with other permissions is somebody else's.
-        while not it.is_admin and role.name in roles and StoredRole.FromString(roles[role.name]) != role:
+        while (
+            not declared_user.is_admin
+            and role.name in roles
+            and StoredRole.FromString(roles[role.name]) != role
+        ):
             role.name += b"-machine"
         if role.name.decode() not in user.roles:
             roles.setdefault(role.name, role.SerializeToString())
             user.roles.append(role.name.decode())
             users[name] = user.SerializeToString()
-            granted.append(it.name)
-            if it.name != ROOT:
-                recorded = StoredRole(name=record, keyPermission=as_messages(it.record))
+            granted.append(declared_user.name)
+            if declared_user.name != ROOT:
+                recorded = StoredRole(name=record, keyPermission=as_messages(declared_user.record))
                 roles[record] = recorded.SerializeToString()
     return granted
 

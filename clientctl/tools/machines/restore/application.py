@@ -42,14 +42,16 @@ class Source(NamedTuple):
     """What to restore."""
 
     command: str
-    """The arguments that have chosen it, as they were typed: '15m ago' must resume what it has begun."""
+    """The arguments that have chosen the source, as they were typed. Repeating a command with a relative time
+    such as '15m ago' must resume the same restore."""
     file: Path | None = None
     flags: Sequence[str] = ()
     """For `backup restore`."""
 
 
 class Restore(Delivery):
-    """`is_done` tells after `apply` whether the nodes have their data, whatever else has failed."""
+    """A delivery with the phases of a restore. After `apply`, `is_done` is true if the nodes have their data,
+    even if another step has failed."""
 
     def __init__(
         self,
@@ -69,7 +71,8 @@ class Restore(Delivery):
 
     def apply(self) -> None:
         super().apply()
-        # Last of all: from now on, the same command would restore again, and drop the writes since.
+        # Mark the restore as finished last of all. After that, the same command starts a new restore, which
+        # would drop the writes made in between.
         self._is_finishing = self.is_done
         if self.is_done:
             for node in self._nodes():
@@ -97,7 +100,8 @@ class Restore(Delivery):
         return f"the restore is unfinished; run the same command again, or {undo}"
 
     def _fall_back_if_failed(self, phase: Phase) -> None:
-        """Never: the former settings are the former cluster's, and repeating a restore drops writes."""
+        """A restore never falls back: the former settings belong to the former cluster, and repeating a
+        restore would drop writes."""
 
     def _make_plan(self) -> Plan:
         if (delivery := super()._make_plan()).refusal:
@@ -153,7 +157,8 @@ class Restore(Delivery):
         return snapshot, self._adoption
 
     def _read_earlier_data(self) -> observation.Snapshot:
-        """Take the copy with the newest log, as an election would. Raises InvalidSetup."""
+        """Return a snapshot of the data from before the restore. Of the nodes' copies, take the one with the
+        newest log, as an election would. Raises InvalidSetup."""
         seen, copies = self._seen, planning.earlier_copies(self._seen, self._record)
         nodes = [node for node in self._nodes() if node.name in copies]
         found: dict[str, tuple[list[int], observation.Snapshot]] = {}
@@ -312,7 +317,8 @@ class Restore(Delivery):
         nodes: Sequence[Machine],
         remedy: str = "fix that, and run this again",
     ) -> None:
-        """Call a function for these nodes, unless one has failed. Raises Blocked if one has, or does."""
+        """Call a function for these nodes, unless one has failed. Raises Blocked if a node has failed before
+        or during the call."""
         if self.outcomes.dropped.isdisjoint(node.name for node in nodes):
             self._each(function, nodes)
         if failed := [node.name for node in nodes if node.name in self.outcomes.dropped]:

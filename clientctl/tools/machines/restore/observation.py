@@ -34,14 +34,15 @@ class Snapshot(NamedTuple):
     read_chunk: Callable[[int], str]
     """Returns the part at an offset. Raises Refused or OSError."""
     digest: str = ""
-    """Only for a file of the operator's."""
+    """Set only if the operator has named a snapshot file."""
     warnings: Sequence[str] = ()
     restore_bytes: int = 0
     """The space that a node needs to fill a data directory from it."""
     buckets: Mapping[str, dict[str, str]] = frozendict()
     """As in `SnapshotContents`."""
     time_ms: int = 0
-    """Its moment. A file does not record that, so its time of modification stands in."""
+    """The time of the snapshot's state. A file does not record it, so the file's modification time is
+    used."""
     is_newest: bool = False
     """True for the last state in the backup."""
 
@@ -80,8 +81,9 @@ def of_node(node: Connection, name: str, volume: restorer.Volume) -> dict[str, c
 
 
 def readers_of_backup(seen: Observation) -> list[Machine]:
-    """Return the machines to try: the backup's own or, for a bucket, else all servers, of which some may lack
-    the credentials. Raises InvalidSetup."""
+    """Return the machines that may be able to read the backup. That is the uploader's machine. If it is
+    unreachable and the backup is in S3, it is all other servers, although some may lack the credentials.
+    Raises InvalidSetup."""
     url, owner = seen.description.backup, seen.description.backup_on
     if not url:
         raise InvalidSetup("this cluster has no backup; name a snapshot file")

@@ -46,7 +46,7 @@ from raftd.shared.tls.identity import Role
 
 UNDO: Final = "--undo"
 _OF_EARLIER_DATA: Final = "earlier-data"
-"""The `Record.digest` of an undoing that restores a snapshot."""
+"""The `Record.digest` of an undo that restores a snapshot."""
 
 
 class Keep:
@@ -144,8 +144,8 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
 
 
 def _undoing_of(seen: Observation, last: Record) -> tuple[int, str]:
-    """Return `Record.returns_to` and the title for undoing a restore. That also undoes the unfinished ones
-    before it, but none whose cluster may have taken writes."""
+    """Return `Record.returns_to` and the title for undoing a restore. The undo also covers the unfinished
+    restores directly before that one, but stops at a restore whose cluster may have taken writes."""
     records = (record for volume in seen.volumes.values() for record in volume["records"])
     superseded = {
         record["id"]: record
@@ -161,7 +161,8 @@ def _undoing_of(seen: Observation, last: Record) -> tuple[int, str]:
 
 
 def _may_have_served(seen: Observation, number: int, witnesses: list[str]) -> bool:
-    """False if these nodes show that no cluster was ever bootstrapped with the data of a restore."""
+    """False if the nodes in `witnesses` prove that no cluster was ever bootstrapped with the data of the
+    restore `number`."""
     names = [name for name in seen.volumes.keys() & witnesses if _record_on(seen, name, number)]
     switched = [name for name in names if _has_switched(seen, name, number)]
     ids = {_cluster_id_in(seen, _restored_data(seen, name, number)) for name in switched}
@@ -187,8 +188,8 @@ def _cluster_id_in(seen: Observation, paths: list[str]) -> int | None:
 
 
 def _runs_without(seen: Observation, unfinished: Record, nodes: list[str]) -> list[str]:
-    """Return the nodes that the cluster of a restore lacks, if it runs. Such a restore cannot be resumed, and
-    starting it over would drop the writes since."""
+    """If the cluster of an unfinished restore is already running, return the nodes that it lacks. Such a
+    restore cannot be resumed, and starting it over would drop the writes that the cluster has taken."""
     ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
     # A node that the restore has left out may run too, with other data.
     running = {
@@ -203,7 +204,7 @@ def _runs_without(seen: Observation, unfinished: Record, nodes: list[str]) -> li
 
 
 def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | ReplaceWith:
-    """Decide what a restore, or an undoing, does with the data of a node."""
+    """Decide what a restore, or an undo, does with the data of a node."""
     if not puts_back(record):
         return ReplaceWith(staged_data(name, record["id"]))
     if begun := _record_on(seen, name, record["id"]):
@@ -215,13 +216,15 @@ def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | R
             else ReplaceWith(begun["incoming"])
         )
     undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
-    # The only nodes that have recorded its end may be dead.
+    # The only nodes that have recorded the end of a restore may be dead, so also check whether the restored
+    # cluster may have served.
     has_ended = any(
         known["stage"] == DONE or _may_have_served(seen, known["id"], known["nodes"]) for known in undone
     )
-    # A node that was left behind in the middle of that move may have got other data since.
-    restores = (own for own in _undone_by(record, seen.volumes[name]) if own["command"] != UNDO)
-    is_torn = has_ended and any(own["stage"] == EMPTYING for own in restores)
+    # If the restore has ended without a node that was interrupted while moving its data aside, that node may
+    # have received other data since. Its earlier data is then incomplete.
+    restores = (entry for entry in _undone_by(record, seen.volumes[name]) if entry["command"] != UNDO)
+    is_torn = has_ended and any(entry["stage"] == EMPTYING for entry in restores)
     if (number := _first_move(seen.volumes[name], record)) and not is_torn:
         return ReplaceWith(earlier_data(name, number))
     if not has_ended or _has_stayed_out(seen, record, name):
@@ -235,7 +238,7 @@ def incoming_of(seen: Observation, record: Record, name: str) -> str:
         case Keep():
             return ""
         case Empty():
-            return staged_data(name, record["id"])  # an undoing stages nothing there
+            return staged_data(name, record["id"])  # an undo stages nothing there
         case ReplaceWith(path):
             return path
 
@@ -273,7 +276,8 @@ def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapsho
 
 
 def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Plan:
-    """There is no `snapshot` if none is needed, or if the backup's machine must first get raftd."""
+    """Add the steps of a restore to a delivery's plan. `snapshot` is None if none is needed, or if the
+    backup's machine must first get raftd."""
     left_out = [node.name for node in seen.description.of(Role.NODE) if node.name not in record["nodes"]]
     steps = [step for step in delivery.steps if not (step.name in left_out and step.phase is Phase.START)]
     steps += _steps(seen, delivery, record, snapshot)
@@ -303,15 +307,15 @@ def needs_snapshot(record: Record) -> bool:
 
 
 def puts_back(record: Record) -> bool:
-    """True for an undoing that returns the earlier files to their place."""
+    """True for an undo that returns the earlier files to their place."""
     return record["command"] == UNDO and not record["digest"]
 
 
-def earlier_copies(seen: Observation, undoing: Record) -> dict[str, list[str]]:
-    """Return the directories with the data that an undoing makes its snapshot from, by node."""
-    as_files: Record = {**undoing, "digest": ""}
+def earlier_copies(seen: Observation, undo: Record) -> dict[str, list[str]]:
+    """Return the directories with the data that an undo makes its snapshot from, by node."""
+    as_files: Record = {**undo, "digest": ""}
     by_cluster, unknown = _by_earlier_cluster(seen, as_files)
-    paths = {name: _sources(seen, as_files, name) for name in undoing["nodes"]}
+    paths = {name: _sources(seen, as_files, name) for name in undo["nodes"]}
 
     def rank(cluster_id: int) -> tuple[bool, bool, int]:
         """A node that a recovery has left out has the data of an older cluster, at a lower revision."""
@@ -374,39 +378,40 @@ def _record_on(seen: Observation, name: str, number: int) -> Record | None:
 
 
 def _has_switched(seen: Observation, name: str, number: int) -> bool:
-    own = _record_on(seen, name, number)
-    return own is not None and own["stage"] >= SWITCHED
+    node_record = _record_on(seen, name, number)
+    return node_record is not None and node_record["stage"] >= SWITCHED
 
 
 def _can_resume(seen: Observation, name: str, number: int) -> bool:
-    own = _record_on(seen, name, number)
-    return own is not None and (own["stage"] < SWITCHED or seen.claims[name]["has_data"])
+    node_record = _record_on(seen, name, number)
+    return node_record is not None and (node_record["stage"] < SWITCHED or seen.claims[name]["has_data"])
 
 
-def _undone_by(undoing: Record, volume: Volume) -> list[Record]:
-    return [record for record in volume["records"] if undoing["returns_to"] <= record["id"] < undoing["id"]]
+def _undone_by(undo: Record, volume: Volume) -> list[Record]:
+    return [record for record in volume["records"] if undo["returns_to"] <= record["id"] < undo["id"]]
 
 
-def _first_move(volume: Volume, undoing: Record) -> int:
+def _first_move(volume: Volume, undo: Record) -> int:
     """Return the id under which a node has set its original data aside; 0 if it has not."""
-    return next((record["id"] for record in _undone_by(undoing, volume) if record["stage"] >= EMPTYING), 0)
+    return next((record["id"] for record in _undone_by(undo, volume) if record["stage"] >= EMPTYING), 0)
 
 
-def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
+def _has_stayed_out(seen: Observation, undo: Record, name: str) -> bool:
     """True if the restore has left a node's data alone, and the node has not joined the restored cluster."""
-    if _first_move(seen.volumes[name], undoing) or not seen.claims[name]["has_data"]:
+    if _first_move(seen.volumes[name], undo) or not seen.claims[name]["has_data"]:
         return False
     restored_ids = {
         _cluster_id_in(seen, _restored_data(seen, other, known["id"]))
         for other, volume in seen.volumes.items()
-        for known in _undone_by(undoing, volume)
+        for known in _undone_by(undo, volume)
         if known["stage"] >= SWITCHED and not puts_back(known)
     } - {UNKNOWN, NOT_BOOTSTRAPPED}
-    kept = (earlier_data(other, _first_move(volume, undoing)) for other, volume in seen.volumes.items())
+    kept = (earlier_data(other, _first_move(volume, undo)) for other, volume in seen.volumes.items())
     earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {UNKNOWN}
     present_id = _cluster_id_in(seen, [present_data(name)])
     if restored_ids and present_id not in (UNKNOWN, NOT_BOOTSTRAPPED):
-        # A node that has joined and was then forced has another id too, but a higher revision.
+        # A node that joined the restored cluster and was then started with --force-new-cluster has another
+        # cluster id too. Its higher revision tells it apart.
         reached = max(copy["revision"] for copy in seen.data.values() if copy["cluster_id"] in restored_ids)
         return present_id not in restored_ids and seen.data[present_data(name)]["revision"] < reached
     if earlier_ids and present_id not in (UNKNOWN, NOT_BOOTSTRAPPED):
@@ -417,14 +422,14 @@ def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
     )
 
 
-def _by_earlier_cluster(seen: Observation, undoing: Record) -> tuple[dict[int, list[str]], list[str]]:
+def _by_earlier_cluster(seen: Observation, undo: Record) -> tuple[dict[int, list[str]], list[str]]:
     """Return the nodes that have earlier data, by its cluster id, and those whose data cannot be read."""
     by_cluster: defaultdict[int, list[str]] = defaultdict(list)
     unknown = []
-    for name in undoing["nodes"]:
+    for name in undo["nodes"]:
         filled = [earlier_data(name, number) for number in seen.volumes[name]["kept"]]
         filled += [present_data(name)] if seen.claims[name]["has_data"] else []
-        paths = [path for path in _sources(seen, undoing, name) if path in filled]
+        paths = [path for path in _sources(seen, undo, name) if path in filled]
         copies = [seen.data[path] for path in paths if path in seen.data]
         cluster_id = _cluster_id_in(seen, paths)
         if paths and not copies:
@@ -435,8 +440,9 @@ def _by_earlier_cluster(seen: Observation, undoing: Record) -> tuple[dict[int, l
 
 
 def _sources(seen: Observation, record: Record, name: str) -> list[str]:
-    """Return the directories with the data that a node will have. It is in two during an interrupted move."""
-    change, own = _change_of(seen, record, name), _record_on(seen, name, record["id"])
+    """Return the directories with the data that a node will have. After an interrupted move, the data is
+    spread over two directories."""
+    change, node_record = _change_of(seen, record, name), _record_on(seen, name, record["id"])
     if isinstance(change, Keep) or _has_switched(seen, name, record["id"]):
         return [present_data(name)]
     if isinstance(change, Empty):
@@ -445,5 +451,5 @@ def _sources(seen: Observation, record: Record, name: str) -> list[str]:
         other["stage"] == EMPTYING and change.path == earlier_data(name, other["id"])
         for other in seen.volumes[name]["records"]
     )
-    is_moving_in = own is not None and own["stage"] == FILLING
+    is_moving_in = node_record is not None and node_record["stage"] == FILLING
     return [change.path, present_data(name)] if is_moving_out or is_moving_in else [change.path]

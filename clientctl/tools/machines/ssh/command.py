@@ -28,9 +28,11 @@ ForwardAgent no
 ForwardX11 no
 VisualHostKey no
 """
-"""These precede the person's configuration. Unlike options on the command line, they reach jump hosts too."""
+"""These settings precede the user's own SSH configuration. Unlike options on the command line, they reach
+jump hosts too."""
 AS_ROOT: Final = 'as=; [ "$(id -u)" = 0 ] || as="sudo -n"; exec $as'
-"""Precedes a command for `sh`. Only the machine knows the user, whom ~/.ssh/config may name."""
+"""The prefix that makes `sh` run a command as root. The machine decides whether it needs sudo, because the
+login user may come from ~/.ssh/config, and so be unknown here."""
 UNKNOWN_HOST_KEY: Final = "Host key verification failed"
 CHANGED_HOST_KEY: Final = "REMOTE HOST IDENTIFICATION HAS CHANGED"
 SWITCH_ON: Final = "switch it on; if it is on, "
@@ -77,8 +79,9 @@ _NOISE: Final = re.compile(
 
 
 class SshCommand:
-    """Builds command lines that take the person's hosts, users, keys and jump hosts, and none of their
-    settings for interactive use. The variable RAFTD_SSH replaces the program and all its options."""
+    """Builds ssh command lines. They use the hosts, users, keys and jump hosts in the user's SSH
+    configuration, but none of its settings for interactive use. The variable RAFTD_SSH replaces the program
+    and all its options."""
 
     def __init__(self, configuration: Path, key: str) -> None:
         self._configuration = configuration

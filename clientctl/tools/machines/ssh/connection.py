@@ -20,15 +20,15 @@ from clientctl.tools.machines.system_python import session
 from clientctl.tools.machines.system_python.host import Refused
 
 SLOW_LOGIN_S: Final = 25.0
-"""A login that takes this long is explained. It may still succeed: PAM and sudo can wait as long for logind
-or a name server."""
+"""If a login takes this long, the likely cause is shown. The login may still succeed: PAM and sudo can wait
+as long for logind or a name server."""
 LOGIN_TIMEOUT_S: Final = 60.0
 """ssh itself gives up earlier on a machine that does not answer at all."""
 PROMPT_TIMEOUT_S: Final = 10 * 60.0
 REQUEST_TIMEOUT_S: Final = 2 * 60.0
 EXIT_TIMEOUT_S: Final = 1.0
 STILL_RUNNING_S: Final = 30.0
-"""A call that has reported progress, and then is silent for this long, reports it again."""
+"""If a call has reported an activity, and is then silent for this long, the activity is reported again."""
 HEARTBEAT_S: Final = 5.0
 PRINTED_LINES: Final = 50
 _BOOTSTRAP: Final = "import sys; exec(bytes.fromhex(sys.stdin.buffer.readline()[1:].decode()))"
@@ -39,8 +39,8 @@ _Message = dict[str, Any]
 class Connection:
     """Starts ssh; call `log_in` next. Any thread may use it. All methods but `close` may raise Refused.
 
-    With `may_prompt`, ssh may ask for a passphrase, or for the confirmation of a host key. With
-    `host_keys`, it accepts those keys in the place of the person's known hosts.
+    With `may_prompt`, ssh may ask for a passphrase, or for the confirmation of a host key. With `host_keys`,
+    ssh accepts only those keys, instead of the user's known hosts.
     """
 
     def __init__(
@@ -56,7 +56,8 @@ class Connection:
         self._writing = threading.Lock()
         self.failure = ""
         """Why the connection has ended; empty while it lasts."""
-        # BatchMode does not reach a jump host's ssh, but that cannot prompt without a terminal either.
+        # BatchMode does not apply to the ssh for a jump host. To keep that ssh from prompting too, disable
+        # askpass and detach it from the terminal.
         variables = None if may_prompt else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
         try:
             self._ssh = subprocess.Popen(
@@ -76,8 +77,8 @@ class Connection:
         """Wait until the machine takes requests. If that takes long, `progress` gets the likely cause."""
         program = loader_of(*modules_in(system_python.__name__))
         program += f"from {session.__name__} import serve\nserve()\n"
-        # In a thread, because ssh reads nothing until it has logged in. As a comment, because a login script
-        # may have started a shell that reads it in Python's place.
+        # Write the program from a thread, because ssh reads nothing until it has logged in. Send it as a
+        # comment line, because a login script may have started a shell that reads it instead of Python.
         _start(lambda: self._write(f"#{program.encode().hex()}\n".encode()))
         replies = self._replies[0]
 

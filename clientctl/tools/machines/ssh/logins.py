@@ -26,7 +26,7 @@ PARALLEL_MACHINES: Final = 32
 PARALLEL_LOGINS: Final = 8
 """By default, the sshd of a jump host drops connections at random while ten have not authenticated yet."""
 LOGIN_PAUSE_S: Final = 15.0
-"""Between two attempts to renew a login, because a server may ban an address that fails often."""
+"""The pause between two attempts to renew a login, because a server may ban an address that fails often."""
 
 
 class Logins:
@@ -38,7 +38,8 @@ class Logins:
         self._connections: dict[str, Connection] = {}
         self._failures: dict[str, str] = {}
         self._recognized: dict[str, str] = {}
-        """The host keys of the machines that ssh knows by those only, by destination."""
+        """By destination, the host keys of each machine that is missing from the user's known hosts, and was
+        recognized by the keys from its last delivery."""
         self._servers: list[Machine] = []
         self._starting = threading.Semaphore(PARALLEL_LOGINS)
         self._is_closed = False
@@ -47,7 +48,8 @@ class Logins:
         """When a lost login was last renewed, and why that has failed, by destination."""
 
     def open(self, machines: Iterable[Machine]) -> None:
-        """Log in to the machines in parallel. Those for which ssh must ask follow one at a time."""
+        """Log in to the machines in parallel. The logins for which ssh must prompt the user follow
+        afterwards, one at a time."""
         with_ssh = [machine for machine in machines if machine.ssh]
         self._servers += [machine for machine in with_ssh if machine.role is not Role.CLIENT]
         tried = self._connections.keys() | self._failures.keys()
@@ -85,8 +87,8 @@ class Logins:
 
     def dialling(self, tls: Tls, *, renews_logins: bool = False) -> Dial:
         """Return a dial function that reaches the cluster's ports from its own machines, or directly if no
-        server has SSH. `renews_logins` suits a caller that keeps no state on the machines. Raises
-        ValueError for invalid files."""
+        server has SSH. With `renews_logins`, a lost SSH connection is reopened. That is safe only for a
+        caller that keeps no state on the machines, such as a lock. Raises ValueError for invalid files."""
         credentials, tunnel = Credentials(tls).present, partial(self._tunnel, renews_logins)
 
         def dial(address: str) -> AbstractAsyncContextManager[Link]:
@@ -110,7 +112,8 @@ class Logins:
             connection.close()
 
     def _log_in_silently(self, destination: str, host_keys: str) -> None:
-        """If ssh does not know the address, accept the keys that the machine had at its former one."""
+        """If ssh does not know the address, accept the host keys that the machine had at its former
+        address."""
         self._log_in(destination)
         if host_keys and UNKNOWN_HOST_KEY in (failure := self._failures.get(destination, "")):
             self._recognized[destination] = host_keys
@@ -142,14 +145,14 @@ class Logins:
     def _renew(self, destination: str) -> None:
         """Log in again if the connection has ended. Each new reason why that fails is reported."""
         with self._renewing:
-            tried_at, told = self._renewals.get(destination, (-math.inf, ""))
+            tried_at, last_failure = self._renewals.get(destination, (-math.inf, ""))
             if not self._connections[destination].failure or time.monotonic() < tried_at + LOGIN_PAUSE_S:
                 return
             failure = ""
             try:
-                self._connect(destination, may_prompt=_needs_prompt(told) and _has_terminal())
+                self._connect(destination, may_prompt=_needs_prompt(last_failure) and _has_terminal())
             except Refused as refused:
-                if (failure := str(refused)) != told and not self._is_closed:
+                if (failure := str(refused)) != last_failure and not self._is_closed:
                     self._progress(f"Warning: logging in to {destination} again failed: {failure}")
             self._renewals[destination] = time.monotonic(), failure
 
@@ -162,21 +165,23 @@ class Logins:
         if renews_logins and self.to(gateway).failure:
             await trio.to_thread.run_sync(self._renew, gateway.ssh, abandon_on_cancel=True)
         try:
-            made = await trio.to_thread.run_sync(self.to(gateway).tunnel, host, port, abandon_on_cancel=True)
+            tunnel = await trio.to_thread.run_sync(
+                self.to(gateway).tunnel, host, port, abandon_on_cancel=True
+            )
         except Refused as refused:
             raise OSError(str(refused)) from None
-        return trio.SocketStream(trio.socket.from_stdlib_socket(made))
+        return trio.SocketStream(trio.socket.from_stdlib_socket(tunnel))
 
 
 @contextmanager
 def logins(key: str, progress: Callable[[str], None]) -> Iterator[Logins]:
     """`key` is the path of the SSH key, or empty. Leaving the context ends all connections."""
     with ssh_command(key) as ssh:
-        made = Logins(ssh, progress)
+        connections = Logins(ssh, progress)
         try:
-            yield made
+            yield connections
         finally:
-            made.close()
+            connections.close()
 
 
 def _needs_prompt(failure: str) -> bool:

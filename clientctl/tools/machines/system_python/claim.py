@@ -20,21 +20,21 @@ SILENCE_MAX_S: Final = 45.0
 
 
 class Claim(TypedDict):
-    """All is empty on a new machine."""
+    """What a machine has on record about its cluster. All fields are empty on a new machine."""
 
     identity: str
     """NAME of CLUSTER."""
     manifest: str
     """The text of `MANIFEST_FILE`."""
     ca_bundle: str
-    """All that it trusts, in PEM."""
+    """All CA certificates that the machine trusts, in PEM."""
     has_data: bool
     last_seen: str
     """The text at `LAST_SEEN_PATH`."""
 
 
 def read(name: str) -> Claim:
-    """`name` is that of the node whose data is looked for."""
+    """Return this machine's claim. `has_data` refers to the data directory of the node `name`."""
     configuration = Path(f"{root()}/etc/raftd")
     ca_files = (configuration / f"tls/{kind}-ca.crt" for kind in ("client", "peer", "server"))
     return Claim(
@@ -74,7 +74,7 @@ def lock(holder: str, wait_s: float, silence_s: float = SILENCE_MAX_S) -> str:
             break
         except BlockingIOError:
             other = read_text(path) or "another delivery"
-        if other.startswith(holder):  # it has reached this machine at two addresses
+        if other.startswith(holder):  # the same run has reached this machine at two addresses
             return ""
         if time.monotonic() >= deadline or hung_up.wait(LOCK_POLL_S):
             return other

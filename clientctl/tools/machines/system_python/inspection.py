@@ -1,4 +1,4 @@
-"""Runs on a machine: finds the facts that `checks` and `doctor` judge, and tries its ports."""
+"""Runs on a machine: collects the facts that `deliver` and `doctor` check, and tests its ports."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
 RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
-"""The unit writes it, because systemd forgets its result at a reboot."""
+"""The renewal unit writes its result here, because systemd forgets the result at a reboot."""
 NGINX: Final = "/usr/sbin/nginx"
 DEFAULT_SITE: Final = "/etc/nginx/sites-enabled/default"
 DEFAULT_SITE_PORT: Final = 80
@@ -79,7 +79,7 @@ class Attempt(TypedDict):
     """The result of listening or connecting."""
 
     error: str
-    """The name of the errno, whose number may be another on the operator's system; empty for success."""
+    """The name of the errno, because its number may differ on the operator's system; empty for success."""
     text: str
 
 
@@ -96,20 +96,20 @@ class Facts(TypedDict):
     user: str
     """Who has logged in."""
     may_read_keys: bool
-    """Whether that user may."""
+    """Whether that user may read the machine's private keys."""
     ssh_port: int
     host_keys: list[str]
     is_installed: bool
     is_packaged: bool
     is_configured: bool
     version: str
-    """Of the installed raftd; empty if unknown."""
+    """The version of the installed raftd; empty if unknown."""
     release: str
     """The name of the installed release; empty if there is none."""
     releases: dict[str, Stored]
     last_upgrade: Upgrade | None
     has_nginx: bool
-    """With its stream module."""
+    """True if NGINX is installed, with its stream module."""
     update_starts_nginx: bool
     """The distribution's service is off, but the package's next update would turn it on."""
     default_site: str
@@ -174,8 +174,9 @@ def default_site(systemd: Systemd) -> str:
 
 
 def _update_starts_nginx(systemd: Systemd) -> bool:
-    """Debian leaves a service off if a link that it has recorded is gone. It has recorded none where an
-    earlier release installed the package under a temporary mask."""
+    """True if the next update of Debian's NGINX package would start its disabled service. An update leaves a
+    service off only if Debian has a record of an enabling link that is now gone. There is no such record if
+    the package was installed while the service was temporarily masked, as an earlier `deliver` did."""
     return (
         os.path.exists("/var/lib/dpkg/info/nginx-common.postinst")
         and not read_text(Path("/var/lib/systemd/deb-systemd-helper-enabled/nginx.service.dsh-also"))
@@ -189,7 +190,8 @@ def call_cluster(key: str, wait_s: int) -> str:
     settings = ("--config-file=/etc/raftd/clientctl.toml", f"--timeout={wait_s}s")
     argv = [str(CURRENT_RELEASE / "bin/clientctl"), *settings, "get", key, "--keys-only", "--write-out=json"]
     done = subprocess.run(argv, input="", capture_output=True, text=True, errors="replace", check=False)
-    # The cluster itself says this, to a machine whose user may read other keys only, or does not exist yet.
+    # "permission denied" also proves that the cluster has answered. The machine's user may be limited to
+    # other keys, or may not exist yet.
     if '"header"' in done.stdout or "etcdserver: permission denied" in done.stderr:
         return ""
     return " ".join(done.stderr.split()) or f"clientctl exited with status {done.returncode}"

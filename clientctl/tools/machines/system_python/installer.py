@@ -43,7 +43,8 @@ BUSY_PAUSE_S: Final = 3.0
 KEPT_LINES: Final = 200
 REASON_LINES: Final = 3
 _DNF_LOCKED: Final = 200
-"""The exit status of dnf. That of apt-get does not tell a lock from other failures."""
+"""dnf's exit status for a lock that is held. apt-get's status does not distinguish a lock from other
+failures."""
 _BUSY: Final = re.compile(
     "Could not get lock|Unable to lock|lock was locked|(is|already) locked by|transaction lock|"
     "is currently holding"
@@ -67,14 +68,14 @@ class _Busy(Refused):
 
 
 def install(name: str, digests: dict[str, str], upgrade: Upgrade | None) -> None:
-    """Install the release `name` from the received files, whose SHA-256 are `digests`. These are a package,
-    or an archive that may follow its source. The machine keeps a package or source."""
+    """Install the release `name` from the received files, whose SHA-256 are `digests`. The files are either a
+    package, or an archive that may be preceded by its source. The machine keeps the package or the source."""
     with ExitStack() as stack:
         files = {file: stack.enter_context(take_file(file, digest)) for file, digest in digests.items()}
         workspace = stack.enter_context(_installing(name, upgrade))
         progress("installing raftd")
         if upgrade and upgrade["before"] in stored_releases():
-            directory_of(upgrade["before"]).touch()  # the newest, which the installation keeps
+            directory_of(upgrade["before"]).touch()  # the installation keeps the newest
         if package := files.get(PACKAGE):
             save_file(package, workspace / PACKAGE)
             _install_package(workspace / PACKAGE)
@@ -114,7 +115,7 @@ def switch(name: str, upgrade: Upgrade | None) -> None:
             _install_package(workspace / PACKAGE)
         else:
             _run("bash", "-ec", _SWITCH_LINK, str(directory / "share/raftd/machine.sh"), root(), name)
-            directory.touch()  # the newest, which the next installation keeps
+            directory.touch()  # the next installation keeps the most recent directory
 
 
 def remove_remains() -> bool:

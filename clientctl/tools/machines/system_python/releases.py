@@ -29,7 +29,7 @@ class Release(TypedDict):
     openssl: str
     """The versions that it carries; empty if unknown."""
     format_level: int
-    """The highest that its nodes can read; 0 if unknown."""
+    """The highest format level that its nodes can read; 0 if unknown."""
 
 
 class Stored(Release):

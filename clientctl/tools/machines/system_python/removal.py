@@ -24,15 +24,15 @@ _FUNCTIONS: Final = CURRENT_RELEASE / "share/raftd/machine.sh"
 _UNINSTALL: Final = (
     f"program=teardown; source {_FUNCTIONS}; locate ''; remove_programs; remove_installer_files"
 )
-_OF_BACKUP: Final = re.compile(r"\d{4,}-[0-9a-f]+|uploaders|capacity|size-limit")
-"""A backup's directory may hold other things too."""
+_BACKUP_ENTRY: Final = re.compile(r"\d{4,}-[0-9a-f]+|uploaders|capacity|size-limit")
+"""The names of a backup's own files. Its directory may hold other files too, which must stay."""
 _CLAIM: Final = ("tls/*-ca.crt", "delivered/identity", "delivered/edition.json", "delivered/last-seen.json")
 _SETTINGS: Final = (
     *(f"tls/{kind}.{suffix}" for kind in ("client", "peer", "server") for suffix in ("key", "cr[tl]")),
     *("operator", "clientctl.toml", "proxyd.toml", "proxyd-54??.toml", "raftd-nginx.conf", "backup.env"),
     *("delivered/*.toml", "delivered/backup.env", "delivered/proxyd-count", "prometheus-targets.json"),
 )
-_OF_PROGRAMS: Final = (
+_PROGRAM_FILES: Final = (
     "/var/lib/systemd/timers/stamp-raftd-renewal.timer",
     *(_UNITS / "raftd-nginx.service", _UNITS / "raftd-backup.service.d/directory.conf"),
     _UNITS / "proxyd@.service.d/siblings.conf",
@@ -42,7 +42,7 @@ _OF_PROGRAMS: Final = (
 
 
 class Inventory(TypedDict):
-    """All lists but `services` have paths."""
+    """What a cluster has on this machine. All lists except `services` contain paths."""
 
     services: list[str]
     has_renewal: bool
@@ -53,7 +53,7 @@ class Inventory(TypedDict):
     backup_settings: str
     """The lines of backup.env that say where the backup is."""
     claim: list[str]
-    """What tells whose data this is."""
+    """The files that record which cluster the machine belongs to."""
 
 
 def inventory(name: str, backup: str) -> Inventory:
@@ -70,7 +70,9 @@ def inventory(name: str, backup: str) -> Inventory:
             str(path) for pattern in (*_SETTINGS, f"{name}.toml") for path in _CONFIGURATION.glob(pattern)
         ],
         data=[str(directory) for directory in data if entries_of(directory) or directory.name != name],
-        backup=[str(path) for path in entries_of(Path(backup or _BACKUP)) if _OF_BACKUP.fullmatch(path.name)],
+        backup=[
+            str(path) for path in entries_of(Path(backup or _BACKUP)) if _BACKUP_ENTRY.fullmatch(path.name)
+        ],
         backup_settings="\n".join(line for line in variables if "BACKUP_URL" in line),
         claim=[str(path) for pattern in _CLAIM for path in _CONFIGURATION.glob(pattern)],
     )
@@ -86,7 +88,7 @@ def end_renewal() -> None:
 
 
 def uninstall() -> None:
-    """Remove the programs in the way of the release that is installed."""
+    """Remove the programs, with dpkg or with the installed release's own script."""
     if os.path.exists("/opt/raftd/packaged"):
         remove_package()
     else:
@@ -94,7 +96,7 @@ def uninstall() -> None:
     for link in ("/usr/bin/clientctl", "/usr/bin/raftd-bench"):
         if os.path.realpath(link).startswith("/opt/raftd/"):
             os.unlink(link)
-    delete(list(map(str, _OF_PROGRAMS)))
+    delete(list(map(str, _PROGRAM_FILES)))
     Systemd().control("daemon-reload")
 
 
@@ -119,7 +121,7 @@ def delete(paths: list[str]) -> None:
 
 
 def leftovers(backup: str) -> list[str]:
-    """Name all that is still here of raftd, and what a delivery may have installed for it."""
+    """List raftd's remaining files and user, and the packages that a delivery may have installed."""
     paths = [*entries_of(_DATA), *entries_of(_CONFIGURATION), *_UNITS.glob("raftd*"), *_UNITS.glob("proxyd*")]
     paths += filter(entries_of, {Path(backup or _BACKUP), _BACKUP, CURRENT_RELEASE.parent})
     left = sorted(map(str, paths))

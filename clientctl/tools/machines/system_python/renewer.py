@@ -1,4 +1,5 @@
-"""Runs on a machine, as root: makes it the one that renews the certificates, or lets that one log in.
+"""Runs on a machine, as root: sets the machine up to renew the cluster's certificates, or lets the renewing
+machine log in.
 
 Functions may raise Refused or OSError.
 """
@@ -22,7 +23,7 @@ from clientctl.tools.machines.system_python.session import login_user
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 DIRECTORY: Final = Path("/etc/raftd/renewal")
-"""A certificate directory with the CAs' keys, but with no holder's."""
+"""A certificate directory with the CAs' keys, but without the private keys of any machine or person."""
 HOST_KEYS: Final = "ssh-host-keys"
 """In a machine's folder: its lines of `_KNOWN_HOSTS`."""
 RECEIVE: Final = "/opt/raftd/venv/share/raftd/renew-certificates.sh receive"
@@ -53,7 +54,7 @@ class Part(TypedDict):
     accepted_keys: list[str]
     """The public SSH keys with which renewals may arrive, for any user."""
     login_keys: list[str]
-    """Those of the user who has logged in."""
+    """The subset of `accepted_keys` for the user who has logged in."""
     has_ca_keys: bool
     key: str
     """The public SSH key with which it delivers renewals."""
@@ -105,8 +106,8 @@ def create_key() -> str:
 
 
 def authorize(key: str) -> None:
-    """Let this key deliver renewals as the user who has logged in, and do nothing else. It replaces any
-    earlier one; an empty one only removes that."""
+    """Let this key deliver renewals as the user who has logged in, and do nothing else. The key replaces any
+    earlier renewal key. An empty `key` only removes the earlier one."""
     for user, keys in accepted_keys().items():
         if keys != [key]:
             _authorize(user, "")

@@ -23,7 +23,7 @@ from clientctl.tools.machines.system_python.session import at_hangup, progress, 
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 STAGED, STOPPING, EMPTYING, FILLING, SWITCHED, DONE = range(6)
-"""How far a node has come. Until one is past `STAGED`, the cluster is untouched."""
+"""The stages of a restore on a node. Until some node is past `STAGED`, the cluster is untouched."""
 CHUNK_BYTES: Final = 1 << 20
 SPARE_BYTES: Final = 768 << 20
 """Reading the backup leaves this much space for the servers on its disk, but at most an eighth of the disk,
@@ -39,18 +39,18 @@ EXTRACTED: Final = f"/var/cache/raftd-restore/{_SNAPSHOT}"
 
 class Record(TypedDict):
     id: int
-    """When it began, in seconds since 1970; greater than that of any earlier one."""
+    """When the restore began, in seconds since 1970; always greater than the id of any earlier restore."""
     command: str
-    """What finishes it, after `clientctl restore`."""
+    """The arguments of `clientctl restore` that resume this restore."""
     digest: str
-    """That of the operator's file, if one is restored. An undoing has some text here if it restores a
-    snapshot."""
+    """The digest of the operator's snapshot file, if a file is restored. For an undo, it is a fixed text if
+    the undo restores a snapshot, and otherwise empty."""
     title: str
     """What is restored, in words."""
     nodes: list[str]
     returns_to: int
-    """Its own id, or that of the first of the unfinished ones that it supersedes. An undoing brings back the
-    data from before this id."""
+    """The record's own id, or the id of the first unfinished restore that this one supersedes. An undo brings
+    back the data from before this id."""
     stage: int
     incoming: str
     """The directory whose content becomes this node's data; empty if the node keeps what it has."""
@@ -60,13 +60,13 @@ class Volume(TypedDict):
     records: list[Record]
     """Oldest first."""
     kept: list[int]
-    """The ids of those whose earlier data is still here."""
+    """The ids of the restores whose earlier data is still on this machine."""
     free_bytes: int
-    """Next to the data directory, and after the old data has been moved there."""
+    """The space that will be free in the data directory's parent, after the old data has been moved there."""
     capacity_bytes: int
-    """What the data directory can take."""
+    """How much the data directory can hold."""
     spare_bytes: int
-    """What a node insists on leaving free when it fills a directory."""
+    """The space that a node must leave free when it fills a data directory."""
 
 
 class Exit(TypedDict):
@@ -209,7 +209,8 @@ def stop(name: str, record: Record) -> None:
 def switch(name: str, number: int) -> None:
     """Move the stopped node's data aside, and the incoming data into its place."""
     data, records = _data(name), _records(name)
-    # A still older restore has ended without this node, whose present data it must not touch.
+    # A restore before `first` has ended without this node. Its moves must not be resumed, because they would
+    # touch the node's present data.
     first = next((record["returns_to"] for record in records if record["id"] == number), number)
     for record in (record for record in records if record["id"] >= first):
         if record["id"] == number and record["stage"] == STOPPING:
@@ -264,7 +265,8 @@ def _save(name: str, record: Record, reached: int) -> None:
 
 
 def _move_content(source: Path, target: Path) -> None:
-    """The directories themselves stay, because either may be a mount point."""
+    """Move all entries of `source` into `target`. The directories themselves stay, because either may be a
+    mount point."""
     target.mkdir(mode=0o700, exist_ok=True)
     for entry in entries_of(source):
         try:
@@ -307,7 +309,7 @@ def _run(argv: list[str], variables: dict[str, str], check: Callable[[], None] =
         errors="replace",
     ) as process:
         at_hangup(process.kill)
-        with suppress(OSError):  # if memory runs out, the kernel is to spare the servers beside it
+        with suppress(OSError):  # if memory runs out, the kernel should kill this process, not a server
             Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
         try:
             while True:

@@ -86,7 +86,8 @@ def ssh_port() -> int:
 
 
 def progress(text: str, *, is_activity: bool = True) -> None:
-    """Tell the caller of the present call what is going on. It repeats an activity that takes long."""
+    """Send a progress message for the current call. With `is_activity`, the caller repeats the message while
+    the call is silent."""
     _send(_request.id, progress=text, is_activity=is_activity)
 
 
@@ -200,7 +201,8 @@ def pump(tunnel: socket.socket, send: Callable[[str], None]) -> None:
 
 
 def deliver(tunnel: socket.socket, data: bytes) -> None:
-    """Write what the other end has pumped. Its end, or a socket that takes no data, ends the tunnel."""
+    """Write data from the other end's `pump` to the socket. Empty data, or a failure to write, ends the
+    tunnel."""
     with suppress(OSError):
         if data:
             tunnel.sendall(data)

@@ -11,8 +11,8 @@ from clientctl.tools.machines.system_python.host import Refused, read_text, run,
 BACKUP_UNIT: Final = "raftd-backup"
 NGINX_UNIT: Final = "raftd-nginx"
 RECORDS: Final = "/run/raftd-delivery"
-"""For each unit whose settings have changed, it has the id of its invocation at that time, and its former
-settings."""
+"""For each unit whose settings have changed, this directory has the unit's invocation id at that time, and
+its former settings."""
 
 
 class Systemd:
@@ -52,7 +52,7 @@ class Systemd:
         return self.show(unit, "UnitFileState") == "enabled"
 
     def services(self, state: str) -> list[str]:
-        """Return the nodes, the proxies, their NGINX and the backup, as far as they are in this state."""
+        """Return raftd's services that are in this state: nodes, proxies, their NGINX and the backup."""
         patterns = (f"{name}.service" for name in ("raftd@*", "proxyd", "proxyd@*", NGINX_UNIT, BACKUP_UNIT))
         lines = self.control("list-units", "--plain", "--no-legend", f"--state={state}", *patterns)
         return re.findall(r"^\W*(\S+)\.service ", lines, re.MULTILINE)

@@ -37,8 +37,8 @@ def stop(units: list[str]) -> None:
 
 
 def keep_settings(systemd: Systemd, unit: str, paths: Iterable[Path]) -> None:
-    """Call this before these files of a running service change. An earlier copy stays for as long as the
-    service runs with it."""
+    """Save a copy of a running service's settings files before they change. If the service has not restarted
+    since an earlier copy was saved, the earlier copy is kept."""
     invocation = systemd.invocation(unit)
     files = _kept_settings(systemd, unit, invocation) if systemd.is_stale(unit) else {}
     for path in paths:
