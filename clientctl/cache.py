@@ -384,10 +384,10 @@ class _Follower:
             self._publish(snapshot)
 
     async def _confirm_through_outages(self) -> None:
-        with self._client.outages.retries() as retries:
+        with self._client.outages.retry_log() as retry_log:
             await self._confirm()
             while self.error is not None and is_outage(self.error):
-                retries.failed(self.error)
+                retry_log.failed(self.error)
                 await trio.sleep(CACHE_RETRY_S)
                 await self._confirm()
 

@@ -51,7 +51,7 @@ class Leadership:
         """Publish a new value to observers. Raises `LeaseLost` if this client no longer leads."""
         request = txn_request([self.held], [put_request(self.key, value, lease=self.lease.id)])
         with self.lease.guard():
-            reply = await self._client.outages.retry(lambda: self._client.execute_txn(request))
+            reply = await self._client.outages.retry_until_done(lambda: self._client.execute_txn(request))
         if not reply.succeeded:
             raise LeaseLost(errors.NOT_FOUND, "no longer the leader of the election")
         return reply
@@ -181,7 +181,7 @@ class Observation(Reader[KeyValue]):
 
     async def _find_leader(self) -> None:
         """Read the current leader and watch its key, or watch the whole queue if there is no leader."""
-        reply = await self._client.outages.retry(self._election.first)
+        reply = await self._client.outages.retry_until_done(self._election.first)
         self._waits.check()  # nothing would close the watch
         start = reply.header.revision + 1
         self._is_vacant = not reply.kvs

@@ -23,7 +23,7 @@ from clientctl.handles.decorators import refuse_generator
 from clientctl.handles.program_code import log
 from clientctl.handles.waits import Waits
 from clientctl.leases import Lease
-from clientctl.recipes.outages import is_loss
+from clientctl.recipes.outages import is_lease_loss
 from clientctl.recipes.queue.job import Job, delay_of, error_text
 from clientctl.requests import Data, range_request, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
@@ -100,7 +100,7 @@ class Queue:
                 if position := await self._try_put(value, delay_s, name, unique_s, remaining_s):
                     return id or position.decode()
             except KeyValueError as error:
-                if not is_loss(error):
+                if not is_lease_loss(error):
                     raise
                 self._client.marker_leases.forget(self.name, unique_s)
 

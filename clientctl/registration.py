@@ -18,7 +18,7 @@ from clientctl.handles.program_code import log
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.held_keys import HeldKey
-from clientctl.recipes.outages import is_loss, is_transient
+from clientctl.recipes.outages import is_lease_loss, is_transient
 from clientctl.requests import Data, compare, delete_request, put_request, range_request, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -183,7 +183,7 @@ class Registration:
 
         while True:
             self._wakeup = trio.Event()
-            await self._client.outages.retry(write_in_turn)
+            await self._client.outages.retry_until_done(write_in_turn)
             await self._until_changed()
 
     async def _until_changed(self) -> None:
@@ -216,4 +216,4 @@ class Registration:
 
 def _is_rejection(error: KeyValueError) -> bool:
     """True if repeating the write cannot help, even with a new lease."""
-    return isinstance(error, InvalidRequest) and not (is_transient(error) or is_loss(error))
+    return isinstance(error, InvalidRequest) and not (is_transient(error) or is_lease_loss(error))

@@ -112,7 +112,7 @@ class Schedule(Reader[Tick]):
             try:
                 # No other worker will get a claimed tick, so closing waits briefly for the reply.
                 with self._waits.wait(grace_s=self._limits.release_timeout_s):
-                    revision = await self._client.outages.retry(partial(self._attempt, claim))
+                    revision = await self._client.outages.retry_until_done(partial(self._attempt, claim))
             except trio.Cancelled, KeyboardInterrupt, WaitCancelled:
                 claim.is_uncertain = True
                 self._interrupted.append(claim)
@@ -145,7 +145,7 @@ class Schedule(Reader[Tick]):
             await self._client.outages.retry_transient(partial(self._client.get, self._key))
             self._has_connected = True
         while True:
-            last = await self._client.outages.retry(self._read_or_reset)
+            last = await self._client.outages.retry_until_done(self._read_or_reset)
             due = self._times.after(self._time_of(last))
             with skipped_time.until_a_skip():
                 if (wait_s := (due - self._now()).total_seconds()) > 0:

@@ -18,11 +18,11 @@ one for the session, one for watches and one for leases.
 | no leader                |                 |                                |                              |
 | a read is overdue        | `hedged_reads`  | a copy of it; the session, if  | none                         |
 |                          |                 | the copy is answered first     |                              |
-| the member is sick, or   | `last_resort`   | the session and the watches,   | there, and calls wait, if no |
-| and refuses the call     |                 | to the next endpoint           | other endpoint is reachable  |
+| the member is out of     | `last_resort`   | the session and the watches,   | there, and calls wait, if no |
+| rotation, and refuses    |                 | to the next endpoint           | other endpoint is reachable  |
 | the next server has      | `watch_stream`  | the watches, back to the       | when that stream ends        |
 | compacted a moved watch  |                 | member that is out of rotation |                              |
 
 Switching servers retries the reads in flight, and the session ensures that a retried write is applied only
-once. `clientctl.cli.fast_start.dialling` has its own copy of the second row, without Trio.
+once. `clientctl.cli.fast_start.dialling` repeats the logic of `endpoint_race`, without Trio.
 """

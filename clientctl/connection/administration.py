@@ -103,7 +103,8 @@ class Administration(ClusterCalls):
             self._dial = user.dialling(self._dial, has_other_endpoints=len(self.endpoints) > 1)
         self.race = EndpointRace(self.endpoints, self._dial, self._timeout)
         self._distrusts_progress = False
-        """True once a server has named such a version, or refused to name any. Asking takes a connection."""
+        """True once a server has reported one of `_EARLY_PROGRESS_VERSIONS`, or has refused to report its
+        version. This is cached because each query opens a connection."""
 
     async def reports_progress_early(self, timeout: Duration | None = None) -> bool:
         """True if the server may send a progress notification before the events that it covers.
@@ -148,7 +149,7 @@ class Administration(ClusterCalls):
         """
         request = usage_pb2.SizesRequest(prefix=to_bytes(prefix), separator=to_bytes(separator), depth=depth)
         sums: dict[bytes, tuple[int, int, int]] = {}
-        endpoints = await self._led_endpoint_first()
+        endpoints = await self._endpoint_with_leader_first()
         while True:
             try:
                 page = await self._try_endpoints(
@@ -253,7 +254,7 @@ class Administration(ClusterCalls):
         """
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
-            call = partial(_checked_call, method, request, has_choice=len(candidates) > 1)
+            call = partial(_checked_call, method, request, has_other_endpoints=len(candidates) > 1)
             return await self._try_endpoints(candidates, call, timeout, was_turned_away)
         except WrongCluster as foreign:
             raise ForeignServer.from_status(foreign) from None
@@ -286,7 +287,7 @@ class Administration(ClusterCalls):
         def is_retryable(status: Status) -> bool:
             return _is_unavailable(status) and file.may_start_over
 
-        candidates = await self._led_endpoint_first() if endpoint is None else (endpoint,)
+        candidates = await self._endpoint_with_leader_first() if endpoint is None else (endpoint,)
         await _in_thread(file.open)
         try:
             unapplied = await self._try_endpoints(candidates, receive, None, is_retryable, is_probed=True)
@@ -301,8 +302,9 @@ class Administration(ClusterCalls):
     async def _live_endpoints(self) -> Sequence[str]:
         return await self.race.live_first(self.endpoints)
 
-    async def _led_endpoint_first(self) -> Sequence[str]:
-        """Return the endpoints for a call that a member without a leader would answer from old data."""
+    async def _endpoint_with_leader_first(self) -> Sequence[str]:
+        """Return the endpoints, beginning with one that has a leader if possible. This is for calls that a
+        member without a leader would answer from stale data."""
         if len(self.endpoints) == 1:
             return self.endpoints
         endpoints = await self.race.live_first(self.endpoints)
@@ -315,7 +317,9 @@ class Administration(ClusterCalls):
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         try:
-            call = partial(_checked_call, method, request, has_choice=len(endpoints) > 1, is_repeatable=True)
+            call = partial(
+                _checked_call, method, request, has_other_endpoints=len(endpoints) > 1, is_repeatable=True
+            )
             return await self._try_endpoints(endpoints, call, timeout, _is_unavailable)
         except Status as status:
             raise not_done_error(status) from None
@@ -330,10 +334,11 @@ class Administration(ClusterCalls):
         is_probed: bool = False,
     ) -> Value:
         """Call `operate` with a connection and the remaining seconds, cycling through the endpoints until one
-        succeeds or time runs out. If the first one `is_probed`, it gives way to no nearer one.
+        succeeds or time runs out. `is_probed` means that the first endpoint has just answered, so no other is
+        raced against it.
 
-        Raises the first `Status` that is not retryable, or else the last one. A lack of a leader is
-        preferred, because it explains more than an endpoint that is down or had no time left.
+        Raises the first `Status` that is not retryable, or else the last one. A "no leader" error takes
+        precedence, because it is a more useful cause than an unreachable endpoint or an expired deadline.
         """
         started = trio.current_time()
         deadline = started + timeout_of(timeout, self._timeout)
@@ -376,7 +381,8 @@ class Administration(ClusterCalls):
                     lambda link: _checked_call(method, request, link, deadline - trio.current_time()),
                 )
             except Status as status:
-                # Connecting gives up on a silent server early, for callers that have others to turn to.
+                # A connection attempt ends after `CONNECT_S`, so that callers can try other endpoints. This
+                # call has no other endpoint, so it dials again.
                 if never_sent(status) and began + CONNECT_S <= trio.current_time() < dialling_ends_at:
                     silence = status
                     continue
@@ -404,12 +410,12 @@ async def _checked_call(
     link: links.Link,
     remaining_s: float,
     *,
-    has_choice: bool = False,
+    has_other_endpoints: bool = False,
     is_repeatable: bool = False,
 ) -> Any:
-    """Like `call_on`, but a timeout says if the server knows no leader. If the caller `has_choice` of other
-    endpoints, a call that needs a leader does not wait for one."""
-    wants_leader = has_choice and links.needs_leader(request)
+    """Like `call_on`, but a timeout error says whether the server had no leader. With `has_other_endpoints`,
+    a call that needs a leader does not wait for one."""
+    wants_leader = has_other_endpoints and links.needs_leader(request)
     call = partial(call_on, method, request, link, remaining_s, wants_leader=wants_leader)
     return await with_leader_check(link, call, gives_up=wants_leader and is_repeatable)
 

@@ -1,5 +1,5 @@
-"""The administrative operations that only make calls. They need no event loop, so the command line can run
-them without importing Trio."""
+"""The administrative operations that consist only of unary calls. They need no event loop, so the command
+line can run them without importing Trio."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -175,9 +175,9 @@ class ClusterCalls(ABC):
 
         :meta private:
         """
-        called = DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
+        descriptor = DESCRIPTOR.services_by_name["Auth"].methods_by_name[method]
         try:
-            return await self.call_once(called, GetMessageClass(called.input_type)(**fields))
+            return await self.call_once(descriptor, GetMessageClass(descriptor.input_type)(**fields))
         except InvalidRequest as error:
             if error.code != errors.UNIMPLEMENTED:
                 raise

@@ -22,7 +22,8 @@ RETURN_CHECK_S: Final = 2.0
 
 
 class Detour:
-    """Probes the path to the leader from one task, `run`, but only during a detour that is in use."""
+    """A *detour* is the time during which a follower relays the client's writes. The task `run` probes the
+    path to the leader, but only while a detour is serving replies."""
 
     def __init__(self, link: SharedLink, pipeline: Pipeline) -> None:
         self._link = link
@@ -50,9 +51,9 @@ class Detour:
         self._failed.add(address)
 
     def begins_with(self, redirect: NotLeader, leader: ExpectedServer | None) -> bool:
-        """Return True if the client should stay with the node that has sent this redirect, and have it relay
-        the commands. If a node repeats the redirect, it cannot do that, and the client tries the others.
-        `leader` is None if the redirect has no address to dial."""
+        """Return True if a detour begins: the client stays with the node that has sent this redirect, and
+        asks that node to relay the commands. A node that repeats its redirect cannot relay, so the client
+        then tries the other endpoints. `leader` is None if the redirect has no address to dial."""
         if self._redirect == redirect:
             return False
         is_out_of_reach = bool(redirect.client_urls) if leader is None else leader.address in self._failed
@@ -74,13 +75,13 @@ class Detour:
                     await self._try_returning()
 
     async def _try_returning(self) -> None:
-        """Move to the current leader if a probe reaches it. A node that relays sends no redirects, so it must
-        be asked who that is. Raises Status."""
+        """Move to the current leader if a probe reaches it. A node that relays sends no redirects, so the
+        client has to ask it for the current leader. Raises Status."""
         link = await self._link.get()
         if (table := await first_table(link)) is None:
             return
         if table.member_id in (0, table.leader):
-            return  # a proxy or the leader; the latter would relay again if it lost the leadership
+            return  # the server is a proxy, or is the leader and would relay again if it were deposed
         urls = [url for member in table.members if member.id == table.leader for url in member.client_urls]
         redirect = NotLeader(leader=table.leader, client_urls=urls)
         leader = self._link.leader_in(redirect, table.cluster_id)

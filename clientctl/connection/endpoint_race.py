@@ -1,7 +1,9 @@
 """Dials the other endpoints in parallel if one does not respond, such as a stopped machine (RFC 8305).
 
-Only connections race, never calls. The loser fails before it has carried any, just as if it had been refused,
-so callers try their next endpoint by their usual rules.
+The endpoint that is dialled first gets a *head start*. If it stays silent for longer, the other endpoints are
+dialled too, and if one of them answers first, the silent connection attempt fails. Only connections race,
+never calls: to the caller, the silent endpoint looks as if it had refused the connection, so the caller moves
+on to its next endpoint as usual.
 """
 
 import math
@@ -20,9 +22,11 @@ from raftd.shared.transport.client.channel import Channel, Fallback
 from raftd.shared.transport.stream import StreamEnded
 
 SILENCE_REMEMBERED_S: Final = 10.0
-"""A loser gets only the shortest head start for this long, so that a client's connections wait only once."""
+"""After an endpoint has lost a race, it gets only `HEAD_START_MIN_S` for this long, so that a client's other
+connections do not each wait for it again."""
 DOUBLINGS_MAX: Final = 6
-"""After this many, even the shortest head start outlasts a connection attempt."""
+"""The head start doubles at most this often. By then, even `HEAD_START_MIN_S` has grown longer than a
+connection attempt."""
 
 
 class EndpointRace:
@@ -46,21 +50,23 @@ class EndpointRace:
         self._silent_until: dict[str, float] = {}
 
     def enter(self, link: Link, failed_rounds: int = 0, out_of_rotation: Iterable[str] = ()) -> None:
-        """Let `link` fall back to the other endpoints whenever it connects, except to those
-        `out_of_rotation`. Its head start grows with each round in which no endpoint has served, because the
-        only one that can may be far away."""
+        """Make each connection attempt of `link` race against the other endpoints, except those in
+        `out_of_rotation`. `failed_rounds` is how often all endpoints have failed in turn. The head start
+        grows with it, because the only endpoint that can serve may be a distant one."""
         channel, excluded = unwrapped(link), set(out_of_rotation)
         if not isinstance(channel, Channel):
             return
-        address, share_s = channel.address, 0.0
+        address, full_head_start_s = channel.address, 0.0
 
         def head_start_s() -> float:
-            nonlocal share_s
-            share_s = self._share_s()  # only this function runs in the caller's cancel scopes
-            return self._head_start_s(address, failed_rounds, share_s)
+            nonlocal full_head_start_s
+            full_head_start_s = self._full_head_start_s()  # only here is the caller's deadline visible
+            return self._head_start_s(address, failed_rounds, full_head_start_s)
 
         if others := [other for other in self._others(address) if other not in excluded]:
-            channel.set_fallback(Fallback(head_start_s, lambda: self._overtake(address, others, share_s)))
+            channel.set_fallback(
+                Fallback(head_start_s, lambda: self._another_answers(address, others, full_head_start_s))
+            )
 
     async def is_down(self, endpoint: str) -> bool:
         """True if no connection to `endpoint` can be made, or it is silent while another one answers."""
@@ -88,21 +94,24 @@ class EndpointRace:
         position = addresses.index(address)
         return addresses[position + 1 :] + addresses[:position]
 
-    def _head_start_s(self, address: str, failed_rounds: int, share_s: float) -> float:
-        now, seconds = trio.current_time(), HEAD_START_MIN_S
-        if failed_rounds or now >= self._silent_until.get(address, now):
-            seconds = max(seconds, share_s)
-        return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
+    def _head_start_s(self, address: str, failed_rounds: int, full_head_start_s: float) -> float:
+        """Return how long `address` may be silent before the other endpoints are dialled."""
+        is_known_silent = trio.current_time() < self._silent_until.get(address, -math.inf)
+        if is_known_silent and not failed_rounds:
+            return HEAD_START_MIN_S
+        doublings = min(max(0, failed_rounds - 1), DOUBLINGS_MAX)
+        return max(HEAD_START_MIN_S, full_head_start_s) * (1 << doublings)
 
-    def _share_s(self) -> float:
+    def _full_head_start_s(self) -> float:
         """Return `head_start_s`, or less if the call that is connecting has little time left."""
         now = trio.current_time()
         deadline = min(trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf)
         return max(0.0, min(self.head_start_s, HEAD_START_SHARE * min(self._timeout_s, deadline - now)))
 
-    async def _overtake(self, address: str, others: Sequence[str], leader_timeout_s: float) -> bool:
-        """Return True as soon as one of `others` has answered and has a leader; False if all fail. One
-        without a leader still serves serializable reads, so it counts after `leader_timeout_s`."""
+    async def _another_answers(self, address: str, others: Sequence[str], leader_timeout_s: float) -> bool:
+        """Dial `others`, one shortly after the other. Return True as soon as one has answered and has a
+        leader; False if all fail. An endpoint without a leader can still serve serializable reads, so it wins
+        too if it has found no leader after `leader_timeout_s`."""
 
         async def dial(position: int) -> None:
             await trio.sleep(position * HEAD_START_MIN_S)
@@ -110,8 +119,8 @@ class EndpointRace:
                 async with self._dial(others[position]) as link:
                     await _connect(link)
                     with trio.move_on_after(leader_timeout_s):
-                        await _until_led(unwrapped(link))
-                    self._remember(others[position], [address, *others[:position]])
+                        await _until_leader_known(unwrapped(link))
+                    self._record_result(others[position], [address, *others[:position]])
                     dialling.cancel_scope.cancel()
 
         async with trio.open_nursery() as dialling:
@@ -119,22 +128,24 @@ class EndpointRace:
                 dialling.start_soon(dial, position)
         return dialling.cancel_scope.cancel_called
 
-    def _remember(self, winner: str, losers: Sequence[str]) -> None:
-        """A loss with the shortest head start proves little, so it does not prolong the memory."""
+    def _record_result(self, winner: str, losers: Sequence[str]) -> None:
+        """Mark the losers as silent. An endpoint that is marked already keeps its expiry time: it had only
+        the shortest head start, so losing again does not show that it is still down."""
         now = trio.current_time()
-        known = {address: until for address, until in self._silent_until.items() if until > now}
-        self._silent_until = dict.fromkeys(losers, now + SILENCE_REMEMBERED_S) | known
+        still_silent = {address: until for address, until in self._silent_until.items() if until > now}
+        self._silent_until = dict.fromkeys(losers, now + SILENCE_REMEMBERED_S) | still_silent
         self._silent_until.pop(winner, None)
 
 
 async def _connect(link: Link) -> None:
-    """Raises Status. A program's own kind of link is connected once it has been dialled."""
+    """Wait until the link is connected. Raises Status. A link from a custom dial function is connected as
+    soon as it has been dialled."""
     if isinstance(channel := unwrapped(link), Channel):
         await channel.connect()
 
 
-async def _until_led(link: Link) -> None:
-    """Wait for as long as the server says that it knows no leader. etcd does not say."""
+async def _until_leader_known(link: Link) -> None:
+    """Wait until the server reports a leader. Return at once for etcd, which has no leader table."""
     with suppress(Status, StreamEnded):
         async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
             while not (await stream.receive_all())[-1].leader:

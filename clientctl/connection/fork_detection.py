@@ -1,4 +1,5 @@
-"""Tracks which lineage a client has seen, and asks servers for theirs (`raftd.shared.lineage`)."""
+"""Lets a client notice that its cluster was restored or replaced: tracks the lineage that the client has
+seen, and asks servers for theirs (`raftd.shared.lineage`)."""
 
 from typing import Final
 

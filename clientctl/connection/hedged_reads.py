@@ -1,6 +1,7 @@
 """Sends an overdue read to another endpoint too, and switches to that endpoint if it answers first.
 
-`raftd.shared.session.hedging` says when. Only the oldest read is hedged; the others move with the stream.
+The copy is called a *hedge*, and `raftd.shared.session.hedging` decides when a read is overdue. Only the
+oldest read is hedged; the other reads follow if the session stream switches.
 """
 
 import math
@@ -46,14 +47,15 @@ class HedgedReads:
             if (oldest := self._pipeline.oldest_read()) is None:
                 self._hedging.on_answered(0.0)
             else:
-                await self._follow(*oldest)
+                await self._hedge_while_overdue(*oldest)
 
-    async def _follow(self, number: int, read: WaitingRead) -> None:
+    async def _hedge_while_overdue(self, number: int, read: WaitingRead) -> None:
         """Wait until a read has ended, and ask one more endpoint whenever it is overdue again."""
         pipeline, hedging = self._pipeline, self._hedging
         tried, began = {self._link.address}, trio.current_time()
         asked_at = began
-        # A hedge may be answered between two acknowledgements of an upload, so look at the whole wait.
+        # A large write is acknowledged only now and then, and a hedge may be answered in between. So
+        # `_move_to` measures the writes' progress from the beginning of this wait.
         move_to = partial(self._move_to, pipeline.moved_bytes(), pipeline.has_commands_in_flight)
         async with trio.open_nursery() as hedges:
             while True:
@@ -61,9 +63,9 @@ class HedgedReads:
                 await trio.sleep(hedging.overdue_after_s / 2)
                 if pipeline.oldest_read() != (number, read):
                     break
-                pipeline.moved_bytes()  # an upload counts only from a call that finds it in flight
+                pipeline.moved_bytes()  # sample it now, while an upload may be in flight
                 now = trio.current_time()
-                # A large reply that is arriving would only share this machine's link with its copy.
+                # If a large reply is already arriving, a hedge would only compete with it for bandwidth.
                 is_arriving = pipeline.received_bytes > received and pipeline.replies_served == served
                 if is_arriving or (hedges.child_tasks and may_be_costly(read)) or not pipeline.is_connected:
                     asked_at = now
@@ -72,29 +74,30 @@ class HedgedReads:
                 if other and now - asked_at >= hedging.overdue_after_s:
                     tried.add(other)
                     asked_at = now
-                    hedges.start_soon(self._ask, other, number, read, move_to)
+                    hedges.start_soon(self._send_hedge, other, number, read, move_to)
             hedges.cancel_scope.cancel()
         hedging.on_answered(trio.current_time() - began - hedging.overdue_after_s / 2)
 
-    async def _ask(
+    async def _send_hedge(
         self, address: str, number: int, read: WaitingRead, move_to: Callable[[str], None]
     ) -> None:
-        method, kind = (KV["Txn"], TxnRequest) if read.txn else (KV["Range"], RangeRequest)
+        method, request_type = (KV["Txn"], TxnRequest) if read.txn else (KV["Range"], RangeRequest)
         metadata = {MIN_REVISION: str(read.min_revision)} if read.min_revision else None
         try:
             async with self._link.dial(address) as link:
                 timeout_s = None if read.deadline == math.inf else read.deadline - trio.current_time()
                 reply = await link.unary(
-                    method, kind.FromString(read.request), timeout=timeout_s, metadata=metadata
+                    method, request_type.FromString(read.request), timeout=timeout_s, metadata=metadata
                 )
         except (Status, DecodeError) as error:
-            # A node may deny a certificate that a proxy accepts, in the same words as it denies a key.
+            # PERMISSION_DENIED is no answer to the read: a node may deny a certificate that a proxy accepts,
+            # with the same error as for a forbidden key.
             is_refusal = isinstance(error, Status) and error.code in REFUSALS - {PERMISSION_DENIED}
             if is_refusal and self._pipeline.oldest_read() == (number, read):
-                # The read is repeated there, after a check of the lineage.
+                # The session stream repeats the read at that endpoint, after checking its lineage.
                 move_to(address)
         else:
-            # A proxy does not know what this client has seen.
+            # A proxy does not know which revision this client has seen, so its reply may be too old.
             header = reply.header
             is_current = header.revision >= read.min_revision and not differ(
                 self._seen.cluster_id, header.cluster_id
@@ -103,8 +106,9 @@ class HedgedReads:
                 move_to(address)
 
     def _move_to(self, moved_bytes: int, had_writes: bool, address: str) -> None:
-        """A move repeats the writes in flight. That would only slow down those that are being transferred, or
-        that have a second attempt already. The first two arguments are from when the read began to wait."""
+        """Switch to `address`, unless writes are making progress. A switch resends the writes in flight,
+        which only slows down a write that is being transferred or has been resent already. `moved_bytes` and
+        `had_writes` were sampled when the read began to wait."""
         pipeline = self._pipeline
         is_progressing = pipeline.is_draining or pipeline.moved_bytes() != moved_bytes
         if not ((had_writes or pipeline.has_commands_in_flight) and is_progressing):

@@ -57,5 +57,6 @@ class Redirects:
         self.addresses.clear()
 
     def link_for(self, address: str, link: Link) -> Link:
-        """Return the link on which to call `address`: a `LastResort` if the caller has come back there."""
+        """Return the link on which to call `address`. It is a `LastResort` if that endpoint has refused the
+        caller before."""
         return LastResort(link) if address in self.addresses else link

@@ -73,30 +73,30 @@ class LeaderCheck:
         self._link.reached()
         self._leaderless_until = -math.inf if leader else math.inf
         if not leader:
-            # Switch only if another server has a leader. This one can still answer serializable reads.
+            # Switch only if another server has a leader. The current server can still answer serializable
+            # reads.
             others = [address for address in self._link.addresses if address != self._link.address]
             if better := await find_leader(self._link.dial, others):
                 self._link.not_leader(link, better, is_probed=True)
             # Keep the result until the next check has had time to replace it.
             self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
 
-    async def _leave_if_silent(self, link: Link, question: trio.CancelScope) -> None:
-        """Cancel the leader query, `question`, if the server does not answer it in time.
-
-        Also drop the connection if it has transferred no data, and another server answers promptly. That
-        second condition rules out that this machine's own network is slow.
+    async def _leave_if_silent(self, link: Link, query: trio.CancelScope) -> None:
+        """Cancel `query`, which asks the current server for its leader, if the server does not answer in
+        time. Also drop the connection if it has transferred no data and another server answers promptly. The
+        other server's answer shows that this machine's own network is not the cause.
         """
-        shared, better, moved_bytes = self._link, None, self._pipeline.moved_bytes()
+        shared_link, better, moved_bytes = self._link, None, self._pipeline.moved_bytes()
         await trio.sleep(LEADER_CHECK_S)
         answer_due_at = trio.current_time() + LEADER_SEARCH_S  # the server may just be far away
-        others = [address for address in shared.addresses if address != shared.address]
+        others = [address for address in shared_link.addresses if address != shared_link.address]
         with trio.move_on_after(LEADER_CHECK_S):
-            better = await find_leader(shared.dial, others)
+            better = await find_leader(shared_link.dial, others)
         if better:
             await trio.sleep_until(answer_due_at)
         if better and moved_bytes == self._pipeline.moved_bytes():
-            shared.failed(link, errors.NO_ANSWER.status())
-        question.cancel()
+            shared_link.failed(link, errors.NO_ANSWER.status())
+        query.cancel()
 
 
 async def leader_known_at(link: Link) -> int | None:
@@ -130,7 +130,8 @@ async def with_leader_check[Value](
     link: Link, call: Callable[[], Awaitable[Value]], *, gives_up: bool = False
 ) -> Value:
     """Make a call on `link`, outside the pipeline. If it times out while that server knows no leader, the
-    `Status` says so. With `gives_up` it fails as soon as that is known, so that it can be retried elsewhere.
+    `Status` says so. With `gives_up`, the call fails as soon as the server reports no leader, so that the
+    caller can try another server.
     """
     is_leaderless = False
     failure: BaseException = errors.NO_LEADER.status()

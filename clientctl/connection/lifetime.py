@@ -12,7 +12,7 @@ NOT_ENTERED: Final = "the client has not been entered: use it within `async with
 
 
 class AsyncOnly:
-    """A base class that answers a plain `with` by naming the blocking client."""
+    """A base class that makes a plain `with` raise an error that points to the blocking client."""
 
     if not TYPE_CHECKING:  # type checkers should still reject `with`
 

@@ -51,7 +51,7 @@ class WrappedLink:
 
 
 def unwrapped(link: Link) -> Link:
-    """Return the link without its additions, so that its calls reveal no password and no token."""
+    """Return the innermost link, whose calls carry no password and no token."""
     while isinstance(link, WrappedLink):
         link = link.wrapped
     return link
@@ -110,7 +110,7 @@ _METHOD_OF: Mapping[type, MethodDescriptor] = {
 _LOCAL_REQUESTS = frozenset(
     {"AuthenticateRequest", "DefragmentRequest", "HashKVRequest", "HashRequest", "StatusRequest"}
 )
-"""A server answers these by itself."""
+"""The requests that a server answers without a leader."""
 
 
 def method_of(request: Message) -> MethodDescriptor:

@@ -59,7 +59,7 @@ class Operations:
         self._side_link = side_link
         self._limits = limits
         self._seen = seen
-        """Serializable reads never return a state older than its revision."""
+        """Serializable reads never return a state older than the revision recorded here."""
 
     async def write[Reply: Message](
         self, kind: Kind, request: Message, reply: Reply, deadline: float
@@ -76,7 +76,8 @@ class Operations:
                 and result.outcome == Outcome.DEFINITE
                 and errors.INVALID_AUTH_TOKEN.matches(result)
             ):
-                # The command was logged after a password change, and the client has logged in again since.
+                # A password change invalidated the token before the command was applied. The client has
+                # logged in again since, so send the command once more.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
                 return self._parse_reply(reply, result.body, error_of_result(result))
@@ -101,16 +102,20 @@ class Operations:
             ]
         )
         try:
-            granted, done = [cast(Result, await answer.wait()) for answer in answers]
+            grant_result, txn_result = [cast(Result, await answer.wait()) for answer in answers]
         finally:
             for answer, withdraw in zip(answers, withdrawals, strict=True):
                 if answer.value is None:
                     withdraw()
-        is_signed_out = granted.outcome == Outcome.DEFINITE and errors.INVALID_AUTH_TOKEN.matches(granted)
-        if is_signed_out or granted.code == errors.UNIMPLEMENTED:
+        is_signed_out = grant_result.outcome == Outcome.DEFINITE and errors.INVALID_AUTH_TOKEN.matches(
+            grant_result
+        )
+        if is_signed_out or grant_result.code == errors.UNIMPLEMENTED:
             return await self.write(Kind.LEASE_GRANT, grant, LeaseGrantResponse(), deadline), None
-        lease = self._parse_reply(LeaseGrantResponse(), granted.body, error_of_result(granted))
-        return lease, None if error_of_result(done) else self._parse_reply(TxnResponse(), done.body, None)
+        lease = self._parse_reply(LeaseGrantResponse(), grant_result.body, error_of_result(grant_result))
+        return lease, None if error_of_result(txn_result) else self._parse_reply(
+            TxnResponse(), txn_result.body, None
+        )
 
     async def read[Reply: Message](
         self, request: RangeRequest | TxnRequest, reply: Reply, deadline: float, min_revision: int

@@ -105,23 +105,23 @@ class PageReader:
         if found:
             fitting = PAGE_BYTES * found // reply.ByteSize()
             self._page_keys = max(1, min(fitting, found * PAGE_GROWTH_MAX, PAGE_KEYS_MAX))
-        since = reply.kvs[0].key if found > 1 else request.key
+        span_start = reply.kvs[0].key if found > 1 else request.key
         if found:
             self._span_factor = max(2, min(2 * self._page_keys // found, PAGE_SPAN_GROWTH_MAX))
         else:
             self._span_factor **= 2  # otherwise a gap between long keys would take one request per byte
-        request.range_end = key_beyond(since, key, self._span_factor, self._range_end)
+        request.range_end = key_beyond(span_start, key, self._span_factor, self._range_end)
         request.key = key
 
 
-def key_beyond(since: bytes, key: bytes, times: int, range_end: bytes) -> bytes:
+def key_beyond(span_start: bytes, key: bytes, times: int, range_end: bytes) -> bytes:
     """Extrapolate: return `key + times * (key - since)`, capped at `range_end`.
 
     Keys are treated as base-256 fractions. Keys that differ only in trailing zeros are then equal, and their
     distance is taken to be one.
     """
-    size = max(len(since), len(key)) + 1
-    low, high = (int.from_bytes(digits.ljust(size, b"\0"), "big") for digits in (since, key))
+    size = max(len(span_start), len(key)) + 1
+    low, high = (int.from_bytes(digits.ljust(size, b"\0"), "big") for digits in (span_start, key))
     beyond = high + max(1, high - low) * times
     if beyond >> 8 * size:
         return range_end

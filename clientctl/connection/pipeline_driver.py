@@ -91,8 +91,9 @@ class PipelineDriver:
         )
 
     async def _adopt_lineage(self, link: Link) -> Mapping[str, str]:
-        """Drop what the client remembers of lineages other than the server's. Return the metadata with
-        which a server of yet another lineage refuses the stream. Raises Status."""
+        """If the server belongs to another lineage than the client has seen, drop the old session and
+        revisions. Return metadata that names the lineage, so that the stream is refused if the server is
+        replaced in the meantime. Raises Status."""
         session, seen = self._session, self._seen
         if not (session.cluster_id or seen.cluster_id) or (lineage := await lineage_at(link)) is None:
             return {}
@@ -106,7 +107,7 @@ class PipelineDriver:
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         assert self._current is not None, "the shared link never fails to return one"
-        if self._has_served:  # `result` does not tell that of a stream that the client has left
+        if self._has_served:  # `result` does not show this if the client has left the stream
             self.link.served()
         if result.not_leader is None:
             self._report(self._current, result)
@@ -120,8 +121,9 @@ class PipelineDriver:
     async def _on_redirect(self, link: Link, redirect: NotLeader) -> None:
         """Move to the leader, or stay and have this node relay. Raises Status."""
         self.link.reached()
-        redirect.has_pending = False  # it concerns the stream, and must not make equal redirects differ
-        # If the server was not asked, the session had no cluster then, and can only have got this one since.
+        redirect.has_pending = False  # this field would make redirects to one leader compare unequal
+        # The server is not asked for its cluster while the session has none. If the session has a cluster
+        # now, it is therefore this server's.
         cluster_id = self._cluster_id or self._session.cluster_id
         if not cluster_id and redirect.client_urls and (lineage := await lineage_at(link)) is not None:
             cluster_id = lineage.id
@@ -144,7 +146,7 @@ class PipelineDriver:
             # A certificate that one server denies may be good at another, such as a proxy.
             is_denied = end.error.code == errors.PERMISSION_DENIED and self.link.has_tried_all
             self.link.failed(link, end.error)
-            if is_denied or end.error.code == errors.INVALID_ARGUMENT:  # or a wrong user name or password
+            if is_denied or end.error.code == errors.INVALID_ARGUMENT:  # a wrong user name or password
                 self._pipeline.end_all(*failure_fields(end.error))
             elif self.link.dial_timed_out:
                 self._pipeline.end_all(*failure_fields(DIAL_TIMED_OUT.status()))

@@ -1,8 +1,8 @@
 """A connection shared by several tasks of a client, and replaced when it breaks.
 
 A client has three: for its session stream, for its watches, and for leases and unary calls. Each dials on
-first use. It does not see the calls made on it, so callers report their outcome. A connection that has
-been replaced stays open until its writes have ended.
+first use. A `SharedLink` does not see the calls on its connection, so callers report each call's outcome to
+it. A connection that has been replaced stays open until its writes have ended.
 """
 
 import math
@@ -50,7 +50,7 @@ class SharedLink:
         """True once any server has answered, even if it could not serve."""
         self.dial = dial
         self.on_dial_failed: Callable[[str], None] = lambda address: None
-        """Called with the address of a failure that no caller sees, because no link came of it."""
+        """Called with an address that could not be dialled. Callers of `get` never see such a failure."""
         self.on_failed: Callable[[Status], None] = lambda error: None
         """Called with `last_error` after each failure to dial, and after each one that a caller reports."""
         self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
@@ -70,22 +70,22 @@ class SharedLink:
         self._failing_since = math.inf
         # The last redirect, kept until it is used to choose the next server.
         self._hint: NotLeader | None = None
-        # The leader that the last redirect has named, for as long as its address is the one to dial.
+        # The leader that the last redirect has named, until another address is chosen.
         self._expected: ExpectedServer | None = None
         self._last_error: Status | None = None
-        # The address of a server that has said that it knows no leader, until there is news of one.
+        # The address of a server that has reported no leader, until a leader is found or that server fails.
         self._leaderless: str | None = None
 
     @property
     def last_error(self) -> Status | None:
-        """Why no server serves, for callers that time out. The lack of a leader explains more than another
-        endpoint that is down."""
+        """Why calls are not being served, for callers that time out. A missing leader is reported in
+        preference to an unreachable endpoint, because it is the more useful cause."""
         return errors.NO_LEADER.status().at(self._leaderless) if self._leaderless else self._last_error
 
     @property
     def is_connected(self) -> bool:
-        """True once the current server has completed the handshake. A program's own kind of link is connected
-        when it has been dialled."""
+        """True once the current server has completed the handshake. A link from a custom dial function counts
+        as connected as soon as it has been dialled."""
         if self._link is None:
             return False
         return not isinstance(channel := unwrapped(self._link), Channel) or channel.is_connected
@@ -178,8 +178,9 @@ class SharedLink:
     def not_leader(
         self, link: Link, reply: NotLeader, leader: ExpectedServer | None = None, *, is_probed: bool = False
     ) -> None:
-        """Leave `link`, and dial the server that `reply` names next. That is either `leader`, or one of the
-        endpoints. A server that `is_probed` has just answered, so it gives way to no nearer one."""
+        """Leave `link`, and dial the server that `reply` names: either `leader`, or one of the endpoints.
+        `is_probed` means that this server has just answered on another connection, so no other endpoint is
+        raced against it."""
         if self._link is link:
             self.reached()
             self._last_error = Status(errors.UNAVAILABLE, f"{self.address} is not the leader")

@@ -62,7 +62,7 @@ class Subscription:
     ) -> None:
         self._timeout = timeout
         self.keeps_waiting: Callable[[], bool] = lambda: False
-        """Asked once the timeout has passed, if no server has created the watch."""
+        """Called if the timeout passes before a server has created the watch. True disables the timeout."""
         self._creation_deadline = math.inf
         # The watch id on the current stream. It changes each time the watch is recreated.
         self.id = 0

@@ -39,7 +39,7 @@ async def call(
 
     If the server is unavailable, the call is retried on the next connection, provided that it is a read or
     `was_turned_away`. Raises `NotDone`; a write may also raise `OutcomeUnknown`. With `checks_leader`, a
-    timeout says if the server knows no leader, which etcd cannot be asked.
+    timeout error says whether the server had no leader. etcd does not support that query.
     """
     wants_leader = shared_link.has_several_addresses and needs_leader(request)
     operate = partial(call_on, method, request, wants_leader=wants_leader)
@@ -55,7 +55,8 @@ def call_on(
 
 
 def was_turned_away(status: Status) -> bool:
-    """True if a call found no connection or no working server, and had no effect. Another may take it."""
+    """True if a call found no connection or no working server, and had no effect, so that it is safe to send
+    to another server."""
     is_refused = errors.NO_LEADER.matches(status) and status.known_outcome != Outcome.UNKNOWN
     is_redirected = status.reason is Reason.STANDS_ASIDE and status.known_outcome == Outcome.NOT_DONE
     return is_refused or is_redirected or never_sent(status)
@@ -78,13 +79,13 @@ async def attempt[Value](
         link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
             raise _not_served(errors.TIMEOUT.status(), leaderless)
-        address, once = shared_link.address, partial(_until, deadline, operate, link)
+        address, call_once = shared_link.address, partial(_until, deadline, operate, link)
         try:
             with nullcontext() if is_read else shared_link.writes:
                 return await _reported(
                     shared_link,
                     link,
-                    with_leader_check(link, once, gives_up=gives_up) if checks_leader else once(),
+                    with_leader_check(link, call_once, gives_up=gives_up) if checks_leader else call_once(),
                 )
         except Status as status:
             if names_no_leader(status):
@@ -102,7 +103,7 @@ async def attempt[Value](
 
 def _not_served(last: Status, leaderless: Status | None) -> KeyValueError:
     """Return the error for a call whose last attempt ended with `last`. `leaderless` is an earlier refusal
-    for lack of a leader, which explains more than an endpoint that is down or had no time left."""
+    for lack of a leader. It is a more useful cause than an unreachable endpoint or an expired deadline."""
     is_outage = last.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
     if leaderless and is_outage and not names_no_leader(last):
         return not_done_error(Status(last.code, errors.TIMEOUT.text).because(leaderless))

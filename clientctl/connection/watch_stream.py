@@ -41,7 +41,7 @@ class WatchStreams:
         self._limits = limits
         self._seen = seen
         self._lineage = Lineage(0)
-        """The last lineage that a server was asked for."""
+        """The lineage, with its ancestors, that a server has last reported."""
         # All active watches; an ordered set.
         self._watches: dict[Subscription, None] = {}
         # Send queues: the watches to create, and other requests.
@@ -53,7 +53,8 @@ class WatchStreams:
         self._live: dict[int, Subscription] = {}
         self.starting: dict[Subscription, trio.Event] = {}
         """The watches that start at a server's current revision, until a server has created them."""
-        # The member that has last sent the watches away, and those that it was serving then.
+        # The last member that has told the client to use another endpoint, and the watches that it was
+        # serving then.
         self._moved_from = ""
         self._moved: set[Subscription] = set()
         self._last_id = 0
@@ -70,12 +71,12 @@ class WatchStreams:
             # The server would end the stream and all its watches, and so would the next server.
             raise InvalidRequest(*errors.REQUEST_TOO_LARGE)
         watch = Watch(self, request, self._limits, timeout)
-        if request.start_revision:  # it most likely comes from one of the client's replies
+        if request.start_revision:  # the revision most likely comes from a reply to this client
             watch.position.cluster_id = self._seen.cluster_id
         return watch
 
     def start(self, watch: Subscription) -> None:
-        """Start a watch, so that it sees every write that waits for `until_started` from now on."""
+        """Start a watch. From now on, it sees every write that is sent after awaiting `until_started`."""
         watch.start()
         if watch in self._watches and not watch.position.next_revision:
             self.starting[watch] = trio.Event()
@@ -307,8 +308,8 @@ class WatchStreams:
             self._queue_creation(watch)
 
     def _on_compacted(self, watch: Subscription, revision: int) -> None:
-        """End the watch, unless the member that it has left may still have its history. Raises Status then,
-        to take the stream back there."""
+        """End a watch whose history is compacted. But if the watch was moved away from another member, that
+        member may still have the history: then raise Status, which moves the stream back to it."""
         if watch in self._moved and self._link.address != self._moved_from:
             self._moved.clear()
             self._link.return_to(self._moved_from)

@@ -100,8 +100,9 @@ def trio_block[**P, T](method: Callable[P, AsyncIterator[T]]) -> Callable[P, Tri
 def is_with_statement() -> bool:
     """True if a `with` statement has called the `__enter__` method that calls this.
 
-    A statement always leaves its block. So if its handle is dropped while entered, Ctrl-C has kept `__exit__`
-    from running, and the body is over. After an `ExitStack` or a direct call, the body may still be running.
+    A `with` statement normally calls `__exit__`. So if its handle is garbage collected while still entered,
+    Ctrl-C has kept `__exit__` from running, and the body is over. After an `ExitStack` or a direct call, the
+    body may still be running.
     """
     caller = sys._getframe(1).f_back
     if caller is None:

@@ -49,8 +49,8 @@ def refuse_generator(function: object) -> None:
 
 
 def finished[Result](function: object, result: Result) -> Result:
-    """Return what a guarded function has returned. Raises TypeError if that is a body which has yet to run,
-    as from a lambda that calls an async function."""
+    """Return the result of a guarded function. Raises TypeError if the result is a coroutine or a generator
+    that has yet to run, for example from a lambda that calls an async function."""
     if inspect.iscoroutine(result):
         result.close()
         raise _cannot_guard(function)
@@ -93,7 +93,8 @@ class Guard(ContextDecorator):
 
 class AsyncGuard(AsyncContextDecorator):
     """A context manager of the asyncio or Trio client. As a decorator, it covers each run of a coroutine. It
-    refuses generators: a loss would cancel whatever their consumer is doing between two items."""
+    refuses generators, because losing the lock or lease would cancel whatever their consumer is doing between
+    two items."""
 
     def _for_each_call(self) -> Callable[[], AbstractAsyncContextManager[object]]:
         """Return a function that provides the context manager for one call of a decorated function."""

@@ -14,8 +14,8 @@ FAILURE_FORGOTTEN_S: Final = 60.0
 
 
 class FailureLog:
-    """Logs `failing` with the cause once, however many pieces of work fail, and `recovered` once none does.
-    Each piece of work reports to its own `Attempts`."""
+    """Logs the text `failing` with the cause once, however many operations fail, and the text `recovered`
+    when none is failing any more. Each operation reports to its own `Attempts`."""
 
     def __init__(self, failing: str, recovered: str, now: Callable[[], float] = trio.current_time) -> None:
         self.now = now
@@ -39,12 +39,13 @@ class FailureLog:
             self._idle_since = self.now()
         if has_succeeded and self._has_warned and not self._failing:
             self._has_warned = False
-            # At the level of the warning, or whoever has seen that would not learn that it is over.
+            # This is a warning too, so that everybody who has seen the failure also sees the recovery.
             log("%s", self._recovered_text)
 
 
 class Attempts:
-    """The attempts of one piece of work. As a context manager, it covers them from the first one's start."""
+    """The attempts of one operation. As a context manager, it counts the time of failure from the start of
+    the first attempt, and reports success if the block raises nothing."""
 
     def __init__(self, failures: FailureLog) -> None:
         self._failures = failures

@@ -21,21 +21,21 @@ import trio
 REPORTS_WAITING_MAX: Final = 10_000
 """While a program's log handler hangs, only this many of the latest records and warnings wait for it."""
 REPORTS_AT_EXIT_S: Final = 2.0
-"""How long they may delay the program's exit."""
+"""How long pending log records and warnings may delay the program's exit."""
 
 _logger = logging.getLogger("clientctl")
 
 
 class _ThisThread(threading.local):
-    is_a_clients = False
+    is_client_thread = False
 
 
 this_thread = _ThisThread()
 
 
 class _Reporter:
-    """Makes reports in order, on a thread that runs only while there are some. `add` never blocks, because
-    the garbage collector may call it between any two lines."""
+    """Emits *reports*, which are log records and warnings, in order. Its thread runs only while reports are
+    waiting. `add` never blocks, because the garbage collector may call it between any two lines."""
 
     def __init__(self) -> None:
         self._waiting: deque[Callable[[], object]] = deque(maxlen=REPORTS_WAITING_MAX)
@@ -60,24 +60,25 @@ class _Reporter:
     def _run(self) -> None:
         try:
             while self._waiting:
-                _contained(self._waiting.popleft())
+                _call_and_print_errors(self._waiting.popleft())
         finally:
             self._stop()
 
     def _stop(self) -> None:
         self._running.release()
-        self._start()  # for a report that has come since the last look
+        self._start()  # a report may have been added since the queue was last checked
 
 
 _reporters: dict[int, _Reporter] = {}
-"""By process id: a forked child has neither its parent's thread nor any business with its reports."""
+"""By process id, because a forked child does not have its parent's thread, and must not emit its parent's
+reports."""
 
 
 def _reporter() -> _Reporter:
     return _reporters.setdefault(os.getpid(), _Reporter())
 
 
-def _contained(report: Callable[[], object]) -> None:
+def _call_and_print_errors(report: Callable[[], object]) -> None:
     try:
         report()
     except Exception:
@@ -90,15 +91,15 @@ def log(
 ) -> None:
     """Log to the logger `clientctl`. The exception of a handler is printed, and not raised."""
     report = partial(_logger.log, level, text, *arguments, exc_info=error)
-    if this_thread.is_a_clients:
+    if this_thread.is_client_thread:
         _reporter().add(report)
     else:
-        _contained(report)
+        _call_and_print_errors(report)
 
 
 def warn(text: str, category: type[Warning], stacklevel: int = 1) -> None:
     """Like `warnings.warn`."""
-    if this_thread.is_a_clients:
+    if this_thread.is_client_thread:
         _reporter().add(partial(warnings.warn, text, category))
     else:
         warnings.warn(text, category, stacklevel=stacklevel + 1)
@@ -106,7 +107,7 @@ def warn(text: str, category: type[Warning], stacklevel: int = 1) -> None:
 
 async def call_back(callback: Callable[[], object]) -> None:
     """Call a function that the program has given to an operation, and wait for it."""
-    if this_thread.is_a_clients:
+    if this_thread.is_client_thread:
         await trio.to_thread.run_sync(callback, abandon_on_cancel=True)
     else:
         callback()

@@ -13,11 +13,12 @@ from raftd.shared import errors
 
 
 class Waits:
-    """The waits of a handle. Cancelling them is final, or a wait that began a moment later would miss it."""
+    """The waits of a handle. Cancellation is permanent, so that a wait which begins just after `cancel` is
+    cancelled too."""
 
     def __init__(self) -> None:
         self.parent: Waits | None = None
-        """Those of a handle whose cancellation covers this one."""
+        """The waits of another handle, whose cancellation also cancels these waits."""
         self._is_cancelled = False
         self._running: dict[Callable[[], None], trio.lowlevel.TrioToken] = {}
 
@@ -39,8 +40,9 @@ class Waits:
 
     @contextmanager
     def wait(self, grace_s: float = 0) -> Iterator[Callable[[], None]]:
-        """Cancel the block `grace_s` after `cancel`, and raise `WaitCancelled`. A block that goes on to hold
-        what it has waited for first calls the function that it gets, and is then safe."""
+        """Cancel the block `grace_s` after `cancel`, and raise `WaitCancelled`. The context manager yields a
+        function that ends the wait. A block calls it once it has acquired what it was waiting for, and is not
+        cancelled after that."""
         owners = (self,) if self.parent is None else (self, self.parent)
 
         def interrupt() -> None:
@@ -57,7 +59,7 @@ class Waits:
 
         with trio.CancelScope() as scope:
             try:
-                for owner in owners:  # first, so that either `cancel` sees the wait or this sees `cancel`
+                for owner in owners:  # register before the check, so that a concurrent `cancel` is not missed
                     owner._running[interrupt] = trio.lowlevel.current_trio_token()
                 self.check()
                 yield end_wait

@@ -20,19 +20,20 @@ class Caller(NamedTuple):
 
     @classmethod
     def of_method(cls, runner: object, helpers: int = 0) -> Caller:
-        """Describe the caller of the method that calls this, through a number of `helpers`."""
+        """Describe the caller of a lock's method. `helpers` is the number of stack frames between that method
+        and this function."""
         frames, frame = [], inspect.currentframe()
         while frame := frame and frame.f_back:
             frames.append(frame)
         return cls(runner, frames[1 + helpers :])
 
     def to_keep(self) -> Caller:
-        """Return it without the outer calls, which may be shared with other users."""
+        """Return a copy with only the innermost frame. The outer frames may be shared with other users."""
         return Caller(self.runner, self.frames[:1])
 
     def likeness(self, kept: Caller) -> int:
-        """Rank how likely this is the same user as an earlier one: 3 for the same function call, 2 for the
-        same task or thread, 1 for a call within that call, and otherwise 0."""
+        """Rank how likely this caller is the user who was recorded as `kept`: 3 for the same function call, 2
+        for the same task or thread, 1 for a call nested in the recorded one, and otherwise 0."""
         if kept.frames and kept.frames == self.frames[:1]:
             return 3
         return 2 if self.runner == kept.runner else any(frame in self.frames for frame in kept.frames)

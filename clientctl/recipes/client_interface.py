@@ -1,5 +1,5 @@
-"""The part of `clientctl.client.Client` that recipes use. The client imports them, so they cannot import
-it."""
+"""The part of `clientctl.client.Client` that recipes use. The client imports the recipes, so importing the
+client from them would be circular."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager

@@ -51,19 +51,21 @@ class Differences:
 
     def deleted(self) -> Differences:
         """Return only the keys that no longer exist."""
-        keys = [each for each in self.keys if each.present is None]
-        return replace(self, keys=keys, leased=[each for each in self.leased if each.present is None])
+        keys = [difference for difference in self.keys if difference.present is None]
+        return replace(
+            self, keys=keys, leased=[difference for difference in self.leased if difference.present is None]
+        )
 
 
 class Scope(Enum):
     """Which keys of a range are reverted to a past revision."""
 
     DELETION = auto()
-    """Those that the next revision has deleted, and that are still missing."""
+    """The keys that the revision after the past one has deleted, and that are still missing."""
     MISSING = auto()
-    """Those that existed then, and are missing now."""
+    """The keys that existed at the past revision, and are missing now."""
     EXACT = auto()
-    """All that differ, so newer keys are deleted."""
+    """All keys that differ, so keys that were created since are deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,10 +126,10 @@ class _Cursor:
 
 class Parts:
     """An async iterator over the `Differences` of a selection, each of which fits into a transaction. It
-    raises `NotDone`. `past` replaces the cluster's own history.
+    raises `NotDone`. If `past` is given, the past values come from there instead of the cluster's history.
 
-    `revision` is the one that the past is compared with. `leased` counts the keys that have been left out so
-    far, and `next_key` is where the next part begins, or None after the last one.
+    `revision` is the revision with which the past values are compared. `leased` counts the keys that have
+    been left out so far, and `next_key` is where the next part begins, or None after the last one.
     """
 
     def __init__(

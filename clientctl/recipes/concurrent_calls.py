@@ -1,4 +1,4 @@
-"""Makes calls concurrently, and fails as a single call would."""
+"""Makes calls concurrently, and raises their error directly instead of in an exception group."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
@@ -11,7 +11,8 @@ from clientctl.errors import KeyValueError
 
 @asynccontextmanager
 async def nursery_of_calls() -> AsyncIterator[trio.Nursery]:
-    """Open a nursery that raises the first failed call of its tasks as it is, not in a group."""
+    """Open a nursery that raises the first error of its tasks without an exception group. It keeps the group
+    only if there are several errors, and not all of them are `KeyValueError`s."""
     try:
         async with trio.open_nursery() as nursery:
             yield nursery
@@ -24,7 +25,7 @@ async def nursery_of_calls() -> AsyncIterator[trio.Nursery]:
 async def for_each[Item](
     items: Iterable[Item], operate: Callable[[Item], Awaitable[object]], at_once: int
 ) -> None:
-    """Call `operate` with each item. They are taken in order, and only when their turn comes."""
+    """Call `operate` with each item, at most `at_once` at a time. `items` is consumed lazily, in order."""
     waiting = iter(items)
 
     async def work(first: Item) -> None:

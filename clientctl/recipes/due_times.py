@@ -27,7 +27,7 @@ _SEASONS: Final = (datetime(2025, 1, 15, tzinfo=UTC), datetime(2025, 7, 15, tzin
 
 class Times:
     """The due times of a schedule: multiples of `seconds` since 1970, or a cron expression in `timezone`.
-    Raises ValueError. Its text is the same for the same schedule in every process."""
+    Raises ValueError. `str` returns the same text for the same schedule in every process."""
 
     def __init__(self, seconds: Duration | None, cron: str | None, timezone: tzinfo) -> None:
         if (seconds is None) == (cron is None):
@@ -58,14 +58,16 @@ class Times:
         if self._cron is None:
             return moment - (moment - _EPOCH) % self._period
         found = self._cron.nearest(moment, reverse=True)
-        # Going back from the second pass of a repeated hour misses the later times of its first pass.
+        # When daylight saving time ends, an hour occurs twice. A backward search from its second occurrence
+        # skips the later times of the first, so search forward from the result.
         while (following := self.after(found)) <= moment:
             found = following
         return found
 
 
 def _without_pytz(timezone: tzinfo) -> tzinfo:
-    """Return zoneinfo's equivalent of a pytz zone, which keeps one offset in arithmetic."""
+    """Replace a pytz zone by zoneinfo's equivalent, because date arithmetic with pytz ignores changes of the
+    UTC offset."""
     if not hasattr(timezone, "localize") or timezone.utcoffset(None) is not None:
         return timezone
     try:
@@ -77,8 +79,8 @@ def _without_pytz(timezone: tzinfo) -> tzinfo:
 class _Cron:
     """A cron expression of five fields, or of six that begin with seconds.
 
-    cronsim follows cron's rules for daylight saving time only with five fields, so it is given those, and the
-    seconds are added to its results.
+    cronsim follows cron's rules for daylight saving time only with five fields, so it is given only those
+    five, and the seconds are added to its results.
     """
 
     def __init__(self, expression: str, timezone: tzinfo) -> None:

@@ -24,7 +24,8 @@ async def write_in_batches[Item](
     *,
     attempts_max: int,
 ) -> list[Item]:
-    """Write the items in order, in as few transactions as possible. Return those that could not be written.
+    """Write the items in order, in as few transactions as possible. Return the items that could not be
+    written.
 
     `try_write` sends one transaction for a batch, and returns the items that remain to be written. These are
     split in half and tried again, so that a contended key does not hold up the others. The same happens if a

@@ -1,8 +1,8 @@
 """Tells the holders of locks, permits, leaderships and jobs that somebody has deleted their keys.
 
 A lease outlives its keys, so renewing it does not reveal the deletion. Instead, a client checks all its held
-keys together, a few times per TTL. A watch for each would cost calls even for a short hold, and could fall
-behind unnoticed.
+keys together, a few times per TTL. A watch on each key would cost calls even if the key is held only briefly,
+and could fall behind unnoticed.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -26,7 +26,7 @@ KEY_CHECKS_PER_TTL: Final = 4
 
 
 class HeldKey:
-    """A key that is held while `condition` is true, which compares its create or mod revision.
+    """A key that is held while `condition` is true. The condition compares the key's create or mod revision.
     `is_released` returns True once the holder deletes the key itself."""
 
     def __init__(
@@ -52,8 +52,9 @@ class HeldKey:
 
 
 class _Rounds:
-    """The held keys with one TTL. Two halves are checked in turn, and a new key joins the one that has just
-    been. So its first check is neither too late, nor so early that a short hold pays for it."""
+    """The held keys with one TTL, in two groups that are checked alternately. A new key joins the group that
+    was checked last. Its first check is therefore on time, but late enough that a key which is held briefly
+    is never checked."""
 
     def __init__(self) -> None:
         self.next: dict[HeldKey, None] = {}
@@ -65,7 +66,7 @@ class _Rounds:
 
 
 class HeldKeys:
-    """The held keys of one client. `nursery` returns the client's own."""
+    """The held keys of one client. `nursery` returns the client's nursery."""
 
     def __init__(
         self,
@@ -85,13 +86,13 @@ class HeldKeys:
         if (rounds := self._by_ttl.get(key.lease.ttl)) is None:
             self._nursery().start_soon(self._run, key.lease.ttl)
             rounds = self._by_ttl[key.lease.ttl] = _Rounds()
-        half = rounds.last
-        half[key] = None
+        group = rounds.last
+        group[key] = None
         try:
             with key.scope:
                 yield
         finally:
-            del half[key]
+            del group[key]
             if key.refusals is not None:
                 key.refusals.abandoned()
             if not rounds:
@@ -118,7 +119,7 @@ class HeldKeys:
             request.failure.add(request_range={"key": key.condition.key, "keys_only": True})
         try:
             with suppress(trio.ClosedResourceError):
-                reply = await self._outages.retry(partial(self._transact, request))
+                reply = await self._outages.retry_until_done(partial(self._transact, request))
                 for key, response in zip(keys, reply.responses, strict=False):  # none if all are held
                     key.on_read(response.response_range)
                 for key in keys:

@@ -1,4 +1,4 @@
-"""The value with which the holder of a lock, a permit or a job names itself. clientctl/FORMATS.md has the
+"""The key's value that identifies the process holding a lock, a permit or a job. clientctl/FORMATS.md has the
 format."""
 
 import json
@@ -32,12 +32,13 @@ class Holder(NamedTuple):
 def own_description(program: str = "", *, limit: int | None = None) -> bytes:
     """Return the value that names this process. It leaves out the arguments, which may be secrets."""
     permits = b"" if limit is None else b', "limit": %d' % limit
-    return b'{%b, "since": %d%b}' % (_fixed_members(os.getpid(), program), time.time(), permits)
+    return b'{%b, "since": %d%b}' % (_constant_fields(os.getpid(), program), time.time(), permits)
 
 
 @lru_cache(maxsize=1)
-def _fixed_members(pid: int, program: str) -> bytes:
-    """Every claim of a job needs these."""
+def _constant_fields(pid: int, program: str) -> bytes:
+    """Return the JSON fields that never change in a process. They are cached because every claim of a job
+    needs them."""
     name = (program or _own_program())[:_PROGRAM_CHARACTERS_MAX]
     return json.dumps({"host": socket.gethostname(), "pid": pid, "program": name})[1:-1].encode()
 

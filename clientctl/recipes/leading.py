@@ -10,7 +10,7 @@ import trio
 from clientctl.config import FAILURE_LOGGED_S
 from clientctl.errors import KeyValueError
 from clientctl.handles.failures import Attempts, FailureLog
-from clientctl.recipes.outages import is_loss, is_transient
+from clientctl.recipes.outages import is_lease_loss, is_transient
 from clientctl.requests import Data, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 
@@ -21,10 +21,10 @@ class _Leadership(Protocol):
 
 
 class Terms:
-    """A block around each campaign and the leader's function. It suppresses an error that an outage, a lack
-    of space or the loss of the leadership explains, even if the function's own tasks have wrapped that in a
-    group. It logs the first such error, and the next term that lasts. `start_soon` starts a task of the
-    client."""
+    """A context manager around each campaign and the leader's function. It suppresses an error that is caused
+    by an outage, a lack of space or the loss of the leadership, even if the function's own tasks have wrapped
+    the error in a group. It logs the first such error, and logs the recovery once a later leadership has
+    lasted for a while. `start_soon` starts a task of the client."""
 
     def __init__(self, name: Data, start_soon: Callable[[Callable[[], Awaitable[None]]], object]) -> None:
         election = f"election {quoted(to_bytes(name))}"
@@ -41,12 +41,12 @@ class Terms:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         if (interrupt := _interrupt_before(error)) is not None:
             raise interrupt
-        if is_explained := _is_explained(error):
+        if is_recoverable := _is_recoverable(error):
             self._attempts.failed(str(error), is_lasting=True)
             self._has_failed = True
         elif error is None:
             self._attempts.succeeded()
-        return is_explained
+        return is_recoverable
 
     def on_elected(self, leadership: _Leadership) -> None:
         if self._has_failed:
@@ -59,7 +59,8 @@ class Terms:
 
 
 def _interrupt_before(error: BaseException | None) -> BaseException | None:
-    """Return the Ctrl-C or exit that an error has replaced, as one in a `finally` block does."""
+    """Return the KeyboardInterrupt or SystemExit that `error` has replaced, for example because `error` was
+    raised in a `finally` block."""
     while isinstance(error, Exception):
         error = error.__context__
         if isinstance(error, KeyboardInterrupt | SystemExit):
@@ -67,7 +68,7 @@ def _interrupt_before(error: BaseException | None) -> BaseException | None:
     return None
 
 
-def _is_explained(error: BaseException | None) -> bool:
+def _is_recoverable(error: BaseException | None) -> bool:
     if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_explained, error.exceptions))
-    return isinstance(error, KeyValueError) and (is_loss(error) or is_transient(error))
+        return all(map(_is_recoverable, error.exceptions))
+    return isinstance(error, KeyValueError) and (is_lease_loss(error) or is_transient(error))

@@ -23,7 +23,7 @@ HISTORIES_AT_ONCE: Final = 32
 
 @dataclass(slots=True)
 class HoldingKey:
-    """`since_revision` is the revision at which the key got its turn; 0 if that is not known."""
+    """A holder's key. `since_revision` is the revision at which it acquired the lock; 0 if unknown."""
 
     key: bytes
     value: bytes
@@ -33,13 +33,14 @@ class HoldingKey:
 
     @property
     def has_waited(self) -> bool:
-        """False only if the key is known to have got its turn at once."""
+        """False only if the key is known to have acquired the lock without waiting."""
         return self.since_revision != self.create_revision
 
 
 @dataclass(slots=True)
 class HeldLock:
-    """An empty value does not show the `kind`, and counts as a lock."""
+    """A lock, a semaphore or an election. The `kind` is inferred from the first key's value, and is "lock" if
+    that value is empty."""
 
     name: bytes
     kind: Literal["lock", "semaphore", "election"]
@@ -59,7 +60,7 @@ async def find_locks(client: Client, prefix: bytes, timeout_s: float) -> list[He
     pairs: dict[bytes, KeyValue] = {}
     for keys in batched(chain.from_iterable(queues.values()), TXN_OPERATIONS, strict=False):
         reply = await client.txn([], [range_request(key, revision=revision) for key in keys])
-        pairs |= {pair.key: pair for each in reply.responses for pair in each.response_range.kvs}
+        pairs |= {pair.key: pair for response in reply.responses for pair in response.response_range.kvs}
     locks = [_lock_of(name, [pairs[key] for key in keys]) for name, keys in sorted(queues.items())]
     for batch in batched(locks, HISTORIES_AT_ONCE, strict=False):
         async with trio.open_nursery() as nursery:
@@ -72,7 +73,10 @@ def _lock_of(name: bytes, queue: list[KeyValue]) -> HeldLock:
     queue.sort(key=lambda pair: pair.create_revision)
     first = holder_in(queue[0].value)
     limit = max(1, first.limit or 1) if first else 1
-    holders = [HoldingKey(it.key, it.value, holder_in(it.value), it.create_revision) for it in queue[:limit]]
+    holders = [
+        HoldingKey(pair.key, pair.value, holder_in(pair.value), pair.create_revision)
+        for pair in queue[:limit]
+    ]
     is_election = first is None and bool(queue[0].value)
     kind: Literal["lock", "semaphore", "election"] = "lock"
     if is_election or limit > 1:
@@ -83,7 +87,7 @@ def _lock_of(name: bytes, queue: list[KeyValue]) -> HeldLock:
 async def _find_turns(client: Client, lock: HeldLock, revision: int, timeout_s: float) -> None:
     """Set `since_revision` of each holder, as far as the history reaches.
 
-    A key gets its turn when fewer older keys remain than the lock has permits.
+    A key acquires the lock when fewer older keys remain than the lock has permits.
     """
     first = lock.holders[0]
     permits = first.process.limit or 1 if first.process else 1
@@ -93,11 +97,11 @@ async def _find_turns(client: Client, lock: HeldLock, revision: int, timeout_s: 
         deletions.clear()
         await follow(max(oldest + 1, first.create_revision), revision, deletions.append)
 
-    with suppress(KeyValueError):  # the time is only an addition
+    with suppress(KeyValueError):  # the listing is useful without these revisions
         replay = Replay(client, lock_recipe.keys_of(lock.name), timeout_s, deletions_only=True, prev_kv=True)
         _, oldest = await replay.run_with(read)
         for older_holders, holder in enumerate(lock.holders):
-            older = [it.kv.mod_revision for it in deletions if _was_ahead(it, holder)]
+            older = [deletion.kv.mod_revision for deletion in deletions if _was_ahead(deletion, holder)]
             remaining = permits - older_holders
             if len(older) >= remaining:
                 holder.since_revision = older[-remaining]
@@ -106,5 +110,6 @@ async def _find_turns(client: Client, lock: HeldLock, revision: int, timeout_s: 
 
 
 def _was_ahead(deletion: Event, holder: HoldingKey) -> bool:
-    """True if the deleted key was older than the holder's, and still existed when that was created."""
+    """True if the deleted key was older than the holder's, and still existed when the holder's key was
+    created."""
     return 0 < deletion.prev_kv.create_revision < holder.create_revision < deletion.kv.mod_revision

@@ -1,4 +1,13 @@
-"""Keeps a client's waits going while the cluster has no quorum or no space."""
+"""Retries the steps of locks, queues and other recipes while the cluster has no quorum or no space.
+
+`Outages` offers three policies:
+
+| method                  | repeats       | after                          | until                           |
+|-------------------------|---------------|--------------------------------|---------------------------------|
+| `retry_until_done`      | one call      | any error but `InvalidRequest` | it succeeds, or is cancelled    |
+| `retry_transient`       | one call      | an outage or a lack of space   | it succeeds, or times out       |
+| `restart_on_lease_loss` | a whole wait  | the loss of the waiter's lease | it succeeds, or times out       |
+"""
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -35,7 +44,8 @@ def is_transient(error: KeyValueError) -> bool:
 
 def timeout_error(error: KeyValueError) -> NotDone:
     """Return the error for a wait whose timeout has passed during a transient error. A lack of space is not
-    reported as a timeout, or a full queue would look empty, and a free lock taken."""
+    reported as a timeout, because a queue with jobs would then look empty, and a free lock would look
+    taken."""
     if isinstance(error, NoSpace):
         return NoSpace(error.code, error.text)
     timeout = errors.Status(errors.DEADLINE_EXCEEDED, "timed out waiting for the cluster")
@@ -48,41 +58,43 @@ def is_too_large(refusal: NotDone) -> bool:
     return is_refused_by_grpc or errors.REQUEST_TOO_LARGE.matches(refusal)
 
 
-def is_loss(error: KeyValueError) -> bool:
+def is_lease_loss(error: KeyValueError) -> bool:
     """True if an operation failed because its lease has ended."""
     return isinstance(error, LeaseLost) or errors.LEASE_NOT_FOUND.matches(error)
 
 
-class Retries:
-    """Reports the failures of one operation that its block repeats. A lack of space has a log of its own: no
-    failover explains it, and only an operation that it has refused shows that it is over."""
+class RetryLog:
+    """A context manager around the attempts of one operation, which logs their failures and their recovery. A
+    lack of space is logged separately from an outage, for two reasons. It is logged at once, because it
+    cannot be a passing failover. And reads succeed while the cluster is full, so only the success of an
+    operation that was refused for lack of space shows that there is space again."""
 
     def __init__(self, outages: FailureLog, lack_of_space: FailureLog) -> None:
-        self._outage = Attempts(outages)
+        self._outage_attempts = Attempts(outages)
         self._lack_of_space = lack_of_space
-        self._refused: Attempts | None = None
+        self._space_attempts: Attempts | None = None
 
     def __enter__(self) -> Self:
-        self._outage.__enter__()
+        self._outage_attempts.__enter__()
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        self._outage.__exit__(kind)
-        if self._refused is not None:
-            self._refused.__exit__(kind)
+        self._outage_attempts.__exit__(kind)
+        if self._space_attempts is not None:
+            self._space_attempts.__exit__(kind)
 
     def failed(self, error: KeyValueError) -> None:
         if isinstance(error, NoSpace):
-            self._outage.succeeded()  # a server has answered
-            self._refused = self._refused or Attempts(self._lack_of_space)
-            self._refused.failed(error.text, is_lasting=True)
+            self._outage_attempts.succeeded()  # a server has answered
+            self._space_attempts = self._space_attempts or Attempts(self._lack_of_space)
+            self._space_attempts.failed(error.text, is_lasting=True)
         else:
-            self._outage.failed(error.text)
+            self._outage_attempts.failed(error.text)
 
 
 class Outages:
-    """Repeats the steps of a wait through transient errors, while `is_worth_waiting` returns True, and
-    reports those errors to `failures`."""
+    """The retry policies of one client. Outages are logged to `failures`. `retry_transient` gives up as soon
+    as `is_worth_waiting` returns False."""
 
     def __init__(
         self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits, failures: FailureLog
@@ -92,23 +104,23 @@ class Outages:
         self._is_worth_waiting = is_worth_waiting
         self._pause_s = limits.renewal_pause_min_s
 
-    def retries(self) -> Retries:
-        """Return a block for the attempts of one operation."""
-        return Retries(self._failures, self._lack_of_space)
+    def retry_log(self) -> RetryLog:
+        """Return a `RetryLog` for one operation, for callers that have a retry loop of their own."""
+        return RetryLog(self._failures, self._lack_of_space)
 
-    async def retry[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
+    async def retry_until_done[Value](self, operate: Callable[[], Awaitable[Value]]) -> Value:
         """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
 
         The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
         """
-        with self.retries() as retries:
+        with self.retry_log() as retry_log:
             while True:
                 try:
                     return await operate()
                 except InvalidRequest:
                     raise
                 except KeyValueError as error:
-                    retries.failed(error)
+                    retry_log.failed(error)
                 await trio.sleep(self._pause_s)
 
     async def retry_transient[Value](
@@ -119,37 +131,38 @@ class Outages:
     ) -> Value:
         """Repeat an idempotent operation until it is served, and tell `on_transient_error` of each failure.
         Raises the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
-        with self.retries() as retries:
+        with self.retry_log() as retry_log:
             while True:
                 try:
                     return await operate()
                 except KeyValueError as error:
                     if not (is_transient(error) and self._is_worth_waiting()):
-                        if isinstance(error, OutcomeUnknown):  # whatever it has left ends with its lease
+                        if isinstance(error, OutcomeUnknown):  # any key that it wrote expires with its lease
                             raise NotDone.from_status(error.as_status()) from error
                         raise
                     if trio.current_time() + self._pause_s >= deadline:
                         raise timeout_error(error) from error
                     on_transient_error(error)
-                    retries.failed(error)
+                    retry_log.failed(error)
                 await trio.sleep(self._pause_s)
 
     @asynccontextmanager
-    async def rejoining[Value](
+    async def restart_on_lease_loss[Value](
         self, attempt: Callable[[], AbstractAsyncContextManager[Value]], deadline: float
     ) -> AsyncIterator[Value]:
-        """Enter a block that waits in line under a lease of its own, and start over whenever that lease is
-        lost before the block begins. An attempt with a `deadline` has one more operation's time for that."""
+        """Enter the context manager from `attempt`, which waits for a lock under a new lease. If that lease
+        is lost during the wait, start over with another attempt. A new attempt may start until `TIMEOUT_S`
+        after `deadline`, so that even a wait with a timeout of 0 gets the time for one more call."""
         pause_s = 0.0
         while True:
-            has_begun = False
+            has_acquired = False
             try:
                 async with attempt() as value:
-                    has_begun = True
+                    has_acquired = True
                     yield value
                 return
             except KeyValueError as error:
-                if has_begun or not is_loss(error) or trio.current_time() >= deadline + TIMEOUT_S:
+                if has_acquired or not is_lease_loss(error) or trio.current_time() >= deadline + TIMEOUT_S:
                     raise
             await trio.sleep(pause_s)
             pause_s = self._pause_s

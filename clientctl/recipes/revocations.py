@@ -1,4 +1,4 @@
-"""Revokes the leases that their holders have given up, even if the cluster is down at that moment.
+"""Revokes the leases that their holders no longer need, and keeps retrying while the cluster is down.
 
 Leases do not count down without a leader, and a new leader extends them. If such a lease were left to expire,
 its lock would stay taken for up to its TTL after the outage.
@@ -48,8 +48,9 @@ class Revocations:
 
     async def _run(self, lease_id: int) -> None:
         try:
-            # The lease has ended already, or this user may no longer end it, or the client is closed.
+            # Stop if the lease has ended already, if this user may no longer revoke it, or if the client is
+            # closed.
             with suppress(InvalidRequest, trio.ClosedResourceError):
-                await self._outages.retry(partial(self._revoke, lease_id))
+                await self._outages.retry_until_done(partial(self._revoke, lease_id))
         finally:
             self._pending.pop(lease_id).set()

@@ -28,16 +28,17 @@ UPDATE_PAUSE_MIN_S: Final = 0.004
 UPDATE_PAUSE_MAX_S: Final = 0.25
 """After a conflict, an update pauses for a random time below a bound that doubles between these two."""
 UPDATE_FAIR_SHARE: Final = 0.1
-"""An update blames a server only for a call that had at least this fraction of the timeout."""
+"""If a call fails with less than this fraction of the update's timeout left for it, the error names the
+update's own slowness instead of the server."""
 UPDATE_CONFLICTS_MAX: Final = 1000
 """An update gives up after this many conflicts, which take about two minutes."""
 UPDATE_STALL_S: Final = 2.0
-"""Updates stop waiting for their turns once no other has succeeded for this long."""
+"""A queued update goes ahead anyway if no other update of its key has succeeded for this long."""
 
 
 class UpdateTurns:
-    """The queues of one client's updates, by key. They only save conflicts, so an update may leave its queue
-    and go ahead at any time. It does so after `timeout_s` at the latest."""
+    """Makes one client's updates of the same key take turns. The queues only avoid conflicts, so an update
+    may leave its queue and go ahead at any time. It does so after `timeout_s` at the latest."""
 
     def __init__(self, timeout_s: float) -> None:
         self.timeout_s = timeout_s
@@ -103,7 +104,7 @@ class Update:
         """Return the key's value, or None if there is no such key."""
         if self._needs_turn:
             self._needs_turn, remaining_s = False, self._remaining_s()
-            # Half of its time is left for the update itself.
+            # Wait for at most half of the timeout, and leave the rest for the update itself.
             wait_s = self._turns.timeout_s if remaining_s is None else remaining_s / 2
             await self._turns.wait(self._key, self, trio.current_time() + wait_s)
         request = range_request(self._key)
@@ -123,7 +124,7 @@ class Update:
             put.lease = await self._call(partial(self._grant, self._ttl))
         try:
             self.is_written = await self._call(lambda: self._transact(txn_request([unchanged], [put])))
-        except NotDone:  # after an unknown outcome, the lease may have the key
+        except NotDone:  # not after an unknown outcome, when the key may be attached to the lease
             await self._revoke(put.lease)
             raise
         if not self.is_written:
@@ -154,8 +155,8 @@ class Update:
             await self._client.revocations.give_up(lease_id)
 
     async def _call[Value](self, execute: Callable[[], Awaitable[Value]]) -> Value:
-        """Make one call to a server. Raises `WaitTimeout` if the function and the conflicts have left it no
-        time, or so little that its failure says nothing about the server."""
+        """Make one call to a server. Raises `WaitTimeout` if the function and the conflicts have used up the
+        timeout, or so much of it that a failed call says nothing about the server."""
         remaining_s, timeout_s = self._remaining_s(), self._timeout_s
         if remaining_s is None or not timeout_s or remaining_s > timeout_s * UPDATE_FAIR_SHARE:
             return await execute()
@@ -177,21 +178,22 @@ class Update:
         try:
             return (await self._client.execute_txn(request, timeout=self._remaining_s())).succeeded
         except OutcomeUnknown as error:
-            # A key that did not exist may have been created by this write, and deleted again.
+            # Only etcd needs a retry here. A retry is unsafe for a new key, because the first attempt may
+            # have created it, and somebody may have deleted it again.
             if self._client.has_sessions() or not self._found.mod_revision:
                 raise
             unknown = error
-        # etcd does not recognize a retry, but the condition lets at most one of the two copies through.
+        # etcd does not recognize a retry, but the condition lets at most one of the two attempts succeed.
         request.failure.add(request_range=range_request(self._key))
         try:
             reply = await self._client.execute_txn(request, timeout=self._remaining_s())
         except KeyValueError:
             raise unknown from None
-        if reply.succeeded or any(map(self._is_rivals_write, reply.responses[0].response_range.kvs)):
+        if reply.succeeded or any(map(self._is_other_clients_write, reply.responses[0].response_range.kvs)):
             return reply.succeeded
         raise unknown
 
-    def _is_rivals_write(self, found: KeyValue) -> bool:
+    def _is_other_clients_write(self, found: KeyValue) -> bool:
         """True if `found` is the version that directly follows the one read, and is not this update's."""
         read = self._found
         is_next = found.create_revision == read.create_revision and found.version == read.version + 1

@@ -77,8 +77,8 @@ class QueueEntry:
     async def leave(self) -> None:
         """Delete the key, even if the caller is being cancelled.
 
-        If no server is reached in time, the deletion continues in the background. Otherwise a lease that is
-        still renewed, or that a new leader has extended, would keep the lock from everybody.
+        If no server is reached in time, the deletion continues in the background. Without that, the key would
+        block the lock for as long as its lease is renewed, or is extended by a new leader.
         """
         if not self.has_left:
             self.has_left = True
@@ -89,7 +89,7 @@ class QueueEntry:
             raise self._refusal
 
     def forget(self) -> None:
-        """Note that the key is deleted, or is left to end with its lease."""
+        """Drop the entry, because its key is deleted, or is about to be deleted with its lease."""
         self.has_left = True
         if not self.gone.is_set():
             self.gone.set()
@@ -104,7 +104,7 @@ class QueueEntry:
 
         try:
             with suppress(trio.ClosedResourceError):
-                await self._client.outages.retry(attempt)
+                await self._client.outages.retry_until_done(attempt)
         except InvalidRequest as error:
             self._refusal = None if self.lease.lost else error
         finally:
@@ -123,7 +123,7 @@ class Turn(NamedTuple):
 
 
 class QueueEntries:
-    """The entries that one client has in all queues. `nursery` returns the client's own."""
+    """The entries that one client has in all queues. `nursery` returns the client's nursery."""
 
     def __init__(self, nursery: Callable[[], trio.Nursery]) -> None:
         self.nursery = nursery
@@ -142,8 +142,8 @@ async def until_deleted(client: RecipeClient, keys: Sequence[bytes], start_revis
 
 
 class KeyQueue:
-    """One client's view of the queue of a lock, a semaphore or an election. Its first `holders` keys have
-    their turn."""
+    """One client's view of the queue of a lock, a semaphore or an election. Its first `holders` keys hold the
+    lock."""
 
     def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits, holders: int = 1) -> None:
         self._holders = holders
@@ -159,8 +159,9 @@ class KeyQueue:
         """Join the queue, run the block on reaching its head, and then leave the queue.
 
         The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. A loss of the
-        lease or of the key cancels the block. A waiter that loses a new lease joins again with another.
-        Raises `WaitTimeout` if others are still ahead after `timeout`, and `WaitCancelled`.
+        lease or of the key cancels the block. If a lease that was granted here is lost during the wait, the
+        caller joins again with another. Raises `WaitTimeout` if others are still ahead after `timeout`, and
+        `WaitCancelled`.
         """
         if not isinstance(lease, Lease | None):
             raise TypeError(f"lease must come from a `client.lease(…)` block, not {type(lease).__name__}")
@@ -168,7 +169,9 @@ class KeyQueue:
         deadline = trio.current_time() + timeout_s
         attempt = partial(self._acquire_under_one_lease, value, ttl, lease, deadline, timeout_s)
         with waits.wait() as end_wait:
-            async with attempt() if lease else self._client.outages.rejoining(attempt, deadline) as turn:
+            async with (
+                attempt() if lease else self._client.outages.restart_on_lease_loss(attempt, deadline) as turn
+            ):
                 end_wait()
                 yield turn
 
@@ -201,12 +204,13 @@ class KeyQueue:
     async def _grant(
         self, stack: AsyncExitStack, value: bytes, ttl: int, deadline: float
     ) -> tuple[Lease, TxnResponse | None]:
-        """Enter the block of a new lease. If it has also joined the queue, return the reply to that too."""
+        """Grant a lease, and enter its block on `stack`. The first attempt also tries to join the queue in
+        the same round trip. Return the lease, and the reply to that transaction if there is one."""
         is_first_attempt = True
 
         async def attempt() -> tuple[Lease, TxnResponse | None]:
             nonlocal is_first_attempt
-            if not is_first_attempt:  # in an outage, each joint attempt would leave another lease to revoke
+            if not is_first_attempt:  # in an outage, each `lease_with_txn` would leave a lease to revoke
                 return await stack.enter_async_context(self._client.lease(ttl)), None
             is_first_attempt = False
             joining = partial(lock_recipe.entry, self._name, value=value)
@@ -215,8 +219,8 @@ class KeyQueue:
         return await self._client.outages.retry_transient(attempt, deadline)
 
     async def _check_held(self, entry: QueueEntry, held: Compare) -> None:
-        """Raise `LeaseLost` if the key has been deleted, which may have been since its last check. If no
-        server answers, the lease's own clock decides."""
+        """Raise `LeaseLost` if the key has been deleted, perhaps after its last periodic check. If no server
+        answers, the lock counts as held unless its lease has expired on this machine's clock."""
         is_held = True
         if not entry.has_left:
             with trio.move_on_after(self._limits.release_timeout_s), suppress(KeyValueError):
@@ -229,7 +233,8 @@ class KeyQueue:
             )
 
     async def _entry_of(self, lease: Lease) -> QueueEntry:
-        """Return the entry that other users of the lease have, or a new one once its last one is deleted."""
+        """Return the entry that other users of the lease already share, or else a new one. If the lease's
+        previous entry is being deleted, wait for that first."""
         key, entries = lock_recipe.key_of(self._name, lease.id), self._client.queue_entries.by_key
         while key in entries and entries[key].has_left:
             await entries[key].gone.wait()
@@ -237,7 +242,7 @@ class KeyQueue:
 
     async def _stop_using(self, entry: QueueEntry, owns_lease: bool) -> None:
         entry.users -= 1
-        if owns_lease:  # it is revoked next, which deletes the key
+        if owns_lease:  # the lease is revoked next, which deletes the key
             entry.forget()
         elif not entry.users:
             await entry.leave()
@@ -253,7 +258,7 @@ class KeyQueue:
         self, entry: QueueEntry, value: bytes, deadline: float, reply: TxnResponse | None
     ) -> bool:
         """Create the entry's key, or update its value if it exists. Return whether the key is known to be
-        first in the queue. `reply` is that to an earlier request for the same, if any."""
+        first in the queue. If `_grant` has already sent the transaction, `reply` is its reply."""
         if reply is None:
             reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value), deadline)
         entry.lease.confirm(reply.header)
@@ -273,7 +278,7 @@ class KeyQueue:
         `LeaseLost` if the entry itself was deleted meanwhile."""
 
         async def read(request: RangeRequest) -> RangeResponse:
-            reply = await self._client.outages.retry(lambda: self._client.execute_range(request))
+            reply = await self._client.outages.retry_until_done(lambda: self._client.execute_range(request))
             entry.lease.confirm(reply.header)
             return reply
 
@@ -304,8 +309,9 @@ class KeyQueue:
         read: Callable[[RangeRequest], Awaitable[RangeResponse]],
         wait: Callable[[Sequence[bytes], int], Awaitable[None]],
     ) -> ResponseHeader | None:
-        """Like `lock_recipe.wait_for_turn`, until fewer than `holders` keys are older. That cannot be so
-        while the nearest `holders` of them remain, so only the deletion of one of those wakes a waiter."""
+        """Like `lock_recipe.wait_for_turn`, but wait until fewer than `holders` keys are older than the
+        entry. A waiter watches only the `holders` keys directly ahead of it, because it cannot get a permit
+        until one of those keys is deleted."""
         nearest = lock_recipe.first(self._name)
         nearest.max_create_revision, nearest.sort_order = entry.revision, RangeRequest.DESCEND
         nearest.limit = min(self._holders + 1, sys.maxsize)

@@ -35,7 +35,7 @@ class ThreadEnded(RuntimeError):
 
 def _start_thread(function: Callable[[], object], context: Context) -> None:
     def run() -> None:
-        this_thread.is_a_clients = True
+        this_thread.is_client_thread = True
         context.run(function)
 
     threading.Thread(target=run, name="clientctl", daemon=True).start()

@@ -23,7 +23,7 @@ async def held_for_at_least(client: Client, lock: Lock, value: bytes, seconds: i
     """Enter this as soon as `lock` is held. `value` is that of its key. Raises the client's errors."""
     lease_id = lingering_lease(lock.lease.id)
     try:
-        await client.outages.retry(lambda: client.lease_grant(seconds, lease_id=lease_id))
+        await client.outages.retry_until_done(lambda: client.lease_grant(seconds, lease_id=lease_id))
     except InvalidRequest as error:
         if not errors.LEASE_EXISTS.matches(error):  # from an attempt whose reply was lost
             raise
@@ -41,7 +41,7 @@ async def _move_key(client: Client, lock: Lock, value: bytes, lease_id: int) -> 
     """Return what has gone wrong, if anything."""
     put = put_request(lock.key, value, lease=lease_id)
     try:
-        await client.outages.retry(lambda: client.txn([lock.held], [put]))
+        await client.outages.retry_until_done(lambda: client.txn([lock.held], [put]))
     except KeyValueError as error:
         return "" if errors.LEASE_NOT_FOUND.matches(error) else error.text
     return ""

@@ -1,9 +1,9 @@
 """The leases that a mirror holds at its destination, one for each lease of the source that has mirrored keys.
 
-They have their own ids, because the destination may be the source, or may already have a lease with the
-original's id. The destination's client keeps each one alive until its last key is deleted, which is how the
-mirror learns that the original has ended. It cannot learn that while the source is unreachable, so no lease
-is renewed during that time.
+These *copies* have their own ids, because the destination may be the source, or may already have a lease with
+the original's id. The destination's client keeps a copy alive until the copy's last key is deleted, which is
+how the mirror learns that the original has ended. While the source is unreachable, the mirror cannot see
+deletions, so it renews no copy during that time.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -25,7 +25,8 @@ from raftd.shared.pb.rpc_pb2 import LeaseGrantResponse, PutRequest
 
 @dataclass(eq=False, slots=True)
 class _Copy:
-    """`id` is 0 until it is granted. Cancelling `in_use` revokes it."""
+    """A lease at the destination. `id` is 0 until the lease is granted. Cancelling `in_use` revokes the
+    lease."""
 
     original: int
     id: int = 0
@@ -34,7 +35,8 @@ class _Copy:
 
 
 class LeaseCopies:
-    """Its background tasks run in `nursery`. They and the methods raise what `Side.retry` raises."""
+    """Grants, renews and revokes the copies. The background tasks run in `nursery`. Both those tasks and the
+    methods raise what `Side.retry` raises."""
 
     def __init__(self, source: Side, destination: Side, limits: MirrorLimits, nursery: trio.Nursery) -> None:
         self._source = source
@@ -53,21 +55,21 @@ class LeaseCopies:
     async def write(
         self, changes: Sequence[Change], write: Callable[[Sequence[Change]], Awaitable[None]]
     ) -> None:
-        """Call `write` with these changes, whose leases are the source's, attached to the copies instead."""
+        """Replace the source's lease in each change by its copy, and pass the changes to `write`."""
         unused: list[_Copy] = []
         while True:
             copies = [self._assign(change, unused) for change in changes]
-            used = [copy for copy in dict.fromkeys(copies) if copy is not None]
-            await self._grant_all([copy for copy in used if not copy.id])
+            needed = [copy for copy in dict.fromkeys(copies) if copy is not None]
+            await self._grant_all([copy for copy in needed if not copy.id])
             try:
                 await write(list(map(_attached, changes, copies, strict=True)))
                 break
             except InvalidRequest as error:
-                if not (used and errors.LEASE_NOT_FOUND.matches(error)):
+                if not (needed and errors.LEASE_NOT_FOUND.matches(error)):
                     raise
-            await for_each(used, self._check, self._limits.lease_calls_max)
+            await for_each(needed, self._check, self._limits.lease_calls_max)
             await trio.sleep(self._limits.pause_min_s)
-        for copy in unused:  # only now, or its revocation would delete a key that is about to move
+        for copy in unused:  # revoking it earlier would delete a key that was about to change its lease
             copy.in_use.cancel()
 
     async def check_source(self, key: bytes) -> None:
@@ -93,7 +95,8 @@ class LeaseCopies:
         return expired
 
     def _assign(self, change: Change, unused: list[_Copy]) -> _Copy | None:
-        """Return the copy for a change's key. Add the key's former copy to `unused` if that was its last."""
+        """Return the copy for a change's key. If the key's former copy has no keys left, add that copy to
+        `unused`."""
         former, copy = self._by_key.pop(change.key, None), None
         if isinstance(change, PutRequest) and change.lease:
             if (copy := self._by_original.get(change.lease)) is None:
@@ -103,12 +106,12 @@ class LeaseCopies:
         if former is not None:
             former.keys -= 1
             if not former.keys:
-                self._retire(former)  # the original may have ended, and its id be used for another TTL
+                self._retire(former)  # the original's id may be reused for a lease with another TTL
                 unused.append(former)
         return copy
 
     def _retire(self, copy: _Copy) -> bool:
-        """Let no further key join a copy. Return False if that was so already."""
+        """Let no further key join a copy. Return False if the copy was retired already."""
         if is_current := self._by_original.get(copy.original) is copy:
             del self._by_original[copy.original]
         return is_current

@@ -10,8 +10,8 @@ from clientctl.errors import InvalidRequest, KeyValueError
 
 
 class Side:
-    """A cluster's client, and whether that cluster is currently available. `name` is for the messages that
-    are passed to `say`."""
+    """A cluster's client, and whether that cluster is currently available. `say` reports each change of
+    availability, in a message that calls the cluster `name`."""
 
     def __init__(self, name: str, client: Client, limits: MirrorLimits, say: Callable[[str], None]) -> None:
         self.client = client

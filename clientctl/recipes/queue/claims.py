@@ -13,7 +13,7 @@ from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.outages import is_loss, is_outage, is_too_large, is_transient
+from clientctl.recipes.outages import is_lease_loss, is_outage, is_too_large, is_transient
 from clientctl.recipes.queue.keys import Attempts, Claim, FreeJob, JobKeys, Outcome, StoredJob
 from clientctl.recipes.queue.positions import FAILED_DUE_MS
 from clientctl.requests import Operation, txn_request
@@ -22,8 +22,9 @@ from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 JOB_MOVED_BYTES_MAX: Final = 256
-"""A retry moves a job to its due time only if its value is at most this large, and so smaller than the keys
-that an attempt writes anyway. A larger job waits in its place, because each move would store it again."""
+"""A retry moves a job to the position for its due time only if the job's value is at most this large. Such a
+value is smaller than the keys that an attempt writes anyway. A larger job keeps its position, because each
+move would store the value again."""
 
 
 class JobClaims:
@@ -42,21 +43,21 @@ class JobClaims:
         self._on_transient_error = on_transient_error
 
     async def claim(self, free: FreeJob, lease: Lease) -> Claim | None:
-        """Claim a job, and read it. Return None if a rival was first. Raises `InvalidRequest`."""
+        """Claim a job, and read it. Return None if another worker was first. Raises `InvalidRequest`."""
         is_uncertain = False
 
         async def transact(request: TxnRequest) -> TxnResponse:
             nonlocal is_uncertain
-            with self._client.outages.retries() as retries:
+            with self._client.outages.retry_log() as retry_log:
                 while True:
                     try:
                         reply = await self._client.execute_txn(request)
                     except KeyValueError as error:
-                        if not (is_transient(error) or is_uncertain) or is_loss(error):
+                        if not (is_transient(error) or is_uncertain) or is_lease_loss(error):
                             raise
                         is_uncertain |= isinstance(error, OutcomeUnknown)
                         self._on_transient_error(error)
-                        retries.failed(error)
+                        retry_log.failed(error)
                         await trio.sleep(self._limits.renewal_pause_min_s)
                     else:
                         lease.confirm(reply.header)
@@ -83,7 +84,8 @@ class JobClaims:
 
     async def finish(self, claim: Claim, lease: Lease, operations: Sequence[Operation], job_id: str) -> None:
         """Remove the job and run the operations. Raises `LeaseLost` if the claim has ended, `OutcomeUnknown`
-        if no server answers for as long as it is sure to last, and the refusal of an operation."""
+        if no server answers before the lease may expire, and the server's error if it rejects an
+        operation."""
         request, is_uncertain = self._keys.finish(claim, operations), False
         with trio.move_on_after(lease.remaining_s):
             while True:
@@ -91,11 +93,11 @@ class JobClaims:
                     reply = await self._client.execute_txn(request)
                     if reply.succeeded:
                         return
-                    is_there = reply.responses[0].response_range.count
-                    if not is_uncertain or is_there or await self._was_withdrawn(claim):
+                    job_exists = reply.responses[0].response_range.count
+                    if not is_uncertain or job_exists or await self._was_withdrawn(claim):
                         raise LeaseLost(errors.NOT_FOUND, f"the claim on job {job_id} has ended")
-                    # The job is gone. If the lease has outlived it, no other worker has had it, so an
-                    # unanswered attempt has removed it.
+                    # The job is gone. If the lease is still alive, no other worker can have claimed the job,
+                    # so one of our own attempts, whose reply was lost, has removed it.
                     alive = await self._client.lease_time_to_live(lease.id)
                     lease.confirm(alive.header)
                     if alive.TTL > 0 and not lease.lost:
@@ -111,13 +113,14 @@ class JobClaims:
         raise OutcomeUnknown(errors.UNAVAILABLE, f"no server has confirmed the removal of job {job_id}")
 
     async def _was_withdrawn(self, claim: Claim) -> bool:
-        """True if an operator has ended a claim, which no longer exists. Raises `Compacted`."""
+        """True if the claim was ended by an operator's `remove`, which overwrites the claim's key before
+        deleting it. Raises `Compacted`."""
         async with self._client.watch(claim.pair.key, start_revision=claim.pair.mod_revision + 1) as events:
             return (await anext(events)).type == Event.PUT
 
     async def release(self, claim: Claim, lease: Lease, due_ms: int | None) -> None:
-        """Return a job to the queue with its outcome, to be retried at `due_ms`; or with None, as if it had
-        not been claimed. If the lease is lost, its end frees the job."""
+        """Return a job to the queue with its outcome, to be retried at `due_ms`. If `due_ms` is None, return
+        the job as if it had not been claimed. If the lease is lost, its expiry frees the job."""
         if due_ms is None:
             in_place = self._keys.release(claim, claim.unused().attempts)
         else:
@@ -143,7 +146,7 @@ class JobClaims:
 
         try:
             with suppress(trio.ClosedResourceError), lease.guard():
-                await self._client.outages.retry(attempt)
+                await self._client.outages.retry_until_done(attempt)
         except KeyValueError:
             lease.refused()  # nothing else would remove the claim
 

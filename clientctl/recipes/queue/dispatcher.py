@@ -3,12 +3,12 @@
 Workers wait here, not in the cluster, so a worker that stops or dies holds up nobody else. One task follows
 the queue with a watch, and starts a claim for each waiting worker. All claims share one lease.
 
-Clients do not coordinate. Two that try the same job waste one transaction, so a client that has met conflicts
-prefers its own share of the oldest free jobs (`JobIndex.choose`), and looks further the more conflicts it
-meets.
+Clients do not coordinate. If two of them try to claim the same job, one transaction is wasted. So a client
+that has had such conflicts prefers its own share of the oldest free jobs (`JobIndex.choose`). The more
+conflicts it has, the more jobs it chooses from.
 
-Invariant: once a claim has been started, a task of the client sees it through, whatever happens to the worker
-for which it was meant. The lease outlives the workers, so it would not free a claim that was abandoned.
+Invariant: once a claim has been started, a task of the client completes it, even if the worker that wanted
+the job has left. The lease outlives the workers, so an abandoned claim would never expire.
 """
 
 import math
@@ -31,7 +31,7 @@ from clientctl.errors import Compacted, KeyValueError, NotDone, WaitTimeout
 from clientctl.leases import Lease
 from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.outages import is_loss, timeout_error
+from clientctl.recipes.outages import is_lease_loss, timeout_error
 from clientctl.recipes.queue import reads
 from clientctl.recipes.queue.claims import JobClaims
 from clientctl.recipes.queue.index import JobIndex
@@ -46,9 +46,10 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 from raftd.shared.tasks.future import Future
 
 JOBS_PAUSE_MAX_S: Final = 0.05
-"""A client that has too few free jobs to avoid its rivals pauses for a random time, up to this long."""
+"""If there are too few free jobs to avoid conflicts with other clients, a client pauses for a random time, up
+to this long."""
 JOBS_WATCH_LAG_S: Final = 0.5
-"""A wait for a job that is shorter than this reads the queue before it times out, and does not rely on the
+"""A wait whose timeout is shorter than this reads the queue before it times out, and does not rely on the
 watch alone."""
 JOBS_LINGER_S: Final = 10.0
 """A client keeps its lease and its watch on a queue for this long after its last worker has left."""
@@ -73,7 +74,8 @@ class _Waiter:
 
 
 class JobDispatcher:
-    """Its task runs in `nursery`, from the first `wait` until no worker has come for a while."""
+    """The dispatcher's task runs in `nursery`. It starts at the first `wait`, and ends after `JOBS_LINGER_S`
+    without workers."""
 
     def __init__(
         self, client: RecipeClient, keys: JobKeys, ttl: int, limits: LeaseLimits, nursery: trio.Nursery
@@ -86,8 +88,8 @@ class JobDispatcher:
         self._limits = limits
         self._nursery = nursery
         self._waiters: dict[_Waiter, None] = {}
-        self._in_hand: set[bytes] = set()
-        self._index = JobIndex(keys, self._in_hand)
+        self._held_positions: set[bytes] = set()
+        self._index = JobIndex(keys, self._held_positions)
         self._isolation = Isolation()
         self._claims_in_flight = self._loads = 0
         self._is_running = False
@@ -96,15 +98,16 @@ class JobDispatcher:
         self._transient_error: KeyValueError | None = None
         """Why the last call has failed, until another succeeds."""
         self._spread = 0.0
-        """How many more of the oldest free jobs than it needs this client chooses from."""
+        """How many extra jobs this client chooses from, beyond the number that it needs. Conflicts increase
+        it."""
         self._turn_at: float | None = None
-        """While there are too few jobs to avoid the rivals: when this client tries next."""
+        """When this client tries its next claim, if it is pausing to avoid conflicts."""
 
     # For workers.
 
     async def wait(self, timeout_s: float) -> tuple[Claim, Lease]:
         """Return a claim, which the caller must `release` or report as `on_finished`. Raises `WaitTimeout`,
-        and whatever has ended the wait of all workers."""
+        or the error with which the dispatcher has failed all waiting workers."""
         waiter = _Waiter(trio.current_time(), timeout_s, self._loads)
         await trio.lowlevel.checkpoint_if_cancelled()
         self._waiters[waiter] = None
@@ -127,7 +130,7 @@ class JobDispatcher:
         raise waiter.result.value or self._timeout_of(waiter)
 
     def on_finished(self, position: bytes) -> None:
-        self._in_hand.discard(position)
+        self._held_positions.discard(position)
         self._isolation.on_ended(position)
         self._used_at = trio.current_time()
         if self._is_holding_back:
@@ -149,12 +152,12 @@ class JobDispatcher:
         try:
             with suppress(trio.ClosedResourceError):
                 while self._waiters:
-                    await self._surviving(self._serve_under_one_lease)
+                    await self._handling_errors(self._serve_under_one_lease)
         finally:
             self._is_running = False
             self._fail_all(trio.ClosedResourceError(CLOSED))
 
-    async def _surviving(self, serve: Callable[[], Awaitable[None]]) -> None:
+    async def _handling_errors(self, serve: Callable[[], Awaitable[None]]) -> None:
         """Run `serve`. If it fails, tell the workers, unless it only has to start over."""
         started_at = trio.current_time()
         try:
@@ -163,7 +166,7 @@ class JobDispatcher:
             if isinstance(error, Compacted) or errors.COMPACTED.matches(error):
                 return  # the revision of the watch or of a load is gone, so the queue is loaded again
             # A read is at a future revision if the cluster has been restored, which has ended the lease too.
-            if not (is_loss(error) or errors.FUTURE_REVISION.matches(error)):
+            if not (is_lease_loss(error) or errors.FUTURE_REVISION.matches(error)):
                 self._fail_all(error)
             elif trio.current_time() < started_at + self._limits.renewal_pause_min_s:
                 await trio.sleep(self._limits.renewal_pause_min_s)  # every lease may be refused at once
@@ -173,20 +176,23 @@ class JobDispatcher:
             lease = await self._retry_transient(
                 lambda: stack.enter_async_context(self._client.lease(self._ttl))
             )
-            # Only the loss of the lease may end this block while jobs are in hand.
+            # Only the loss of the lease may end this block while this client holds jobs.
             while self._is_in_use:
                 if self._waiters:
-                    await self._surviving(partial(self._follow, lease))
+                    await self._handling_errors(partial(self._follow, lease))
                 else:
                     with trio.move_on_after(JOBS_LINGER_S) as self._sleeping:
                         await trio.sleep_forever()
 
     @property
     def _is_in_use(self) -> bool:
-        return bool(self._waiters or self._in_hand) or trio.current_time() < self._used_at + JOBS_LINGER_S
+        return (
+            bool(self._waiters or self._held_positions) or trio.current_time() < self._used_at + JOBS_LINGER_S
+        )
 
     async def _follow(self, lease: Lease) -> None:
-        """Load the queue, and serve the workers. Return if none is left, or one needs a newer load."""
+        """Load the queue, and serve the workers. Return if no worker is left, or if a worker needs the queue
+        to be loaded again."""
         self._loads += 1
         await self._retry_transient(partial(self._load, lease))
         watch = self._client.watch_request(self._keys.changes(self._index.revision + 1))
@@ -234,7 +240,7 @@ class JobDispatcher:
 
     async def _load(self, lease: Lease) -> None:
         """Replace the index by a current one."""
-        index = JobIndex(self._keys, self._in_hand)
+        index = JobIndex(self._keys, self._held_positions)
         self.cluster_id = await reads.load(self._client, self._keys, index, lease)
         self._index = index
 
@@ -247,8 +253,8 @@ class JobDispatcher:
             self._turn_at = None
             return
         if self._spread > free_count:
-            # The rivals cannot be avoided by the choice of a job, so let the one with the fewest conflicts go
-            # first. The others then mostly see its claim before they try.
+            # There are too few jobs for each client to choose a different one. So pause, for longer after
+            # more conflicts. The other clients then usually see the first client's claim before they try.
             pause_s = random.uniform(0, JOBS_PAUSE_MAX_S * self._spread / config.JOBS_SPREAD_MAX)
             self._turn_at = self._turn_at or trio.current_time() + pause_s
             if trio.current_time() < self._turn_at:
@@ -273,7 +279,7 @@ class JobDispatcher:
             self._adapt_spread(is_conflict=is_conflict)
         except (KeyValueError, trio.ClosedResourceError) as error:
             claim = None  # if it was made, its lease is lost
-            if isinstance(error, KeyValueError) and is_loss(error):
+            if isinstance(error, KeyValueError) and is_lease_loss(error):
                 lease.refused()
             else:
                 self._fail_all(error)
@@ -282,9 +288,10 @@ class JobDispatcher:
         if claim is not None:
             self._hand_out(claim, lease)
         else:
-            self._in_hand.discard(job.position)
+            self._held_positions.discard(job.position)
             self._isolation.on_ended(job.position)
-            # After a conflict, the index is behind, and the events that it lacks bring the job back.
+            # After a conflict, an index that still shows the same job is out of date. The watch events that
+            # it is missing will make it reconsider the job.
             if not is_conflict or self._index.describe(job.position) != job:
                 self._index.reconsider(job.position)
 
@@ -292,7 +299,8 @@ class JobDispatcher:
         if is_conflict:
             self._spread = min(2 * self._spread + 1, config.JOBS_SPREAD_MAX)
         else:
-            # Among many jobs a wide choice costs nothing. Among few, it makes this client pause.
+            # A large spread costs nothing while there are many free jobs. With few, it makes this client
+            # pause, so it must shrink faster.
             self._spread *= 0.99 if self._spread <= self._index.free_count else 0.9
 
     def _hand_out(self, claim: Claim, lease: Lease) -> None:
@@ -322,8 +330,9 @@ class JobDispatcher:
     # Ending waits.
 
     def _end_futile_waits(self) -> bool:
-        """End the waits for which there is no job in time. Return False if the queue must be loaded again to
-        know that: a short wait must find a job that was put before it, which the watch may not show yet."""
+        """End the waits that have timed out without a job. Return False if the queue must be loaded again
+        first: a short wait must find a job that was put before the wait began, and the watch may not show
+        that job yet."""
         index, now = self._index, trio.current_time()
         if index.free_count and not self._is_holding_back:
             return True

@@ -20,8 +20,8 @@ from clientctl.recipes.queue.positions import DELAYED_END, DELAYED_START, first_
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 JOBS_LOOKAHEAD_S: Final = 20
-"""A client knows the first jobs that are due within this time. It must exceed `JOBS_LINGER_S`, after which an
-idle client checks that."""
+"""The index includes the first delayed jobs that are due within this time. It must exceed `JOBS_LINGER_S`,
+because an idle client refreshes its index only that often."""
 JOBS_KNOWN_MAX: Final = 4096
 """A client that knows more unclaimed jobs than this forgets the newer ones until it needs them."""
 
@@ -30,7 +30,8 @@ _NO_ATTEMPTS: Final = Attempts()
 
 @dataclass(eq=False, slots=True)
 class Lane:
-    """The known part of a range of positions, which is the part below `frontier`."""
+    """The ready jobs or the delayed jobs. The index has read the positions below `frontier`, and the lane
+    continues to `end`."""
 
     frontier: bytes
     end: bytes
@@ -42,17 +43,18 @@ class Lane:
 
 
 class JobIndex:
-    """Has all claims, and the jobs and the records at the front of both lanes (`positions`)."""
+    """Holds all claims, and the jobs at the front of both lanes (see `positions`) with their records. A job's
+    *record* is its key under `attempts/`."""
 
-    def __init__(self, keys: JobKeys, in_hand: set[bytes]) -> None:
-        """`in_hand` has the positions that this client holds or is claiming. They are never free."""
+    def __init__(self, keys: JobKeys, held_positions: set[bytes]) -> None:
+        """`held_positions` has the positions that this client holds or is claiming. They are never free."""
         self.revision = 0
         """Everything here is as it was at this revision."""
         self.ready, self.delayed = Lane(b"", DELAYED_START), Lane(DELAYED_START, DELAYED_END)
         self.foreign_keys: set[bytes] = set()
         """The keys under the jobs' prefix that are not jobs."""
         self._keys = keys
-        self._in_hand = in_hand
+        self._held_positions = held_positions
         self._now_ms = 0
         self._jobs: dict[bytes, int] = {}
         self._claims: dict[bytes, KeyValue] = {}
@@ -60,8 +62,9 @@ class JobIndex:
         """The lease of each of the latest claims."""
         self._records: dict[bytes, KeyValue] = {}
         self._postponed = SortedList()
-        """The due time and the position of each unclaimed job that is delayed only by its record: a large
-        one that has failed, or one of a checkout before 0.1.0. These jobs are in no lane's `unclaimed`."""
+        """The due time and the position of each unclaimed job that is delayed only by its record: a large job
+        that is waiting for a retry, or a job whose producer delayed it in place. These jobs are in no lane's
+        `unclaimed`."""
         self._postponed_until: dict[bytes, int] = {}
         self._changed: set[bytes] = set()
 
@@ -83,7 +86,8 @@ class JobIndex:
         self._changed.add(position)
 
     def update(self, now_ms: int) -> list[tuple[bytes, Attempts]]:
-        """Decide which jobs are free. Return the changed records whose jobs do not exist."""
+        """Decide which jobs are free. Return the changed records whose jobs do not exist, so that the caller
+        can delete them."""
         orphans, self._now_ms = [], now_ms
         changed, self._changed = self._changed, set()
         for position in changed:
@@ -91,7 +95,7 @@ class JobIndex:
             if position not in self._jobs:
                 if position in self._records:
                     orphans.append((position, self._attempts_of(position)))
-            elif position not in self._in_hand and not self._is_claimed(position):
+            elif position not in self._held_positions and not self._is_claimed(position):
                 self._list(position)
         return orphans
 
@@ -144,22 +148,25 @@ class JobIndex:
     def choose(self, count: int, spread: int, lease: int) -> list[bytes]:
         """Return `count` of the oldest free jobs, with `spread` more to choose from.
 
-        The leases of the latest claims show which clients are at work, so each can tell its own share of the
-        positions without asking the others. Only if that share is too small does it pick at random.
+        The leases of the latest claims show which clients are at work, so each client can compute its own
+        share of the positions without asking the others. If that share is too small, the remaining jobs are
+        picked at random.
         """
         chosen = self.oldest(count + spread)
         if len(chosen) > count:
             oldest, leases = chosen, sorted({lease, *self._recent_leases})
             shares, own = len(leases), leases.index(lease)
-            chosen = list(islice((at for at in oldest if int(at[-4:], 16) % shares == own), count))
+            chosen = list(
+                islice((position for position in oldest if int(position[-4:], 16) % shares == own), count)
+            )
             if len(chosen) < count:
                 chosen += random.sample(sorted(set(oldest).difference(chosen)), count - len(chosen))
         return chosen
 
     def take(self, job: FreeJob) -> None:
-        """Move a free job to those in hand."""
+        """Mark a free job as held by this client."""
         self._unlist(job.position)
-        self._in_hand.add(job.position)
+        self._held_positions.add(job.position)
 
     def describe(self, position: bytes) -> FreeJob:
         claim, attempts = self._claims.get(position), self._attempts_of(position)
@@ -172,7 +179,8 @@ class JobIndex:
         return delayed, self._postponed.bisect_left((later_ms,))
 
     def _put_at_ms(self, position: bytes) -> int:
-        # A time in the future is from a checkout before 0.1.0 or a fast clock. Retries must not overtake it.
+        # A time in the future comes from a fast clock, or from an old position with 16 random digits. Such a
+        # job counts as the oldest, so that retries do not overtake it.
         put_at_ms = ready_at_ms(position)
         return put_at_ms if put_at_ms <= self._now_ms else 0
 

@@ -1,8 +1,8 @@
 """Counts and lists the jobs of a queue, and retries or removes one. None of this needs a worker.
 
 A job's position says whether it is ready, delayed or failed, so the server can count each state as one range
-of keys. The exceptions are the jobs that have a claim, and those that wait in place for the time in their
-record. Both are found without reading a job's value.
+of keys. There are two exceptions: jobs that have a claim, and jobs that have kept their position but have a
+due time in their record. Both are found without reading a job's value.
 """
 
 import re
@@ -75,7 +75,7 @@ def _state_by_position(position: bytes, present_ms: int) -> JobState:
 
 
 def _range_of(state: JobState | None, present_ms: int) -> tuple[bytes, bytes]:
-    """Return the positions that the jobs in a state have, apart from the exceptions."""
+    """Return the range of positions of the jobs in a state, ignoring claims and the due times in records."""
     later = first_due_at(present_ms + 1)
     ranges = {
         "ready": (b"", later),
@@ -161,7 +161,7 @@ class Inspection:
     async def _candidates(
         self, state: JobState | None, start: bytes, present_ms: int
     ) -> AsyncGenerator[bytes]:
-        """Yield positions in ascending order, among which are those of all jobs in this state."""
+        """Yield the positions of all jobs in this state, and perhaps of others, in ascending order."""
         if state == "running":
             async with aclosing(self._claimed(start)) as claimed:
                 async for position in claimed:
@@ -209,13 +209,15 @@ class Inspection:
                     yield parts[2], pair
 
     async def _read(self, wanted: Sequence[bytes]) -> list[StoredJob]:
-        """Return the jobs at those of the positions that still have one."""
+        """Return the jobs at these positions, leaving out any that no longer exist."""
         jobs = []
         for batch in batched(wanted, TXN_OPERATIONS // _KEYS_PER_JOB, strict=False):
             request = txn_request([], [read for position in batch for read in self._keys.reads(position)])
             replies = (await self._client.execute_txn(request, timeout=self._timeout_s)).responses
-            for position, own in zip(batch, batched(replies, _KEYS_PER_JOB, strict=True), strict=True):
-                jobs.append(StoredJob.of(position, own))
+            for position, job_replies in zip(
+                batch, batched(replies, _KEYS_PER_JOB, strict=True), strict=True
+            ):
+                jobs.append(StoredJob.of(position, job_replies))
         return [job for job in jobs if job.pair.version]
 
     # Changing.
@@ -256,7 +258,7 @@ class Inspection:
             named = (await self._client.execute_range(request, timeout=self._timeout_s)).kvs
             position, revision = (named[0].value, named[0].mod_revision) if named else (job_id, 0)
             if revision == last_revision or not re.fullmatch(positions.PATTERN, position):
-                return None  # and not because the job has moved between the two reads
+                return None  # the name is unchanged, so the job is gone, and has not just moved
             for job in await self._read([position]):
                 return job if job_id == (job.attempts.name or position) else None
             last_revision = revision

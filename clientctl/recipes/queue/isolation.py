@@ -11,8 +11,8 @@ from typing import Final
 from clientctl.recipes.queue.keys import FreeJob
 
 JOB_ISOLATION_MAX_S: Final = 30.0
-"""A job that runs alone, because its workers have died, waits this long at most for the client's other jobs
-to end, and holds up the next ones for as long."""
+"""A suspect job waits at most this long for the client's other jobs to end, and delays the following jobs by
+at most this long."""
 
 
 def is_suspect(job: FreeJob) -> bool:
@@ -26,12 +26,12 @@ class Isolation:
 
     def __init__(self) -> None:
         self.blocked_until = -math.inf
-        """Until when the last `admit` holds jobs back, unless a job ends earlier."""
+        """The time until which `admit` lets no job start, unless a running job ends earlier."""
         self._started_at: dict[bytes, float] = {}
         self._last_suspect = b""
 
     def admit(self, jobs: list[FreeJob], now: float) -> list[FreeJob]:
-        """Return those of the next jobs that may start now, and note that they do."""
+        """Return the jobs that may start now, and record them as started."""
         suspect = next(filter(is_suspect, jobs), None)
         if suspect is None:
             started_at = self._started_at.get(self._last_suspect, -math.inf)

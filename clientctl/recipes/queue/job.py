@@ -45,10 +45,10 @@ class Job:
         job = claim.job
         self.id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
         self.value = job.value
-        # Workers from before 0.1.0 did not record their attempts, but rewrote the job.
+        # In the oldest layout, a job has no record, and each attempt has written a new version of its key.
         self.attempts = claim.attempts.begun + job.version - 1
         self.failures = max(0, self.attempts - 1 - claim.outcome.postponed)
-        # The rest is for the queue.
+        # The remaining attributes are internal to the queue.
         self.key = job.key
         self.lease = lease
         self.operations: list[Operation] = []

@@ -2,7 +2,8 @@
 
 A job's key stays in place, unless the job is small and has failed. A claim is a second key under a lease, so
 the job of a dead worker becomes free again automatically. A third, small key counts the attempts, and says
-when the next one is due. Only a job that has been put back has a fourth key, with its last error.
+when the next one is due. That key is called the job's *record*. Only a job that has been returned to the
+queue has a fourth key, with its last error.
 
 The writes for each job name only single keys, because a leader can evaluate such a transaction by itself.
 One condition on a range would almost triple what a job costs the cluster.
@@ -36,8 +37,9 @@ _DIED: Final = "the worker died, or lost its claim"
 
 
 class Attempts(NamedTuple):
-    """A job's record. `due_ms` is the time since 1970 before which it is not taken, and `name` is its id,
-    unless that is its position. `revision` is that of the record's key, or 0 if there is none."""
+    """A job's record. The job is not taken before `due_ms`, a Unix time. `name` is the job's id, or empty if
+    the id is its position. `revision` is the mod revision of the record's key, or 0 if there is no such
+    key."""
 
     begun: int = 0
     due_ms: int = 0
@@ -54,7 +56,8 @@ class Attempts(NamedTuple):
         return b"%d %d %b" % (self.begun, self.due_ms, self.name)
 
     def running(self, begun: int) -> bytes:
-        """Return the record for the time of a claim. It has no due time, so it shows if its worker dies."""
+        """Return the record to store while the job is claimed. It has no due time, and a worker sets one when
+        it returns the job. So a free job with such a record shows that its worker has died."""
         return Attempts(begun, 0, self.name).encoded()
 
 
@@ -77,14 +80,15 @@ class Outcome(NamedTuple):
         return b"%d %d %b" % (self.postponed, self.ended_ms, error)
 
     def after(self, attempts: Attempts) -> Outcome:
-        """Return this outcome as of a free job's record. A worker that dies cannot store its error."""
-        if attempts.due_ms and not self.ended_ms:  # 0.5.0 has put it back, and does not say that it failed
+        """Return this outcome, completed from the record of the job, which must be free. A worker that dies
+        cannot store an error, so only the record shows that."""
+        if attempts.due_ms and not self.ended_ms:  # returned by a 0.5.0 worker, which stores no outcome
             return self._replace(postponed=attempts.begun)
         return self._replace(error=_DIED) if attempts.begun and not attempts.due_ms else self
 
 
 class StoredJob(NamedTuple):
-    """All that the cluster has of a job. A key that does not exist has the revision and the version 0."""
+    """All keys of one job. A key that does not exist has revision 0 and version 0."""
 
     position: bytes
     pair: KeyValue
@@ -94,7 +98,7 @@ class StoredJob(NamedTuple):
 
     @classmethod
     def of(cls, position: bytes, replies: Sequence[ResponseOp]) -> StoredJob:
-        """`replies` are those to `JobKeys.reads`."""
+        """Build the job from the replies to `JobKeys.reads`."""
         *pairs, outcome = (reply.response_range.kvs for reply in replies)
         job, claim, record = (found[0] if found else KeyValue() for found in pairs)
         return cls(position, job, claim, Attempts.of(record), Outcome.of(outcome))
@@ -130,12 +134,12 @@ class Claim(NamedTuple):
 
     @property
     def held(self) -> Compare:
-        """A condition that is true while the claim lasts. It may have overwritten a leftover key, so its
-        create revision does not identify it."""
+        """A condition that is true while the claim lasts. It compares the mod revision, because the claim may
+        have overwritten a leftover key with an older create revision."""
         return compare(self.pair.key, "mod", "=", self.pair.mod_revision)
 
     def unused(self) -> Claim:
-        """Return this claim without its own attempt, which has not begun."""
+        """Return this claim with its attempt uncounted, because no worker has started the job."""
         return self._replace(attempts=self.attempts._replace(begun=max(0, self.attempts.begun - 1)))
 
 
@@ -168,8 +172,8 @@ class JobKeys:
         self, position: bytes, value: bytes, attempts: Attempts, name_revision: int, marker_lease: int
     ) -> TxnRequest:
         """Return a transaction that adds a job. If the job has a name, the key of that name must be unchanged
-        since `name_revision`. With a `marker_lease`, it also writes the name's marker; if there is one
-        already, it reads that instead."""
+        since `name_revision`. With a `marker_lease`, the transaction also writes the name's deduplication
+        marker, or fails and reads the marker if one exists."""
         conditions, writes, reads = (
             [self._is_vacant(position)],
             [put_request(self.jobs + position, value)],
@@ -194,8 +198,9 @@ class JobKeys:
     # Workers.
 
     def claim(self, job: FreeJob, lease: int) -> TxnRequest:
-        """Return a transaction that claims and reads a job, unless anything about it has changed. It changes
-        the record itself, so neither a rival's transaction nor a late copy can succeed after it."""
+        """Return a transaction that claims and reads a job, unless any of the job's keys has changed. The
+        transaction rewrites the record that it compares, so neither another worker's claim nor a delayed
+        duplicate can succeed after it."""
         key, claim, record = (prefix + job.position for prefix in (self.jobs, self.claims, self.attempts))
         # Built in place, as in `finish`: `txn_request` copies each part twice, and takes three times as long.
         request = TxnRequest()
@@ -305,8 +310,8 @@ class JobKeys:
     def withdraw(self, job: StoredJob) -> TxnRequest:
         """Return a transaction that takes a running job from its worker, and lets no other take it.
 
-        It overwrites the claim instead of deleting it. Otherwise a worker whose own `finish` has gone
-        unanswered could not tell which of the two has removed the job.
+        The transaction overwrites the claim instead of deleting it. Otherwise a worker whose `finish` got no
+        reply could not tell whether it has removed the job itself, or the operator has.
         """
         record = job.attempts._replace(due_ms=positions.FAILED_DUE_MS).encoded()
         writes = [put_request(self.claims + job.position), put_request(self.attempts + job.position, record)]

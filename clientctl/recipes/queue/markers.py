@@ -1,6 +1,7 @@
 """Leases that expire jobs' deduplication markers.
 
-A lease for each put would cost it another write, so puts share one that lasts a little longer than they need.
+Granting a lease for each put would double its writes, so puts share a lease that lasts a little longer than
+they need.
 """
 
 import math
@@ -18,13 +19,14 @@ from raftd.shared.tasks.future import Future
 _SHARED_FRACTION: Final = 0.1
 """The fraction of `unique_for` during which further puts use the same lease."""
 _USES_MAX: Final = 256
-"""With users, a server checks the permission for every key of a lease whenever another one is attached."""
+"""The most keys on one lease. With authentication, a server checks the permission for every key of a lease
+whenever another key is attached."""
 
 
 @dataclass(slots=True)
 class _SharedLease:
-    """Puts share it while it is still being granted. `grant` gets its id, the error, or 0 after a
-    cancellation."""
+    """A lease that puts can share even before it has been granted. `grant` resolves to the lease's id, to the
+    error, or to 0 if the grant was cancelled."""
 
     usable_until: float
     grant: Future[int | NotDone] = field(default_factory=Future)

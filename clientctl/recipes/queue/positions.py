@@ -23,7 +23,7 @@ FAILED_DUE_MS: Final = 10**15 - 1
 """A job that has used up its attempts is delayed until this time, which never comes."""
 _TIEBREAK_DIGITS: Final = 9
 _RANDOM_DIGITS: Final = 7
-"""The hexadecimal digits after the dash."""
+"""The numbers of hexadecimal digits after the dash: first those that break ties, then the random ones."""
 _TICK_MS: Final = 100
 """The resolution of the time in a ready job's position."""
 
@@ -49,8 +49,8 @@ def first_due_at(due_ms: int) -> bytes:
 
 
 def ready_at_ms(position: bytes) -> int:
-    """Return when a job was put or, if it is delayed, when it is due. For the jobs of checkouts before 0.1.0,
-    that is a random time."""
+    """Return when a job was put or, if it is delayed, when it is due. For an old position with 16 random
+    digits, the result is a random time."""
     order, _, suffix = position.partition(b"-")
     if position >= DELAYED_START:
         return int(order.removeprefix(DELAYED_START))

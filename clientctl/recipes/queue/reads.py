@@ -36,7 +36,8 @@ async def read_page(client: RecipeClient, keys: JobKeys, index: JobIndex, lane: 
     if jobs.more:
         first, last = jobs.kvs[0], jobs.kvs[-1]
         end = last.key.removeprefix(keys.jobs) + b"\0"
-        # etcd counts all keys of a range even if it returns few, so end the next one soon after its page.
+        # etcd counts all keys of a range even if it returns few, so the next request's range should end soon
+        # after the page that it needs.
         page_end = first_position(last.create_revision + 4 * (last.create_revision - first.create_revision))
     request = range_request(keys.attempts + start, keys.attempts + end, revision=index.revision)
     records = [record async for page in client.execute_range_pages(request) for record in page.kvs]

@@ -68,7 +68,8 @@ class _Run:
         self.interrupt = start(job, self._finish)
 
     def _finish(self, error: BaseException | None) -> None:
-        # This is the handler's thread, where its `__str__` and the log handlers may take their time.
+        # This runs on the handler's thread, so a slow `__str__` of the error or a slow log handler cannot
+        # block the client.
         if error is not None:
             self.error = error_text(error)
         if isinstance(error, Exception | SystemExit):
@@ -133,7 +134,7 @@ class Worker:
                 self._has_taken = True
                 self._refusals.succeeded()
                 run = _Run(self._start, job, self._name, trio.current_time() + self._options.job_timeout_s)
-                await self._see_through(job, run)
+                await self._await_handler(job, run)
         except WaitCancelled:
             raise
         except KeyValueError as error:
@@ -145,9 +146,9 @@ class Worker:
             else:  # most likely a wrong endpoint or a missing permission
                 raise
         if run is not None and not run.has_ended.is_set():
-            await self._outwait(run)
+            await self._await_abandoned_handler(run)
 
-    async def _see_through(self, job: Job, run: _Run) -> None:
+    async def _await_handler(self, job: Job, run: _Run) -> None:
         """Wait for the handler, and record how it has ended. The loss of the claim cancels this."""
         try:
             with trio.move_on_at(run.deadline):
@@ -162,7 +163,7 @@ class Worker:
             job.error = f"timed out after {self._options.job_timeout_s:g} s"
             log("job %r of %s %s", job.id, quoted(self._name), job.error, level=logging.ERROR)
 
-    async def _outwait(self, run: _Run) -> None:
+    async def _await_abandoned_handler(self, run: _Run) -> None:
         """Wait for a handler that has lost its job. It counts towards `concurrency` until its timeout."""
         with trio.move_on_at(run.deadline):
             await run.has_ended.wait()
@@ -176,7 +177,8 @@ class Worker:
 
 
 async def run_handler(handler: Callable[[Job], object], job: Job) -> None:
-    """A plain function has done its work by the time it returns, so it must not count as failed."""
+    """Call a handler that should be async. A plain function is accepted too: it has done its work by the time
+    it returns, so the job must not count as failed."""
     if inspect.isawaitable(result := handler(job)):
         await result
 

@@ -55,7 +55,7 @@ def install(world: World, network: Network, disks: Disks) -> None:
     gc.disable()  # it would finalize generators at times that the seed does not determine
     _replace(release_memory, tuple)
     _replace(own_resources, ServerResources)  # the real CPU times would get into the traffic
-    _replace(holders._fixed_members, lambda pid, program: b'"host": "host", "pid": 1, "program": "story"')
+    _replace(holders._constant_fields, lambda pid, program: b'"host": "host", "pid": 1, "program": "story"')
     holders.time = SimpleNamespace(time=lambda: EPOCH_S + world.now)
     time.monotonic = time.perf_counter = threading._time = lambda: world.running.current_time()
     time.time_ns = lambda: round((EPOCH_S + world.now) * 1e9)

@@ -180,7 +180,7 @@ async def test_a_snapshot_comes_from_a_distant_endpoint_if_the_near_one_has_no_l
     serve_tables(monkeypatch, without_leader=[near])
     async with Client(ENDPOINTS) as client:
         assert await client.race.live_first(ENDPOINTS) == tuple(ENDPOINTS)
-        assert (await client._led_endpoint_first())[0] != ENDPOINTS[near]
+        assert (await client._endpoint_with_leader_first())[0] != ENDPOINTS[near]
 
 
 @pytest.mark.parametrize(

@@ -177,11 +177,11 @@ async def test_only_a_refused_operation_shows_that_there_is_space_again(autojump
     async with client_of(server) as client, client.keep_lease(7, 9):
         for _ in range(5):
             with trio.move_on_after(1):
-                await client.outages.retry(write)
+                await client.outages.retry_until_done(write)
             await trio.sleep(5)
         assert logged(caplog) == [WARNING]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.outages.retry, write)
+            nursery.start_soon(client.outages.retry_until_done, write)
             await trio.sleep(1)
             is_full = False
     assert logged(caplog) == [WARNING, "the cluster has space again"]
