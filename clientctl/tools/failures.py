@@ -7,8 +7,8 @@ lazy from clientctl.errors import KeyValueError
 
 
 def describe(error: KeyValueError) -> str:
-    """Return an error's message. A connection error is shorter than in the library, which words it for the
-    case of many addresses."""
+    """Return an error's message. The message of a connection error is shortened, because the library words it
+    for a client with many addresses."""
     return reason_of(error) + error.outcome_note
 
 

@@ -16,7 +16,8 @@ class Command:
 
     @property
     def uses_directory(self) -> bool:
-        """True if it finds its cluster in the directory of `setup`, and not by a client's settings."""
+        """True if the command finds its cluster through the directory of `setup`, not through a client's
+        settings."""
         return self.name in ("setup", "deliver", "restore", "snapshot save")
 
 
@@ -28,7 +29,8 @@ Remedy = str | tuple[str | Command, ...]
 
 
 class Place(NamedTuple):
-    """How commands reach a cluster from where a remedy is shown. By default they need no flags for that."""
+    """The machine on which a remedy is shown, and the flags that commands need there to reach the cluster. By
+    default, they need none."""
 
     cluster_flags: Sequence[str] = ()
     directory: Path | None = None

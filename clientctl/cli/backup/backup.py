@@ -29,7 +29,7 @@ lazy from clientctl.cli.output import replies
 lazy from clientctl.client import Client
 lazy from clientctl.errors import NotDone
 lazy from clientctl.tools.backup.catalog import Timeline
-lazy from clientctl.tools.backup.choice import choose_timeline, outlived, require_backup
+lazy from clientctl.tools.backup.choice import choose_timeline, concurrent_older_timelines, require_backup
 lazy from clientctl.tools.backup.moments import backdated, find_moment
 lazy from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry
 lazy from clientctl.tools.backup.replay import Restored, restore
@@ -309,7 +309,7 @@ def _restore(
                 if not attempts_left or set(chosen.entries) <= set(repository.entries(chosen.id.folder)):
                     raise
     if timeline is None:
-        for other in outlived(timelines, chosen):
+        for other in concurrent_older_timelines(timelines, chosen):
             say(
                 f"timeline {other.id.number} continued after timeline {chosen.id.number} began, until "
                 f"{format_time(other.last_ms)}; if it is the one you want, give --timeline {other.id.number}"

@@ -9,7 +9,7 @@ A backup is a set of immutable objects. Each name says what the object holds, so
 restore or a deletion. Each lineage of the cluster has a folder, its *timeline*, with three kinds of objects:
 
     snapshot   the whole database at one revision, in etcd's format
-    segment    makes the changes between two revisions, and the leases at their end
+    segment    the changes between two revisions, and the leases at their end
     check      the result, verified or failed, of comparing a replay from one snapshot with the cluster
 
 A restore replays a *chain*: a snapshot, and the segments that lead from it to the wanted revision. The *tip*
@@ -26,7 +26,7 @@ THE UPLOADER'S TASKS
       maintain    `Maintenance` takes snapshots, and verifies the chain
     expire        applies the retention after each verification, and while the storage fails
     limit         `SizeLimit` applies the size limit, and warns of a lack of space
-    renew         `MarkWriter` renews the mark, and retires those of dead uploaders
+    renew         `MarkWriter` renews the mark, and retires the marks of dead uploaders
     report        tells the servers what `Status` has collected, for `doctor`
 
 A cluster id does not identify a history. A timeline with the cluster's id may also belong to a *clone*, which
@@ -51,7 +51,7 @@ WHO MAY DELETE WHAT
     retention.py    what has expired, in the uploader's own timeline
     size_limit.py   above the limit: the oldest restore points of that timeline and of its predecessors
     mark_writer.py  marks that a newer one supersedes
-    repository.py   its own upload, if that reads back damaged
+    repository.py   an object that it has just uploaded and reads back damaged
 
 The first two keep `Timeline.last_verified` and everything after it, and let only a sound snapshot take the
 place of older objects. Low free space and size estimates only cause warnings, never a deletion.

@@ -32,7 +32,7 @@ class Timeline:
         self.checks = self.of_kind(VERIFIED, FAILED)
         self.marks = marks
         self.origin = max((mark.origin for mark in marks), default=0)
-        """As in `Mark`. Unless it is 0, the cluster id is that of no other lineage."""
+        """See `Mark.origin`. If it is not 0, no other lineage has this timeline's cluster id."""
 
     @property
     def is_live(self) -> bool:
@@ -40,8 +40,8 @@ class Timeline:
 
     @property
     def recency(self) -> tuple[int, int]:
-        """A sort key that is highest for the timeline that was written last. The oldest backup layout has no
-        marks."""
+        """A sort key that is highest for the timeline that was written last. A timeline without marks, as in
+        the oldest backup layout, is ranked by the time of its last object."""
         return max((mark.turn for mark in self.marks), default=0), self.last_ms
 
     @property
@@ -71,16 +71,19 @@ class Timeline:
         return max((check.revision for check in self._checks(snapshot, VERIFIED)), default=0)
 
     def failure(self, snapshot: Entry) -> Entry | None:
-        """Return the snapshot's last failed check, unless one of a later revision has passed."""
+        """Return the snapshot's last failed check, or None if there is none or a check of a later revision
+        has passed."""
         failed = self._checks(snapshot, FAILED)
         return failed[-1] if failed and failed[-1].revision >= self.verified_revision(snapshot) else None
 
     def sound_snapshots(self) -> list[Entry]:
-        """Return the snapshots without a `failure`. Only these may take the place of older objects."""
+        """Return the snapshots without a `failure`. Older objects are deleted only if such a snapshot follows
+        them."""
         return [snapshot for snapshot in self.snapshots if not self.failure(snapshot)]
 
     def last_verified(self) -> Entry | None:
-        """Return the newest sound snapshot that has passed a check. Nothing from it on is ever deleted."""
+        """Return the newest sound snapshot that has passed a check. That snapshot and the objects after it
+        are never deleted."""
         return next(filter(self.verified_revision, reversed(self.sound_snapshots())), None)
 
     def _checks(self, snapshot: Entry, kind: str) -> list[Entry]:
@@ -94,11 +97,11 @@ class Timeline:
                 if entry.kind == SEGMENT:
                     continue
                 # A segment that began before the snapshot may reach beyond it.
-                across = [
+                overlapping = [
                     segment for segment in self.segments if segment.after < entry.revision < segment.revision
                 ]
-                last = across[-1] if across else entry
-                spans.append(Span(entry, last, size_bytes=last.size_bytes if across else 0))
+                last = overlapping[-1] if overlapping else entry
+                spans.append(Span(entry, last, size_bytes=last.size_bytes if overlapping else 0))
             span = spans[-1]
             span.last = max(span.last, entry, key=by_position)
             span.snapshots += entry.kind == SNAPSHOT
@@ -114,7 +117,9 @@ class Timeline:
     def chain(self, revision: int, time_ms: int | None = None) -> tuple[Entry, list[Entry]]:
         """Return the newest snapshot, not later than `time_ms`, and the segments that lead from it to
         `revision`. Raises BackupError."""
-        bases = [base for base in self.snapshots if base.revision <= revision and is_by(base, time_ms)]
+        bases = [
+            base for base in self.snapshots if base.revision <= revision and is_complete_by(base, time_ms)
+        ]
         if not bases:
             raise BackupError(f"the backup has no snapshot at or before revision {revision}; see backup list")
         reached, segments = bases[-1].revision, []
@@ -130,13 +135,14 @@ class Timeline:
         return bases[-1], segments
 
 
-def is_by(entry: Entry, time_ms: int | None) -> bool:
-    """True if the object was complete at this time. None is the end of time."""
+def is_complete_by(entry: Entry, time_ms: int | None) -> bool:
+    """True if the object was complete at or before `time_ms`. Always true if `time_ms` is None."""
     return time_ms is None or entry.end_ms <= time_ms
 
 
 def timelines_of(entries: Iterable[Entry], marks: Collection[Mark] = ()) -> list[Timeline]:
-    """Return the timelines by number. One whose folder is gone counts only if it is live or was the last."""
+    """Return the timelines, ordered by number. A timeline that has marks but no objects is included only if
+    it is live or was written last."""
     last_turn = max((mark.turn for mark in marks), default=0)
     grouped = defaultdict[TimelineId, list[Entry]](list)
     grouped.update({mark.timeline: [] for mark in marks if mark.is_live or mark.turn == last_turn})

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from operator import attrgetter
 
-from clientctl.tools.backup.catalog import Timeline, is_by
+from clientctl.tools.backup.catalog import Timeline, is_complete_by
 from clientctl.tools.backup.config import LIVE_S
 from clientctl.tools.backup.errors import BackupError
 from clientctl.tools.backup.times import format_time
@@ -21,15 +21,18 @@ class Ambiguous(BackupError):
 def choose_timeline(
     timelines: Sequence[Timeline], number: int | None, revision: int | None, time_ms: int | None
 ) -> Timeline:
-    """Return the timeline with this number, or else the one that has the revision, or was being written at
-    this time, or was written last. Raises Ambiguous, or another BackupError."""
+    """Return the timeline with this number. Without a number, return the timeline that contains `revision`,
+    or else the one that was being written at `time_ms`, or else the one that was written last. Raises
+    Ambiguous, or another BackupError."""
     require_backup(timelines)
     if number is not None:
         timelines = [_numbered(timelines, number)]
-    if revision is not None and (having := [timeline for timeline in timelines if timeline.has(revision)]):
-        if len(having) > 1:
-            raise Ambiguous(having, f"revision {revision} is in")
-        return having[0]
+    if revision is not None and (
+        containing := [timeline for timeline in timelines if timeline.has(revision)]
+    ):
+        if len(containing) > 1:
+            raise Ambiguous(containing, f"revision {revision} is in")
+        return containing[0]
     return _written_last(timelines) if time_ms is None else _written_at(timelines, time_ms)
 
 
@@ -38,9 +41,9 @@ def require_backup(timelines: Sequence[Timeline]) -> None:
         raise BackupError("there is no backup at this URL; check it, or start `clientctl backup run`")
 
 
-def outlived(timelines: Sequence[Timeline], chosen: Timeline) -> list[Timeline]:
-    """Return the older timelines that went on after the chosen one began. It may be of a copy of their
-    cluster, and not of a successor."""
+def concurrent_older_timelines(timelines: Sequence[Timeline], chosen: Timeline) -> list[Timeline]:
+    """Return the older timelines that were still being written after the chosen one began. If there are any,
+    the chosen timeline may belong to a copy of their cluster, and not to its successor."""
     return [
         timeline for timeline in timelines if timeline.id < chosen.id and timeline.last_ms > chosen.first_ms
     ]
@@ -64,7 +67,8 @@ def _written_last(timelines: Sequence[Timeline]) -> Timeline:
     def is_live(timeline: Timeline) -> bool:
         if timeline.marks:
             return timeline.is_live
-        # Without marks, only the times can tell whether the two were written side by side.
+        # Without marks, only the times can tell whether this timeline and the last one were written
+        # concurrently.
         return timeline.last_ms > max(last.first_ms, last.last_ms - LIVE_S * 1000)
 
     if rivals := [timeline for timeline in timelines if timeline is not last and is_live(timeline)]:
@@ -74,7 +78,9 @@ def _written_last(timelines: Sequence[Timeline]) -> Timeline:
 
 def _written_at(timelines: Sequence[Timeline], time_ms: int) -> Timeline:
     begun = [
-        timeline for timeline in timelines if any(is_by(snapshot, time_ms) for snapshot in timeline.snapshots)
+        timeline
+        for timeline in timelines
+        if any(is_complete_by(snapshot, time_ms) for snapshot in timeline.snapshots)
     ]
     if not begun:
         raise BackupError(

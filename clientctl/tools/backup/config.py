@@ -16,11 +16,14 @@ CHUNK_BYTES: Final = 1 << 20
 COMPRESSION_LEVEL: Final = 1
 
 SEGMENT_BYTES_MAX: Final = 16 << 20
-"""The watch is not read while this many bytes of changes wait. A revision is never split."""
+"""The uploader stops reading its watch while this many bytes of changes are waiting to be stored. A segment
+can be larger, because a revision is never split."""
 SEGMENT_SHARE: Final = 0.5
-"""A segment is cut after this share of the interval. The rest is left for storing it."""
+"""The uploader closes a segment after this fraction of `Policy.interval_s`. The rest of the interval is left
+for storing the segment."""
 RESUME_SHARE: Final = 0.2
-"""The share of the interval that the uploader waits before it looks for its timeline again."""
+"""After a recording has ended, the uploader waits for this fraction of `Policy.interval_s` before it looks
+for its timeline again."""
 OBSERVATION_WAIT_S: Final = 1.0
 """How long a segment waits for a cluster that is slow to list its leases."""
 STOP_WAIT_S: Final = 5.0
@@ -28,59 +31,72 @@ STOP_WAIT_S: Final = 5.0
 HEARTBEAT_S: Final = 60.0
 """An idle cluster gets an empty segment this often, as evidence that nothing has changed."""
 POLLS_MAX: Final = 1024
-"""How many observed revisions are remembered until the backup has reached them."""
+"""The uploader remembers the revision that each poll of the cluster has seen, until the backup has reached
+that revision. This is the maximum number of remembered polls."""
 LEASE_LOOKUPS_S: Final = 1.0
-"""How long one poll asks for the TTLs of new leases."""
+"""How much time one poll may spend on asking for the TTLs of new leases."""
 LEASE_LOOKUPS_IN_FLIGHT: Final = 16
 LEASE_SEARCH_SEGMENTS: Final = 4
-"""A restore gives up its search for a TTL after this many later segments in a row that lack the lease."""
+"""A restore searches later segments for a lease's TTL, and gives up after this many consecutive segments
+without the lease."""
 UNKNOWN_TTL_S: Final = DAY_S
-"""The least TTL of a restored lease whose own is not in the backup, unless that shows its end."""
+"""The minimum TTL of a restored lease if the backup shows neither its real TTL nor when it ended."""
 ENDED_TTL_MIN_S: Final = 60
-"""The least TTL of a restored lease that gets the time that it lived, or that only holds locks."""
+"""A restored lease whose real TTL is unknown gets its observed lifetime as its TTL, but at least this much.
+If its lifetime is unknown too and it holds only locks, it gets exactly this TTL."""
 
 AUDIT_INTERVALS: Final = 6
 AUDIT_S_MAX: Final = 30.0
-"""The uploader lists what a restore needs, and renews its mark, after this many intervals or seconds."""
+"""An *audit* checks that the storage still has the objects that a restore needs. The uploader audits, and
+renews its mark, every `AUDIT_INTERVALS` times `Policy.interval_s`, but at least this often."""
 LIVE_S: Final = 120.0
-"""An uploader that has not renewed its mark for this long is dead."""
+"""An uploader that has not renewed its mark for this long is considered dead."""
 AGE_REPORT_S_MAX: Final = 5.0
 
 CLOCK_STEP_S: Final = 2.0
-"""A larger change of the time of day, against the monotonic clock, is a step."""
+"""If the wall clock moves by more than this relative to the monotonic clock, that counts as a *step*."""
 CLOCK_SETTLE_S: Final = 60.0
 """A step is ignored until it has lasted this long."""
 CLOCK_SKEW_S: Final = 60.0
-"""How much the times of a backup's objects may contradict their order before a restore distrusts them."""
+"""A restore distrusts the timestamps of objects if they contradict the order of revisions by more than
+this."""
 
 SNAPSHOT_AFTER_BYTES: Final = 256 << 20
-"""This many bytes of changes, or the size of the last snapshot if that is more, cause a new snapshot."""
+"""A new snapshot is taken after this many bytes of changes, or after as many as the last snapshot has,
+whichever is more."""
 EARLY_SNAPSHOT_BYTES_MIN: Final = 1 << 20
-"""Takes the place of that number while the backup has outgrown its size limit."""
+"""Replaces `SNAPSHOT_AFTER_BYTES` if a new snapshot is needed to keep the backup within its size limit."""
 SNAPSHOT_REST_FACTOR: Final = 4
-"""After a snapshot, none is taken for this many times as long as it took."""
+"""The pause after a snapshot, as a multiple of the time that the snapshot took."""
 HASH_TIMEOUT_S: Final = 600.0
 SNAPSHOT_TIMEOUT_S: Final = 3600.0
 
 DEFAULT_LIMIT_DIVISOR: Final = 2
-"""A directory's default size limit is this part of the most space, own plus free, that it has had."""
+"""A directory's default size limit is the backup's size plus the free space, divided by this number. The
+highest value so far applies."""
 FIRST_HEADROOM_DIVISOR: Final = 4
-"""The first default limit lets an existing backup grow by at least this part of the free space."""
+"""The first default limit lets an existing backup grow by at least the free space divided by this number."""
 BYTES_PER_INODE_MAX: Final = 64 << 10
-"""The highest default of mkfs.ext4. Some network file systems report far fewer inodes than they have."""
+"""Caps the measured bytes per inode, because some network file systems report far fewer inodes than they
+have. The value is the highest default of mkfs.ext4."""
 RESERVE_BYTES_MAX: Final = 1 << 30
 RESERVE_DIVISOR: Final = 8
-"""The uploader warns unless a restore would leave this much free, or this part of a smaller volume."""
+"""The *reserve* is the volume's size divided by this number, but at most `RESERVE_BYTES_MAX`. The uploader
+warns if a restore would leave less free space than the reserve."""
 FLOOR_BYTES_MAX: Final = 16 << 20
 FLOOR_DIVISOR: Final = 128
-"""It stores nothing in this last part of the volume."""
+"""The *floor* is the volume's size divided by this number, but at most `FLOOR_BYTES_MAX`. The uploader leaves
+that much space free."""
 REPLAY_COPIES: Final = 3
-"""A verification and a restore each have a temporary copy of the database. One more is for its growth."""
+"""How many copies of the database the volume should have room for: one for a verification, one for a restore,
+and one for the database's growth."""
 BLOCK_BYTES: Final = 4096
 LISTED_PER_AUDIT: Final = 10_000
-"""The number of objects that adds one audit interval to the pause between checks of the size limit."""
+"""Listing a large backup is slow, so the pause between checks of the size limit grows by one audit interval
+for every this many objects."""
 LIMIT_STEP_DIVISOR: Final = 16
-"""The size limit is also applied whenever this part of it has been uploaded."""
+"""The size limit is also applied whenever the uploads since the last time amount to the limit divided by this
+number."""
 RESTORE_ATTEMPTS: Final = 3
 """A restore starts over if the uploader has deleted objects meanwhile."""
 
@@ -95,11 +111,11 @@ S3_RETRY_S: Final = 60.0
 S3_CONNECT_TIMEOUT_S: Final = 5
 S3_READ_TIMEOUT_S: Final = 30
 S3_LIST_TIMEOUT_S: Final = 300
-"""In a versioned bucket, S3 may scan a million delete markers for one page."""
+"""This is long because, in a versioned bucket, S3 may scan a million delete markers for one page."""
 S3_PAGE_OBJECTS: Final = 1000
 S3_PARALLEL_READS: Final = 32
 READ_AHEAD_BYTES_MAX: Final = 16 << 20
-"""The most compressed bytes that are fetched before their turn."""
+"""The maximum compressed size of the objects that are prefetched."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +142,8 @@ class Policy:
 
 
 def parse_max_size(text: str) -> int:
-    """Raises ValueError. It requires a unit, because a limit of 20 bytes would delete nearly everything."""
+    """Parse a size limit into bytes. Raises ValueError. A unit is required, because a limit of 20 bytes would
+    delete nearly everything."""
     with suppress(ValueError):
         if text.strip()[-1:].isalpha() and (size_bytes := parse_size(text)) > 0:
             return min(size_bytes, sys.maxsize)

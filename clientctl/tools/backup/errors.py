@@ -28,7 +28,7 @@ class Diverged(BackupError):
 
 
 class Replaced(Diverged):
-    """The servers have another cluster id."""
+    """The servers now report a different cluster id."""
 
 
 class Overtaken(BackupError):
@@ -36,7 +36,7 @@ class Overtaken(BackupError):
 
 
 class Spliced(BackupError):
-    """Another uploader has stored changes in the timeline that the cluster has not had."""
+    """Another uploader has added changes to the timeline that are not part of this cluster's history."""
 
 
 class Lost(BackupError):
@@ -44,7 +44,7 @@ class Lost(BackupError):
 
 
 class Mismatch(BackupError):
-    """A replay does not have the cluster's HashKV."""
+    """The HashKV of a replay differs from the cluster's."""
 
 
 class OtherCluster(BackupError):

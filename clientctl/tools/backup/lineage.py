@@ -31,7 +31,8 @@ async def current_header(client: Client) -> ResponseHeader:
 
 
 async def read_cluster(client: Client) -> tuple[ResponseHeader, Lineage | None]:
-    """Return `current_header`, and the lineage that it is of; None if the servers know no identity."""
+    """Return `current_header` and the cluster's lineage. The lineage is None if the servers do not report
+    one, like etcd."""
     header, lineage = await current_header(client), await client.history()
     if lineage and lineage.id != header.cluster_id:
         raise Diverged("the endpoints belong to different clusters: give the endpoints of only one cluster")
@@ -44,7 +45,7 @@ def origin_of(lineage: Lineage | None) -> int:
 
 
 def is_related(lineage: Lineage, timeline: Timeline) -> bool:
-    """True if the timeline is of this lineage, or of one with a common ancestor."""
+    """True if the timeline belongs to this lineage, or to a lineage that shares an ancestor with it."""
     return not {timeline.id.cluster_id, timeline.origin}.isdisjoint(_ids_of(lineage))
 
 
@@ -53,23 +54,24 @@ def _ids_of(lineage: Lineage) -> list[int]:
 
 
 async def check_last_change(client: Client, revision: int, last_row: Row | None) -> None:
-    """Raise Diverged unless the cluster has this revision, and at it the version that the backup ends with.
-    Raises Overtaken if the revision is compacted.
+    """Raise Diverged unless the cluster has reached `revision`, and agrees at that revision with `last_row`,
+    the last change in the backup. Raises Overtaken if the revision is compacted.
 
-    That is cheap, but may hold by chance: `check_history` is the proof.
+    This check is cheap, but a different history may pass it by chance. `check_history` compares the whole
+    history.
     """
     pair = KeyValue.FromString(last_row[1] if last_row else b"")
     with _translated_refusals(revision):
         found = list((await client.get(pair.key or b"\0", revision=revision)).kvs)
     if not last_row or not pair.key:
         return
-    has_it = found == [pair]
+    matches_backup = found == [pair]
     if is_tombstone(last_row[0]):
-        has_it = not found
+        matches_backup = not found
         with suppress(Overtaken), _translated_refusals(revision):
             before = await client.get(pair.key, revision=revision_of(last_row[0]) - 1, count_only=True)
-            has_it = has_it and before.count == 1
-    if not has_it:
+            matches_backup = matches_backup and before.count == 1
+    if not matches_backup:
         raise Diverged(f"the cluster's revision {revision} differs from the one in the backup")
 
 
@@ -128,8 +130,8 @@ def _translated_refusals(revision: int) -> Iterator[None]:
 def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, revision: int) -> bool:
     """True if a cluster, given by its snapshot at `revision`, seems to be restored from the timeline. Blocks.
 
-    Such a cluster has only versions of the timeline, up to the first restorable revision that includes its
-    oldest version.
+    The comparison is made at the first restorable revision that includes the cluster's oldest key version. Up
+    to that revision, every key version of a restored cluster is also in the timeline.
     """
     with SnapshotFile(snapshot) as file:
         oldest = next((revision_of(key) for key, row in file.rows(VERSIONS) if row), None)
@@ -140,16 +142,18 @@ def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, re
         if shared is None or shared > revision:
             return False
 
-        def includes_ours(last: int, replay: Replay) -> bool:
-            theirs = replay.versions()
-            ours = takewhile(lambda row: revision_of(row[0]) <= last, file.rows(VERSIONS))
-            return all(row in theirs for row in ours if row[1])  # both are sorted, and `in` consumes
+        def includes_cluster_versions(last: int, replay: Replay) -> bool:
+            backup_rows = replay.versions()
+            cluster_rows = takewhile(lambda row: revision_of(row[0]) <= last, file.rows(VERSIONS))
+            return all(row in backup_rows for row in cluster_rows if row[1])  # `in` advances `backup_rows`
 
-        # If damage hides that revision, a later snapshot stands in.
+        # If that revision cannot be restored because an object is damaged, compare at a later snapshot.
         later = [stored.revision for stored in timeline.snapshots if shared < stored.revision <= revision]
         for last in [shared, *later]:
             try:
-                return replayed(repository, timeline, Moment(last), partial(includes_ours, last))[0]
+                return replayed(repository, timeline, Moment(last), partial(includes_cluster_versions, last))[
+                    0
+                ]
             except StorageError:
                 raise
             except BackupError:

@@ -4,7 +4,7 @@ blocking."""
 from contextlib import suppress
 from dataclasses import dataclass
 
-from clientctl.tools.backup.catalog import Timeline, is_by
+from clientctl.tools.backup.catalog import Timeline, is_complete_by
 from clientctl.tools.backup.config import CLOCK_SKEW_S
 from clientctl.tools.backup.errors import BackupError, Damaged
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Segment
@@ -14,7 +14,8 @@ from clientctl.tools.backup.times import now_ms
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A point in a timeline. The time tells apart the leases and users of one revision; None is the last."""
+    """A point in a timeline. Leases and users can change without a new revision, so `time_ms` selects among
+    the states of one revision. None selects the last state."""
 
     revision: int
     time_ms: int | None = None
@@ -52,27 +53,30 @@ def lost_end(timeline: Timeline) -> BackupError | None:
 
 
 def backdated(timeline: Timeline, time_ms: int) -> list[Entry]:
-    """Return the objects that claim to be from before this time, but follow changes that were seen well after
-    it. The uploader's clock has gone back in between, and nothing tells which reading was right."""
-    claiming = [entry for entry in timeline.of_kind(SNAPSHOT, SEGMENT) if entry.begin_ms <= time_ms]
+    """Return the objects that are dated before `time_ms`, although their revisions follow changes that are
+    dated well after `time_ms`. The uploader's clock has gone back in between, and there is no way to tell
+    which of the dates is right."""
+    dated_earlier = [entry for entry in timeline.of_kind(SNAPSHOT, SEGMENT) if entry.begin_ms <= time_ms]
     present_ms, skew_ms = now_ms(), CLOCK_SKEW_S * 1000
     reached, position = 0, 0
     for later in timeline.segments:
-        # A time that has not come yet is certainly the wrong one.
+        # Skip a segment that is dated in the future, because its own date is certainly wrong.
         if later.after < later.revision and time_ms < later.begin_ms <= present_ms:
-            while position < len(claiming) and claiming[position].revision < later.revision:
-                reached, position = claiming[position].revision, position + 1
+            while position < len(dated_earlier) and dated_earlier[position].revision < later.revision:
+                reached, position = dated_earlier[position].revision, position + 1
             following = [
-                entry for entry in claiming[position : position + 1] if entry.after >= later.revision
+                entry for entry in dated_earlier[position : position + 1] if entry.after >= later.revision
             ]
-            # A second uploader may have stored the same changes late, so a gap must remain without these.
+            # A second uploader may have stored the same changes late. So `later` counts only if the objects
+            # with earlier dates have a gap here.
             if any(reached < entry.after and entry.end_ms + skew_ms < later.begin_ms for entry in following):
-                return claiming[position:]
+                return dated_earlier[position:]
     return []
 
 
 def _lost_after(repository: Repository, timeline: Timeline, revision: int) -> Entry | None:
-    """Return the absent object that cuts off the next segment from a span that ends at `revision`."""
+    """`revision` is the end of a span. If the next segment cannot be restored because its predecessor is
+    missing from the storage, return that predecessor."""
     following = next((segment for segment in timeline.segments if segment.after > revision), None)
     if following and not timeline.has(following.revision):
         with suppress(Damaged):
@@ -86,21 +90,21 @@ def _moment_at(repository: Repository, timeline: Timeline, time_ms: int | None) 
     if time_ms is not None:
         timeline = timeline.without({entry.name for entry in backdated(timeline, time_ms)})
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
-    revision = max((entry.revision for entry in entries if is_by(entry, time_ms)), default=0)
+    revision = max((entry.revision for entry in entries if is_complete_by(entry, time_ms)), default=0)
     if time_ms is None:
         return Moment(revision)
-    across = [
+    spanning = [
         segment
         for segment in timeline.segments
         if segment.begin_ms <= time_ms < segment.end_ms and segment.revision > revision
     ]
     failures = []
-    for entry in across:
+    for entry in spanning:
         try:
             batches = repository.get_record(entry, Segment).batches
             revision = max([revision, *(batch.revision for batch in batches if batch.seen_ms <= time_ms)])
         except Damaged as damaged:
             failures.append(damaged)
-    if across and len(failures) == len(across):
+    if spanning and len(failures) == len(spanning):
         raise BackupError(f"{failures[0]}; --rev {revision} restores everything before it")
     return Moment(revision, time_ms)

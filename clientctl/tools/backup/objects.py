@@ -66,7 +66,8 @@ class Entry:
 
     @property
     def anchor(self) -> tuple[int, int]:
-        """Orders objects for deletion: `position`, or for a check that of the snapshot that was replayed."""
+        """Orders objects for deletion. It is the object's `position`, except that a check takes the position
+        of the snapshot that it has verified."""
         return self.position if self.kind in (SNAPSHOT, SEGMENT) else (self.after, self.begin_ms)
 
     @classmethod
@@ -87,9 +88,11 @@ class Mark:
 
     timeline: TimelineId
     origin: int
-    """The id of the oldest ancestor of the cluster's lineage, or its own; 0 if it has no identity."""
+    """The id of the oldest ancestor of the cluster's lineage, or the lineage's own id if it has no ancestors.
+    0 if the servers report no lineage."""
     turn: int
-    """Exceeds the turns of all earlier marks under the URL, so that no clock decides who wrote last."""
+    """A counter that is higher than in all earlier marks under the URL. It shows which uploader wrote last,
+    without relying on clocks."""
     revision: int
     """The timeline has reached at least this revision."""
     nonce: str
@@ -136,7 +139,7 @@ class Segment(Struct):
     leases: dict[int, int]
     """The TTL of each lease at the segment's end, by id; 0 if unknown."""
     last_row: Row | None
-    """The newest version so far. A cluster that lacks it has another history."""
+    """The newest key version up to the segment's end. A cluster that lacks it has a different history."""
 
 
 class Check(Struct):

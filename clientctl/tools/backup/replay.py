@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from clientctl.files.output_file import move_into_place, sync
 from clientctl.tools.backup import snapshot_file
-from clientctl.tools.backup.catalog import Timeline, by_position, is_by
+from clientctl.tools.backup.catalog import Timeline, by_position, is_complete_by
 from clientctl.tools.backup.config import ENDED_TTL_MIN_S, HEARTBEAT_S, LEASE_SEARCH_SEGMENTS, UNKNOWN_TTL_S
 from clientctl.tools.backup.errors import BackupError, Damaged
 from clientctl.tools.backup.moments import Moment
@@ -34,7 +34,8 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 _ROWS_PER_PROGRESS: Final = 4096
 _ATTACHMENT: Final = Struct("qqq?")
-"""A key's lease, its TTL or 0, when the key was written, and whether it is that of a lock."""
+"""A key's lease id, the lease's TTL (0 if unknown), when the key was written, and whether the key belongs to
+a lock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +44,11 @@ class Restored:
     seen_ms: int
     """When the uploader last saw the cluster at this revision."""
     stale_auth_ms: int | None
-    """If the backup lacks the users and roles of the moment: the earlier time that they are from."""
+    """None if the users and roles are those of the restored moment. If the backup lacks these, the time of
+    the earlier snapshot from which they were taken."""
     guessed_ttls: dict[int, int]
-    """The leases of which the backup has neither the TTL nor the end, and the TTL that they have got
-    instead."""
+    """The guessed TTL, by lease id, of each lease for which the backup shows neither the TTL nor when it
+    ended."""
     bypassed: list[Damaged]
 
 
@@ -67,16 +69,18 @@ class Replay:
         earlier = (segment for segment in timeline.segments if segment.revision <= moment.revision)
         # The last object that recorded leases and users before the moment.
         self._observation = max(
-            [self.base, *(entry for entry in earlier if is_by(entry, moment.time_ms))], key=by_position
+            [self.base, *(entry for entry in earlier if is_complete_by(entry, moment.time_ms))],
+            key=by_position,
         )
         self._seen_ms = self._observation.end_ms
         self._ttls = self._file.leases()
         """The TTLs that were recorded around the row that `versions` has last yielded."""
         self._written_ms = self.base.end_ms
-        """About when that row was written."""
+        """Roughly when the row that `versions` has last yielded was written."""
 
     def versions(self) -> Iterator[Row]:
-        """Yield all versions up to the moment, in order. This or `write` can be called once."""
+        """Yield all versions up to the moment, in order. A replay allows only one call of either this method
+        or `write`."""
         row, size_bytes = None, 0
         try:
             for count, row in enumerate(self._file.take_versions()):
@@ -96,7 +100,8 @@ class Replay:
             segment = read()
             after = {lease: ttl_s for lease, ttl_s in segment.leases.items() if ttl_s}
             self._ttls, before = before | after, after
-            # A longer silence was an outage of the uploader, which then saw the changes late.
+            # If more than a heartbeat interval lies between two objects, the uploader was down, and saw the
+            # changes later than they were made.
             self._written_ms = min(entry.begin_ms, recorded_ms + int(1000 * HEARTBEAT_S))
             yield from self._changes(entry, segment, reached)
             reached, recorded_ms = entry.revision, entry.end_ms
@@ -141,28 +146,29 @@ class Replay:
                 yield row
 
         def leases() -> Iterator[Row]:
-            """Runs after `versions`. A key's lease exists, even if no observation has caught it."""
+            """Yield the lease rows, after `versions` has been consumed. They include the lease of every key,
+            even if no poll of the uploader has seen that lease."""
             if self._observation is self.base:
-                found = self._file.leases()
+                ttls = self._file.leases()
             else:
-                found = self._repository.get_record(self._observation, Segment).leases
+                ttls = self._repository.get_record(self._observation, Segment).leases
             first_keys: dict[int, tuple[int, bytes]] = {}
-            with_data = set[int]()
+            leases_with_data = set[int]()
             for key, packed in attached.items():
                 lease, ttl_s, written_ms, is_lock = _ATTACHMENT.unpack(packed)
-                found[lease] = found.get(lease) or ttl_s
-                if not found[lease]:
+                ttls[lease] = ttls.get(lease) or ttl_s
+                if not ttls[lease]:
                     first_keys[lease] = min(first_keys.get(lease, (written_ms, key)), (written_ms, key))
-                    with_data.update(() if is_lock else (lease,))
-            found |= self._search_ttls({lease for lease, ttl_s in found.items() if not ttl_s})
-            found |= self._lifetimes(
-                {lease: first for lease, first in first_keys.items() if not found[lease]}
-            )
-            found |= {lease: ENDED_TTL_MIN_S for lease in first_keys.keys() - with_data if not found[lease]}
-            # For any other key than a lock's, a guess that is too short would delete data.
-            longest_s = max([UNKNOWN_TTL_S, *found.values()])
-            guessed.update({lease: longest_s for lease, ttl_s in found.items() if not ttl_s})
-            yield from snapshot_file.lease_rows(found | guessed)
+                    leases_with_data.update(() if is_lock else (lease,))
+            ttls |= self._search_ttls({lease for lease, ttl_s in ttls.items() if not ttl_s})
+            ttls |= self._lifetimes({lease: first for lease, first in first_keys.items() if not ttls[lease]})
+            ttls |= {
+                lease: ENDED_TTL_MIN_S for lease in first_keys.keys() - leases_with_data if not ttls[lease]
+            }
+            # The remaining leases may hold data, which would be deleted if the guessed TTL were too short.
+            longest_s = max([UNKNOWN_TTL_S, *ttls.values()])
+            guessed.update({lease: longest_s for lease, ttl_s in ttls.items() if not ttl_s})
+            yield from snapshot_file.lease_rows(ttls | guessed)
 
         auth = self._auth_snapshot()
         auth_file = self._file if auth in (None, self.base) else self._open(auth or self.base)
@@ -174,19 +180,22 @@ class Replay:
         return self._seen_ms, None if auth else self.base.end_ms, guessed
 
     def _meta(self, reached: int) -> list[Row]:
-        """Return the base's bucket `meta`, from which a restored cluster learns where it has forked."""
+        """Return the base's bucket `meta`, from which a restored cluster learns its ancestors and the
+        revision of the fork."""
         rows, lineage = dict(self._file.rows(snapshot_file.META)), self._file.lineage(self.base.revision)
         if lineage is None and self._timeline.origin:  # the servers were upgraded after the base was taken
             lineage = Lineage(self._timeline.id.cluster_id)
         if lineage:
             rows[SNAPSHOT_KEY] = lineage.encode(self._moment.revision)
-        # With etcd's mark, this would pass for the snapshot of a migration, which gets no bump.
+        # etcd writes this row. With it, a restore would take the file for a migration from etcd, and would
+        # not bump the revision.
         rows.pop(b"consistent_index", None)
         rows[REACHED_KEY] = max(reached, self._moment.revision).to_bytes(8)
         return sorted(rows.items())
 
     def _search_ttls(self, leases: set[int]) -> dict[int, int]:
-        """Return those TTLs of the leases that are in the base, in later segments or in the next snapshot."""
+        """Search later segments, the base snapshot and the next snapshot for the TTLs of these leases. Return
+        the TTLs that are found."""
         found: dict[int, int] = {}
 
         def take(ttls: dict[int, int]) -> None:
@@ -210,8 +219,8 @@ class Replay:
         return found
 
     def _lifetimes(self, first_keys: Mapping[int, tuple[int, bytes]]) -> dict[int, int]:
-        """Return about how many seconds each of these leases lived, if the backup shows its end. `first_keys`
-        has the first key of each, and when that was written."""
+        """Return the approximate lifetime in seconds of each lease whose end the backup shows. `first_keys`
+        maps each lease to the time at which its oldest key was written, and that key."""
         if not first_keys:
             return {}
         lifetimes: dict[int, int] = {}
@@ -225,7 +234,8 @@ class Replay:
                         lease = leases.get(shortened(event.kv.key), event.kv.lease)
                         if lease != event.kv.lease and event.kv.mod_revision > self._moment.revision:
                             detached.add(lease)
-                # Neither shows the end alone: a lease can outlive its keys, and a poll can have failed.
+                # A lease has ended if its key is detached and the segment does not list the lease. One sign
+                # is not enough, because a lease can outlive its keys, and a poll can have failed.
                 for lease in detached - segment.leases.keys() - lifetimes.keys():
                     lived_s = math.ceil((entry.end_ms - first_keys[lease][0]) / 1000)
                     lifetimes[lease] = max(ENDED_TTL_MIN_S, lived_s)
@@ -258,8 +268,8 @@ def replayed[Value](
     consume: Callable[[Replay], Value],
     scratch: Path | None = None,
 ) -> tuple[Value, list[Damaged]]:
-    """Return what `consume` makes of a replay, and the damaged objects that others have stood in for. Each
-    attempt excludes one more object."""
+    """Call `consume` with a replay of the moment. If an object turns out to be damaged, start over without
+    it. Return the result of `consume`, and the errors of the objects that were left out."""
     bypassed: list[Damaged] = []
     with scratch_directory(scratch) as directory:
         while True:

@@ -65,7 +65,8 @@ class Repository:
         return self._put(entry, io.BytesIO(packed))
 
     def put_file(self, entry: Entry, path: Path, *, deletes: bool = False) -> Entry:
-        """Like `put_record`, for a file of any size. With `deletes`, delete it after compressing it."""
+        """Like `put_record`, for a file of any size. With `deletes`, the local file is deleted once it is
+        compressed."""
         with tempfile.TemporaryFile(dir=path.parent) as packed:
             with (
                 path.open("rb") as source,
@@ -86,19 +87,19 @@ class Repository:
     ) -> Iterator[Callable[[], Record]]:
         """Yield a function for each entry, which returns its record or raises as `get_record` does. The next
         objects are fetched meanwhile."""
-        ahead, ahead_bytes = deque[tuple[Entry, Callable[[], bytes]]](), 0
+        prefetched, prefetched_bytes = deque[tuple[Entry, Callable[[], bytes]]](), 0
         for entry in entries:
-            while ahead and (
-                len(ahead) == self.storage.parallel_reads
-                or ahead_bytes + entry.size_bytes > READ_AHEAD_BYTES_MAX
+            while prefetched and (
+                len(prefetched) == self.storage.parallel_reads
+                or prefetched_bytes + entry.size_bytes > READ_AHEAD_BYTES_MAX
             ):
-                due, fetched = ahead.popleft()
-                ahead_bytes -= due.size_bytes
-                yield partial(_decoded, due, kind, fetched)
+                oldest, fetched = prefetched.popleft()
+                prefetched_bytes -= oldest.size_bytes
+                yield partial(_decoded, oldest, kind, fetched)
             fetch = partial(self._fetch, entry)
-            ahead.append((entry, _started(fetch) if self.storage.parallel_reads > 1 else fetch))
-            ahead_bytes += entry.size_bytes
-        yield from (partial(_decoded, due, kind, fetched) for due, fetched in ahead)
+            prefetched.append((entry, _fetch_in_thread(fetch) if self.storage.parallel_reads > 1 else fetch))
+            prefetched_bytes += entry.size_bytes
+        yield from (partial(_decoded, oldest, kind, fetched) for oldest, fetched in prefetched)
 
     def _fetch(self, entry: Entry) -> bytes:
         packed = io.BytesIO()
@@ -148,7 +149,7 @@ class Repository:
         return entry
 
 
-def _started(fetch: Callable[[], bytes]) -> Callable[[], bytes]:
+def _fetch_in_thread(fetch: Callable[[], bytes]) -> Callable[[], bytes]:
     """Start `fetch` in a thread, and return a function that waits for its result."""
     fetched = Future[bytes]()
 

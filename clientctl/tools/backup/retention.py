@@ -1,7 +1,8 @@
 """Decides which objects of a timeline have expired, and deletes them.
 
-An object expires only if the clock and the backup's own record agree on its age. The record is the total time
-covered by later objects. A jump of the clock leaves a gap in it, as an outage does, so it does not count.
+An object expires only if it is old enough by two measures: the clock, and the *recorded time*, which is the
+total time that later objects cover. A jump of the clock leaves a gap between objects, as an outage does, and
+gaps do not count as recorded time.
 """
 
 from bisect import bisect_left
@@ -16,10 +17,11 @@ from clientctl.tools.backup.storage.directory import PARTIAL
 
 
 def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0) -> list[Entry]:
-    """Return the objects that no kept moment needs, oldest first. `idle_s` is how long the uploader has been
-    running without storing anything, by the monotonic clock.
+    """Return the objects that no retained restore point needs, oldest first. `idle_s` is how long the
+    uploader has been running without storing anything, by the monotonic clock.
 
-    Everything stays from the last snapshot before `keep_s`, or from the last verified one if that is older.
+    All objects are kept from the newest snapshot that is older than `keep_s`, or from the last verified
+    snapshot if that is older still.
     """
 
     def age_s(snapshot: Entry) -> float:

@@ -15,7 +15,8 @@ ON_DISK: Final = "/var/tmp"
 
 
 class Scratch(TemporaryDirectory[str]):
-    """If its block runs out of space, the error says where, and how much was not enough."""
+    """A temporary directory. If its `with` block runs out of space, the error names the parent directory and
+    the free space there."""
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -40,12 +41,13 @@ def scratch_directory(parent: Path | None = None) -> Scratch:
 def shares_volume(path: Path) -> bool:
     """True if temporary directories take their space from the volume of this path."""
     parent = _default_parent()
-    # A container's overlay and a subvolume of btrfs have device numbers of their own.
+    # Compare sizes too, because a container's overlay or a btrfs subvolume has its own device number although
+    # it shares the space.
     has_same_size = shutil.disk_usage(parent).total == shutil.disk_usage(path).total
     return has_same_size or os.stat(parent).st_dev == path.stat().st_dev
 
 
 def _default_parent() -> str:
-    # `gettempdir` would pass over a TMPDIR that is full, and keep to /tmp from then on.
+    # `gettempdir` is only the fallback, because it skips a TMPDIR that is full, and then keeps using /tmp.
     chosen = os.environ.get("TMPDIR") or ON_DISK
     return chosen if os.access(chosen, os.W_OK) else gettempdir()

@@ -23,15 +23,16 @@ class Usage(NamedTuple):
 
 
 class Record(NamedTuple):
-    """What one decision passes on to the next. The defaults apply until a volume has been measured."""
+    """The state that `plan_deletions` carries from one call to the next. The defaults apply until a volume
+    has been measured."""
 
     default_limit_bytes: int | None = None
-    """Never falls."""
+    """The limit that applies without --max-size. It never decreases."""
     file_bytes_min: int = 0
-    """The least that a file counts for, so that the limit also bounds the inodes. Once measured, it never
-    rises: ZFS and XFS report fewer inodes as they fill."""
+    """Each file counts as at least this size, so that the limit also bounds the number of inodes. Once
+    measured, the value never increases, because ZFS and XFS report fewer inodes as they fill up."""
     deleted_until_ms: int = 0
-    """The time of the newest object that the limit has deleted before it expired."""
+    """The time of the newest object that was deleted early because of the size limit."""
 
 
 class Plan(NamedTuple):
@@ -39,17 +40,18 @@ class Plan(NamedTuple):
     record: Record
     limit_bytes: int | None
     size_bytes: int
-    """What counts towards the limit after the deletions."""
+    """The backup's size after the deletions, as it counts towards the limit."""
     deletable: list[list[Entry]]
-    """What a lower limit would delete next, as in `oldest_restore_points`."""
+    """The groups of objects that a lower limit would delete next, from `oldest_restore_points`."""
 
     @property
     def has_outgrown_limit(self) -> bool:
-        """True if what must be kept exceeds the limit."""
+        """True if the objects that must be kept exceed the limit on their own."""
         return self.limit_bytes is not None and self.size_bytes > self.limit_bytes
 
     def limit_that_frees(self, wanted_bytes: int) -> int | None:
-        """Return a limit that frees this much more disk space; None if none does, or nothing is wanted."""
+        """Return a lower limit that would free `wanted_bytes` of disk space. Return None if no limit would,
+        or if `wanted_bytes` is not positive."""
         if wanted_bytes <= 0:
             return None
         limit_bytes = self.size_bytes
@@ -69,7 +71,8 @@ def plan_deletions(
     policy: config.Policy,
     now_ms: int,
 ) -> Plan:
-    """Return what the uploader of the timeline `own` deletes. `usage` is None for a storage without a size.
+    """Plan the deletions for the uploader of the timeline `own`. `usage` is None for a storage without a
+    size.
 
     Above the limit, expired objects go first, and then as few of the oldest restore points as suffice.
     """
@@ -79,7 +82,9 @@ def plan_deletions(
     limit_bytes = policy.max_size_bytes or record.default_limit_bytes
     current = next((timeline for timeline in timelines if timeline.id == own), Timeline(own, ()))
     earlier = [timeline for timeline in timelines if _is_predecessor(timeline, current)]
-    size_bytes = sum(size_on_disk(it.entries, record.file_bytes_min) for it in (*earlier, current))
+    size_bytes = sum(
+        size_on_disk(timeline.entries, record.file_bytes_min) for timeline in (*earlier, current)
+    )
     deletions: list[Entry] = []
     if limit_bytes is not None and size_bytes > limit_bytes:
         deletions = expired(current, policy, now_ms)
@@ -100,14 +105,15 @@ def size_on_disk(entries: Iterable[Entry], file_bytes_min: int = 0) -> int:
 
 
 def oldest_restore_points(timelines: Iterable[Timeline]) -> Iterator[list[Entry]]:
-    """Yield each sound snapshot before its timeline's last verified one, oldest first, with the objects up to
-    the next."""
+    """Yield the groups of objects that may be deleted, oldest first. A group is a sound snapshot and the
+    objects up to the next sound snapshot. A timeline's last verified snapshot and the objects after it are
+    never yielded."""
     for timeline in timelines:
         sound, verified = set(timeline.sound_snapshots()), timeline.last_verified()
         if not verified:
             continue
         group: list[Entry] = []
-        for entry in sorted(timeline.entries, key=lambda it: (it.anchor, it.kind != SNAPSHOT)):
+        for entry in sorted(timeline.entries, key=lambda entry: (entry.anchor, entry.kind != SNAPSHOT)):
             if group and entry in sound:
                 yield group
                 group = []
@@ -127,14 +133,15 @@ def _updated(record: Record, usage: Usage, entries: Sequence[Entry], chosen_byte
     default_bytes = max(
         previous_bytes,
         (size_on_disk(entries) + usage.free_bytes) // config.DEFAULT_LIMIT_DIVISOR,
-        min(size_bytes, chosen_bytes or 0),  # so that a start without the flag does not shrink the backup
+        min(size_bytes, chosen_bytes or 0),  # so that a restart without --max-size deletes nothing
     )
     return record._replace(default_limit_bytes=default_bytes, file_bytes_min=file_bytes_min)
 
 
 def _is_predecessor(timeline: Timeline, current: Timeline) -> bool:
-    """True for a timeline of the same cluster before a recovery. One that was written beside `current` may
-    belong to a copy whose uploader is only restarting."""
+    """True if `timeline` belongs to the same cluster as `current`, before a recovery. A timeline that
+    overlaps `current` in time does not count, because it may belong to a copy of the cluster whose uploader
+    is just restarting."""
     common_ids = {timeline.id.cluster_id, timeline.origin} & {current.id.cluster_id, current.origin}
     has_ended = not timeline.is_live and timeline.last_ms <= current.first_ms
     return timeline.id != current.id and any(common_ids) and has_ended

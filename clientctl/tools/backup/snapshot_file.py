@@ -38,7 +38,8 @@ def is_tombstone(revision_key: bytes) -> bool:
 
 
 def shortened(key: bytes) -> bytes:
-    """Return a stand-in for a key, with which a temporary map stays much smaller than the snapshot."""
+    """Return a short key as it is, and the hash of a long one. This keeps a temporary map of keys much
+    smaller than the snapshot."""
     return key if len(key) < _STAND_IN_BYTES else hashlib.blake2s(key, digest_size=_STAND_IN_BYTES).digest()
 
 
@@ -57,7 +58,8 @@ def rows_of(events: Iterable[Event]) -> Iterator[Row]:
 
 
 def lease_rows(leases: Mapping[int, int]) -> list[Row]:
-    # In etcd's leasepb.Lease, field 1 is the id and field 2 the TTL; this message has them swapped.
+    # In etcd's leasepb.Lease, field 1 is the id and field 2 the TTL. LeaseGrantRequest, which is used in its
+    # place, has them the other way round, so the arguments are swapped.
     return sorted(
         (lease.to_bytes(8, "big", signed=True), LeaseGrantRequest(TTL=lease, ID=ttl_s).SerializeToString())
         for lease, ttl_s in leases.items()
@@ -81,14 +83,15 @@ class SnapshotFile(BoltFile):
         super().__init__(path, self.size_bytes - self.size_bytes % PAGE_BYTES)
 
     def take_versions(self) -> Iterator[Row]:
-        """Yield the versions of a temporary file for the last time. On Linux, their space is freed as they
-        are read, so that a copy needs no more."""
+        """Yield the key versions, and destroy them in the file, which must be a temporary one. On Linux,
+        their disk space is freed as they are read, so that writing a copy needs no additional space."""
         first = last = 0
 
         def free(begin: int, end: int) -> None:
             nonlocal first, last
             if begin != last or last - first >= CHUNK_BYTES:
-                # The kernel would round a part of a page up, into rows that are still to be read.
+                # Free only whole pages. The kernel would round a partial page up, and destroy rows that are
+                # still to be read.
                 first, last = first + -first % mmap.PAGESIZE, last - last % mmap.PAGESIZE
                 if first < last and hasattr(mmap, "MADV_REMOVE"):
                     with (
@@ -108,7 +111,8 @@ class SnapshotFile(BoltFile):
         return {lease.TTL: lease.ID for lease in swapped}
 
     def lineage(self, revision: int) -> Lineage | None:
-        """Return the lineage that this snapshot of `revision` is of; None if its server knew no identity."""
+        """Return the lineage in which this snapshot of `revision` was taken, or None if the snapshot records
+        no lineage."""
         forks = ancestors_in(dict(self.rows(META)).get(SNAPSHOT_KEY, b""), revision)
         return Lineage(forks[0].parent, forks[1:]) if forks else None
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from clientctl.client import Client
 from clientctl.recipes.comparison import Pairs
-from clientctl.tools.backup.catalog import Timeline, is_by
+from clientctl.tools.backup.catalog import Timeline, is_complete_by
 from clientctl.tools.backup.errors import BackupError, Damaged, Diverged, StorageError
 from clientctl.tools.backup.lineage import check_history, read_cluster
 from clientctl.tools.backup.moments import Moment, find_moment
@@ -30,11 +30,11 @@ async def history_of(
     shares with the cluster. Raises BackupError or `NotDone`."""
     header, lineage = await read_cluster(client)
     if len(timelines) == 1 and not (lineage and timelines[0].origin):
-        return [(timelines[0], math.inf)]  # nothing tells whose it is, and there is no other
+        return [(timelines[0], math.inf)]  # the only one, and its cluster cannot be identified
     with_same_id = (timeline for timeline in timelines if timeline.id.cluster_id == header.cluster_id)
     own = [timeline for timeline in with_same_id if timeline.snapshots]
     if len(own) > 1 or not (lineage and all(timeline.origin for timeline in own)):
-        own = await _sift(client, repository, own, header.revision)
+        own = await _matching_timelines(client, repository, own, header.revision)
     found = [(timeline, math.inf) for timeline in own]
     if lineage:
         for fork in lineage.ancestors:
@@ -45,10 +45,11 @@ async def history_of(
     return found
 
 
-async def _sift(
+async def _matching_timelines(
     client: Client, repository: Repository, timelines: list[Timeline], revision: int
 ) -> list[Timeline]:
-    """Return those that have the cluster's HashKV, or else the only one for which that cannot be told."""
+    """Return the timelines whose HashKV matches the cluster's. If none does, and exactly one cannot be
+    compared, return that one."""
     proven, possible = [], []
     for timeline in sorted(timelines, key=lambda timeline: timeline.spans()[-1].last.position, reverse=True):
         if (last := timeline.spans()[-1].last.revision) <= revision:
@@ -73,7 +74,7 @@ def choose_own(
         (timeline, shared)
         for timeline, shared in history
         if any(
-            snapshot.revision <= (revision or shared) and is_by(snapshot, time_ms)
+            snapshot.revision <= (revision or shared) and is_complete_by(snapshot, time_ms)
             for snapshot in timeline.snapshots
         )
     ]:
@@ -87,7 +88,8 @@ def choose_own(
 def find_shared_moment(
     repository: Repository, timeline: Timeline, shared: float, revision: int | None, time_ms: int | None
 ) -> Moment:
-    """Like `find_moment`, but not after the revision `shared`."""
+    """Like `find_moment`, but limited to the revisions up to `shared`, the last one that the timeline shares
+    with the cluster."""
     if revision is None and time_ms is None and shared < timeline.reached:
         revision = int(shared)
     moment = find_moment(repository, timeline, revision, time_ms)
@@ -155,7 +157,8 @@ def read_past(repository: Repository, timeline: Timeline, keys: Range, moment: M
 
 @dataclass(slots=True)
 class RecordedDeletions:
-    """The deletions that the uploader has seen, when it saw each, and the newest of each timeline."""
+    """The deletions in a backup. `times_s` says when the uploader saw each deletion, by revision. `newest`
+    has the revision of each timeline's last deletion."""
 
     log: DeletionLog
     times_s: dict[int, int] = field(default_factory=dict)
@@ -185,7 +188,7 @@ def recorded_deletions(
                 if found.log.newest == revision:
                     found.times_s[revision], found.newest[timeline.id] = seen_ms // 1000, revision
                     damaged = None
-        if damaged is not None:  # it may hold a later deletion
+        if damaged is not None:  # the damaged segment may hold a later deletion
             raise damaged
     return found
 
@@ -194,7 +197,7 @@ def _batches(
     repository: Repository, timeline: Timeline, shared: float
 ) -> Iterator[tuple[int, list[Event]] | Damaged]:
     """Yield each event up to the revision `shared` once, in batches with the time at which they were seen,
-    and the errors of the damaged segments for which no other stands in."""
+    and the error of each damaged segment whose revisions no other object covers."""
     reached = 0
     segments = [entry for entry in timeline.segments if entry.after < min(entry.revision, shared)]
     records = repository.get_records(segments, Segment)
@@ -225,7 +228,8 @@ def find_deleted(
     """Return the keys as they were before the last deletion in the range; None if there was none. Blocks;
     raises BackupError."""
     for timeline, shared in history:
-        # The newest state comes first, because the deletion may not have reached this timeline.
+        # Try the timeline's newest state first, because the deletion may have happened after the timeline's
+        # end.
         newest = find_shared_moment(repository, timeline, shared, None, None)
         deleted_at = recorded.newest.get(timeline.id, 0)
         for moment in (newest, *before_deletions(timeline, deleted_at, shared)):
@@ -238,8 +242,9 @@ def find_deleted(
 
 
 def before_deletions(timeline: Timeline, deleted_at: int, shared: float) -> list[Moment]:
-    """Return the moments that may precede the last deletion, newest first: those before each gap after the
-    last recorded deletion, and the one before that deletion. Revisions after `shared` do not count."""
+    """Return the moments that may directly precede the last deletion, newest first. A gap in the timeline may
+    hide a deletion, so these are the moments before each gap that follows `deleted_at`, the last recorded
+    deletion, and then the moment before `deleted_at`. Revisions after `shared` do not count."""
     ends = [
         span.last.revision for span in reversed(timeline.spans()[:-1]) if span.last.revision >= deleted_at
     ]

@@ -21,8 +21,8 @@ LIMIT_FILE: Final = "size-limit"
 _GZIP_SIZE_BYTES: Final = 4
 """A gzip file ends with the size of its content, modulo 4 GiB."""
 _LOCK: Final = Struct("h30x")
-"""Linux's `struct flock` for a whole file. Unlike with `flock`, one can look for others' locks while keeping
-one's own, and nobody can lock a directory for writing."""
+"""Linux's `struct flock` for a whole file, for use with `fcntl`. Unlike `flock()`, `fcntl` can test for the
+locks of other processes without giving up its own, and it lets nobody lock a directory for writing."""
 
 
 class Volume:
@@ -31,15 +31,17 @@ class Volume:
     def __init__(self, directory: Directory) -> None:
         self.path = directory.path
         self.snapshot_bytes = 0
-        """The size of the last snapshot that was fetched, which a compressed file tells only up to 4 GiB."""
+        """The uncompressed size of the last snapshot that was fetched. A gzip file records this size only
+        modulo 4 GiB."""
         self._repository = Repository(directory)
         self._unpacked_bytes: dict[Entry, int] = {}
         self._descriptor: int | None = None
 
     def join(self) -> None:
-        """Hold a read lock on the directory until `leave`."""
+        """Hold a read lock on the directory until `leave`, which shows other uploaders that this one is
+        running."""
         with suppress(OSError):
-            descriptor = os.open(self.path, os.O_RDONLY)  # anew, because the directory may have been replaced
+            descriptor = os.open(self.path, os.O_RDONLY)  # reopen: the directory may have been replaced
             if sys.platform == "linux":
                 with suppress(OSError):
                     fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _LOCK.pack(fcntl.F_RDLCK))
@@ -50,7 +52,7 @@ class Volume:
         """True if no other uploader can be running."""
         self.join()
         with suppress(OSError):
-            # A network file system has no block device, and hides the locks of other machines.
+            # Trust the locks only on a block device. A network file system hides the locks of other machines.
             if sys.platform == "linux" and self._descriptor and os.major(os.fstat(self._descriptor).st_dev):
                 found = fcntl.fcntl(self._descriptor, fcntl.F_OFD_GETLK, _LOCK.pack(fcntl.F_WRLCK))
                 return _LOCK.unpack(found) == (fcntl.F_UNLCK,)
@@ -80,7 +82,7 @@ class Volume:
         """Store the record, if there is space for it."""
         if record.default_limit_bytes is None or record == self.read_record():
             return
-        # In place and of one length, so that a full disk cannot empty it.
+        # The file is overwritten in place and has a fixed length, so that a full disk cannot leave it empty.
         with (
             suppress(OSError),
             open(os.open(self.path / LIMIT_FILE, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file,
@@ -89,13 +91,14 @@ class Volume:
             file.truncate()
 
     def work_bytes(self, timeline: Timeline) -> int:
-        """Return the space for the next snapshot, for its verification, and for a restore meanwhile."""
+        """Estimate the space needed to store the next snapshot, verify it, and run a restore at the same
+        time."""
         if not timeline.snapshots:
             return 0
         base, known = timeline.snapshots[-1], self._unpacked_bytes
         chain = [base, *(segment for segment in timeline.segments if segment.revision > base.revision)]
         if not shares_volume(self.path):
-            return size_on_disk(chain)  # only the next snapshot comes here, compressed
+            return size_on_disk(chain)  # this volume receives only the next compressed snapshot
         sizes = {entry: known.get(entry) or self._unpacked_size(entry) for entry in chain}
         self._unpacked_bytes = sizes
         replayed_bytes = sum(sizes.values()) + max(0, self.snapshot_bytes - sizes[base])

@@ -152,8 +152,8 @@ def _builder(
 def _common_name(text: str) -> x509.Name:
     """Return a common name, truncated to 64 bytes: X.509 allows 64 characters, but the library counts
     bytes."""
-    cut = text.encode()[:64].decode(errors="ignore")
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, cut)])
+    truncated = text.encode()[:64].decode(errors="ignore")
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, truncated)])
 
 
 def _key_usage(

@@ -116,17 +116,17 @@ class CertificateDirectory:
     def holders(self, *, revoked: bool = False) -> list[Holder]:
         """Return the valid holders, or the revoked ones."""
         return [
-            Holder(name, Role(known["role"]), tuple(known["hosts"]))
-            for name, known in self._load()["holders"].items()
-            if known["revoked"] == revoked
+            Holder(name, Role(record["role"]), tuple(record["hosts"]))
+            for name, record in self._load()["holders"].items()
+            if record["revoked"] == revoked
         ]
 
     def serials(self) -> dict[str, list[int]]:
         """Return the serial numbers that each valid holder was issued."""
         return {
-            name: sorted(serial for serials in known["serials"].values() for serial in serials)
-            for name, known in self._load()["holders"].items()
-            if not known["revoked"]
+            name: sorted(serial for serials in record["serials"].values() for serial in serials)
+            for name, record in self._load()["holders"].items()
+            if not record["revoked"]
         }
 
     def revoked_serials(self) -> list[int]:
@@ -170,15 +170,18 @@ class CertificateDirectory:
         self._hide_from_git(self._load()["holders"])
 
     def _hide_from_git(self, holders: Iterable[str]) -> None:
-        path, own = self.directory / ".gitignore", ["authorities", REGISTER_FILE, MANIFEST_FILE, *holders]
-        if not file_exists(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *own}:
+        path, generated_names = (
+            self.directory / ".gitignore",
+            ["authorities", REGISTER_FILE, MANIFEST_FILE, *holders],
+        )
+        if not file_exists(path) and set(os.listdir(self.directory)) <= {DESCRIPTION_FILE, *generated_names}:
             write_output(path, b"# This directory has private keys.\n*\n", 0o644)
         text = (
             path.read_bytes() if file_exists(path) else b"# These have private keys, or belong with them.\n"
         )
         lines = set(text.decode(errors="replace").splitlines())
         # If the directory also contains the operator's own files, ignore only ours.
-        missing = "".join(f"/{name}\n" for name in own if f"/{name}" not in lines)
+        missing = "".join(f"/{name}\n" for name in generated_names if f"/{name}" not in lines)
         if missing and text.strip() and "*" not in lines:
             write_output(path, text.removesuffix(b"\n") + b"\n" + missing.encode(), 0o644)
 
@@ -186,17 +189,17 @@ class CertificateDirectory:
         """Write all files that `holder` needs to its folder, replacing any existing ones."""
         check_holders([holder])
         register = self._load()
-        known = register["holders"].get(holder.name)
-        if known is not None and known["role"] != holder.role:
-            raise CertificatesRefused(f"{holder.name} is a {known['role']}; choose another name")
+        record = register["holders"].get(holder.name)
+        if record is not None and record["role"] != holder.role:
+            raise CertificatesRefused(f"{holder.name} is a {record['role']}; choose another name")
         identity = Identity(register["cluster"], holder.role, holder.name)
-        serials: dict[str, list[int]] = known["serials"] if known else {}
+        serials: dict[str, list[int]] = record["serials"] if record else {}
         period = Period.from_now(days)
-        made = {}
+        issued = {}
         for name in HOLDINGS[holder.role]:
             hosts = {SERVER: (*holder.hosts, SHARED_NAME), PEER: holder.hosts}.get(name, ())
             certificate, key = self.ca(name).issue(identity, hosts, _PURPOSES[name], period)
-            made[name] = certificate, key
+            issued[name] = certificate, key
             serials.setdefault(name, []).append(certificate.serial_number)
         register["holders"][holder.name] = {
             "role": str(holder.role),
@@ -207,7 +210,7 @@ class CertificateDirectory:
         # Save the register first: only certificates that are recorded in it can be revoked.
         self._save(register)
         folder = self.directory / holder.name
-        for name, (certificate, key) in made.items():
+        for name, (certificate, key) in issued.items():
             _write_pair(folder, name, certificate, key)
         self._distribute(holder.name, holder.role)
         if _has_own_operator(folder):
@@ -245,17 +248,17 @@ class CertificateDirectory:
                 raise CertificatesRefused(f"{name} is revoked; use certs issue to give it new certificates")
         self.backdate_cas()
         renewed = []
-        for name, known in register["holders"].items():
-            if known["revoked"] or (names and name not in names):
+        for name, record in register["holders"].items():
+            if record["revoked"] or (names and name not in names):
                 continue
-            if names or all_of_them or self.is_due(name, Role(known["role"])):
-                self.issue(Holder(name, Role(known["role"]), tuple(known["hosts"])), days)
+            if names or all_of_them or self.is_due(name, Role(record["role"])):
+                self.issue(Holder(name, Role(record["role"]), tuple(record["hosts"])), days)
                 renewed.append(name)
         return renewed
 
     def extend(self, folder: Path, days: float | None) -> bool:
         """Give the certificates in a holder's folder a new lifetime, keeping their keys. Returns False, and
-        changes nothing, if one is revoked. Needs only `authorities/`.
+        changes nothing, if any of them is revoked. Needs only `authorities/`.
 
         If `days` is None, the lifetime is `default_days` or `RENEWED_DAYS_MIN`, whichever is longer, and a
         valid certificate is never shortened.
@@ -278,7 +281,7 @@ class CertificateDirectory:
             is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
             end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
             try:
-                added = SHARED_NAME if kind == SERVER else ""  # up to 0.3.0, certificates lack it
+                added = SHARED_NAME if kind == SERVER else ""  # old certificates lack this name
                 extended[path] = ca.extend(old, Period(period.start, end), serial, added)
             except CertificatesRefused as refused:
                 raise CertificatesRefused(f"{path}: {refused}") from None
@@ -302,23 +305,23 @@ class CertificateDirectory:
         """Return the folders of all holders, except those that were revoked and then deleted."""
         return [
             self.directory / name
-            for name, known in self._load()["holders"].items()
-            if not known["revoked"] or (self.directory / name).is_dir()
+            for name, record in self._load()["holders"].items()
+            if not record["revoked"] or (self.directory / name).is_dir()
         ]
 
     def revoke(self, name: str) -> list[Path]:
         """Revoke all certificates that `name` ever had. Returns the paths of the new revocation lists."""
         register = self._load()
-        known = self._holder(register, name)
+        record = self._holder(register, name)
         revoked = register["revoked"]
-        kinds = [kind for kind in CA_KINDS if kind in (*HOLDINGS[Role(known["role"])], *known["serials"])]
+        kinds = [kind for kind in CA_KINDS if kind in (*HOLDINGS[Role(record["role"])], *record["serials"])]
         for kind in kinds:
             # Move the serials to the revoked list, so that they stay revoked if the holder gets new
             # certificates.
-            serials = known["serials"].pop(kind, [])
+            serials = record["serials"].pop(kind, [])
             if kind in REVOCABLE:
                 revoked[kind] += serials
-        known["revoked"] = True
+        record["revoked"] = True
         # Save the register before the lists. Otherwise, after a crash in between, the next revocation would
         # write lists that omit this one.
         self._save(register)
@@ -389,10 +392,10 @@ class CertificateDirectory:
         register = self._load()
         return [
             name
-            for name, known in register["holders"].items()
+            for name, record in register["holders"].items()
             if any(
                 set(serials) <= set(register["revoked"].get(kind, ()))
-                for kind, serials in known["serials"].items()
+                for kind, serials in record["serials"].items()
             )
         ]
 
@@ -413,11 +416,11 @@ class CertificateDirectory:
         register = self._load()
         rows = []
         for name in (folder.name for folder in self.folders()):
-            known = register["holders"][name]
-            role = Role(known["role"])
+            record = register["holders"][name]
+            role = Role(record["role"])
             for kind in HOLDINGS[role]:
                 certificate = self._certificate(name, kind)
-                state = "revoked" if known["revoked"] else _state(certificate)
+                state = "revoked" if record["revoked"] else _state(certificate)
                 identity = Identity(register["cluster"], role, name)
                 rows.append((name, kind, identity, certificate.not_valid_after_utc, state))
         return rows
@@ -485,17 +488,19 @@ class CertificateDirectory:
         counts as infinite, since it cannot be extended."""
         lifetimes = [math.inf]
         for kind in HOLDINGS[role]:
-            own = self._certificate(name, kind)
+            certificate = self._certificate(name, kind)
             ca = _read_certificate(self._ca_path(kind, "crt"), "restore it from a backup")
-            if own.not_valid_after_utc < ca.not_valid_after_utc:
-                lifetimes.append((own.not_valid_after_utc - own.not_valid_before_utc) / timedelta(days=1))
+            if certificate.not_valid_after_utc < ca.not_valid_after_utc:
+                lifetimes.append(
+                    (certificate.not_valid_after_utc - certificate.not_valid_before_utc) / timedelta(days=1)
+                )
         return min(lifetimes)
 
     def export(self, name: str, password: str) -> bytes:
         """Return a person's certificate and key as an encrypted PKCS #12 file, which browsers import."""
-        known = self._holder(self._load(), name)
-        if known["revoked"] or known["role"] not in (Role.ADMIN, Role.CLIENT):
-            state = "revoked" if known["revoked"] else f"a {known['role']}"
+        record = self._holder(self._load(), name)
+        if record["revoked"] or record["role"] not in (Role.ADMIN, Role.CLIENT):
+            state = "revoked" if record["revoked"] else f"a {record['role']}"
             raise CertificatesRefused(f"{name} is {state}; add a person with clientctl setup --admin NAME")
         certificate, path = self._certificate(name, CLIENT), self.directory / name / f"{CLIENT}.key"
         if _state(certificate) == "expired":
@@ -575,7 +580,7 @@ class CertificateDirectory:
 
 
 def check_holders(holders: Sequence[Holder]) -> None:
-    """Raise CertificatesRefused unless certificates can be issued to all of them."""
+    """Raise CertificatesRefused unless certificates can be issued to all of the holders."""
     names = [holder.name for holder in holders]
     for holder in holders:
         if names.count(holder.name) > 1:

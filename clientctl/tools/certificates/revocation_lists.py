@@ -31,12 +31,14 @@ def revoked_by(ca_bundle: str, text: str) -> set[int]:
 
 
 def drops_revocations(ca_bundle: str, installed: str, text: str) -> bool:
-    """True if the lists `text` lack a revocation of `installed` by a CA that remains trusted."""
+    """True if replacing the revocation lists `installed` with the lists in `text` would lose a revocation by
+    a CA in `ca_bundle`."""
     return not revoked_by(ca_bundle, installed) <= revoked_by(ca_bundle, text)
 
 
 def are_foreign(installed: str, ca_bundle: str) -> bool:
-    """True if there are `installed` CAs, and `ca_bundle` has the key of none of them."""
+    """True if the PEM text `installed` contains CAs, and none of them has the same key as a CA in
+    `ca_bundle`."""
     own, other = _keys(installed), _keys(ca_bundle)
     return bool(own) and not any(key in other for key in own)
 
@@ -44,6 +46,6 @@ def are_foreign(installed: str, ca_bundle: str) -> bool:
 def _keys(ca_bundle: str) -> list[object]:
     keys: list[object] = []
     for pem in _PEM.findall(ca_bundle):
-        with suppress(ValueError, TypeError):  # a damaged part vouches for nobody
+        with suppress(ValueError, TypeError):  # ignore a damaged certificate
             keys.append(x509.load_pem_x509_certificate(pem.encode()).public_key())
     return keys

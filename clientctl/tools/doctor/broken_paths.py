@@ -33,7 +33,7 @@ async def fetch_status_with_paths(client: Administration) -> ClusterStatus:
     await ask_again(client, found)
 
     async def gets_through(endpoint: str, size: int) -> bool | None:
-        """None if the message was not even sent."""
+        """True if a message of `size` bytes reaches the endpoint. None if no connection could be made."""
         request = table_pb2.CountersRequest(padding=bytes(size))
         try:
             await client.call_once(COUNTERS, request, endpoint=endpoint, timeout=2 * PROBE_S)
@@ -56,8 +56,8 @@ async def fetch_status_with_paths(client: Administration) -> ClusterStatus:
 
 
 def health_condition_in(failure: KeyValueError) -> str:
-    """Return the health condition that a member has named when it turned this client away; empty if it is
-    another failure."""
+    """Return the health condition that a member has named when it refused this client, or an empty string for
+    any other failure."""
     return errors.root_cause(failure.as_status()).details.get("ailment", "")
 
 
@@ -76,11 +76,11 @@ def broken_paths(found: ClusterStatus) -> Iterator[Finding]:
                 yield _finding(name, target, path.fault)
 
 
-def has_broken_path(found: ClusterStatus, one: int, other: int) -> bool:
-    """True if one of two nodes has reported its path to the other."""
+def has_broken_path(found: ClusterStatus, first: int, second: int) -> bool:
+    """True if either node has reported that its path to the other is broken."""
     return any(
         path.member_id == target
-        for source, target in ((one, other), (other, one))
+        for source, target in ((first, second), (second, first))
         if source in found.nodes
         for path in found.nodes[source].broken_paths
     )

@@ -22,12 +22,14 @@ from raftd.shared.settings.installed_version import version_in
 from raftd.shared.settings.units import format_duration, format_size
 
 SLOW_SYNC_US: Final = 128_000
-"""Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
+"""The first bucket boundary of the nodes' sync histogram above 100 ms, the threshold of the alert
+RaftdSlowDisk."""
 FULL_WITHIN_DAYS: Final = 14
 NEARLY_FULL_SHARE: Final = 0.9
 BACKUP_AGE_MAX_MS: Final = 300_000
 BACKUP_LOST_MS: Final = 10**12
-"""An uploader whose backup cannot be restored reports it as complete up to 1970."""
+"""A backup age above this means that the backup cannot be restored. The uploader then reports that it is
+complete up to 1970."""
 
 
 class Diagnosis(NamedTuple):
@@ -40,7 +42,7 @@ class Diagnosis(NamedTuple):
 _STOP_FOREIGN_SERVER: Final = (
     'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
 )
-_CURE: Final = 'check its log, and see the guide "Slow and failing members"'
+_CHECK_FAILING_MEMBER: Final = 'check its log, and see the guide "Slow and failing members"'
 _READ_UPLOADERS_LOG: Final = "see `sudo journalctl -u raftd-backup` on the uploader's machine"
 _RENEW: Final = (
     "run ",
@@ -106,7 +108,7 @@ def _diagnose(status: ClusterStatus, *, expects_backup: bool) -> Diagnosis:
     problems += _releases(status)
     problems += _backup(status) if expects_backup else ()
     summary = f"{len(healthy)} of {len(quorum.voters)} voters are healthy: the cluster {quorum.verdict}."
-    summary += _reach(status) + _plaintext(status) + _versions(status)
+    summary += _backup_summary(status) + _plaintext(status) + _versions(status)
     return Diagnosis(summary, quorum.tolerated, problems)
 
 
@@ -120,11 +122,13 @@ def _versions(status: ClusterStatus) -> str:
 
 
 def _latest_backup_report(status: ClusterStatus) -> ServerReport:
-    reports = (it for _, it in status.servers() if it.backup_oldest_ms or it.backup_space.is_paused)
+    reports = (
+        report for _, report in status.servers() if report.backup_oldest_ms or report.backup_space.is_paused
+    )
     return min(reports, key=lambda report: report.backup_report_age_ms, default=ServerReport())
 
 
-def _reach(status: ClusterStatus) -> str:
+def _backup_summary(status: ClusterStatus) -> str:
     report = _latest_backup_report(status)
     if not report.backup_oldest_ms:
         return ""
@@ -159,14 +163,15 @@ def _plaintext(status: ClusterStatus) -> str:
 
 
 def _endpoints(status: ClusterStatus) -> Iterator[Problem]:
-    """Yield the endpoints that failed, except those that have other lines."""
+    """Yield a problem for each endpoint that failed, unless it belongs to a member or a switched-off machine.
+    Those are reported separately."""
     urls = [url for member in status.members for url in member.client_urls]
     covered = {parse_endpoint(url) for url in (*urls, *status.switched_off.values()) if url}
     for endpoint, failure in sorted(status.failures.items()):
         if parse_endpoint(endpoint) in covered:
             continue
         if condition := health_condition_in(failure):
-            yield Problem(endpoint, f"{condition}, so it is not serving clients", _CURE)
+            yield Problem(endpoint, f"{condition}, so it is not serving clients", _CHECK_FAILING_MEMBER)
         else:
             problem = f"does not answer ({reason_of(failure)})"
             remedy = _RENEW_EXPIRED if _is_expiry(failure) else "start it, or correct the endpoints"
@@ -185,23 +190,24 @@ def _silent_siblings(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _mixed_clusters(status: ClusterStatus) -> Iterator[Problem]:
-    """Yield the servers that belong to another cluster than the nodes, if those agree, or else the groups."""
+    """If the servers have different cluster ids and the nodes agree on one, yield a problem for each server
+    with another id. If the nodes disagree too, yield one problem that lists the servers of each cluster."""
     names: defaultdict[int, list[str]] = defaultdict(list)
     for name, report in status.servers():
         table = report.table
-        if table.cluster_id:  # the status has the members' names of one cluster only
+        if table.cluster_id:  # `status` knows the member names of only one cluster
             own = (member.name for member in table.members if member.id == table.member_id)
             names[table.cluster_id].append(next(own, name))
-    of_nodes = {report.table.cluster_id for report in status.nodes.values()} - {0}
+    node_cluster_ids = {report.table.cluster_id for report in status.nodes.values()} - {0}
     # Nodes of another cluster are not asked for reports, unless they are among the endpoints.
     are_nodes_foreign = bool(status.foreign_urls) and not status.nodes
-    if are_nodes_foreign or (len(names) > 1 and len(of_nodes) == 1):
+    if are_nodes_foreign or (len(names) > 1 and len(node_cluster_ids) == 1):
         remedy = (
             "if the nodes have the right data, run ",
             DELIVER,
             ", or `sudo systemctl restart 'proxyd*'` there",
         )
-        for cluster_id in names.keys() - of_nodes:
+        for cluster_id in names.keys() - node_cluster_ids:
             for name in names[cluster_id]:
                 yield Problem(
                     name, "is still serving a different cluster from the one that the nodes belong to", remedy
@@ -241,7 +247,7 @@ def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Ite
     name, report, leader = status.name_of(member.id), status.nodes.get(member.id), status.leader
     behind = view.entries_behind.get(member.id)
     if report is None and status.is_foreign(name):
-        return  # `_outsiders` has its line
+        return  # `_outsiders` reports it
     if name in status.switched_off:
         return
     if not member.name:
@@ -254,7 +260,11 @@ def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Ite
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this persists, check its log")
     elif status.refuses_clients(member.id):
-        yield Problem(name, f"{status.health_condition_of(member.id)}, so it is not serving clients", _CURE)
+        yield Problem(
+            name,
+            f"{status.health_condition_of(member.id)}, so it is not serving clients",
+            _CHECK_FAILING_MEMBER,
+        )
     elif report is None and (foreign := status.foreign_urls.intersection(member.client_urls)):
         problem = f"advertises {min(foreign)}, which reaches a different cluster from this machine"
         yield Problem(
@@ -272,19 +282,21 @@ def _member(status: ClusterStatus, member: TableMember, view: NodeReport) -> Ite
     elif status.health_condition_of(member.id) and all(
         member.id != alarmed for alarmed, _ in status.alarms()
     ):
-        yield Problem(name, status.health_condition_of(member.id), _CURE)
+        yield Problem(name, status.health_condition_of(member.id), _CHECK_FAILING_MEMBER)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
     elif behind is not None and behind >= LAGGING_ENTRIES:
         yield Problem(
             name, f"is {behind} entries behind", "wait; if this persists, check its disk, CPU and network"
         )
-    elif cut := [
+    elif unreachable := [
         status.name_of(peer)
         for peer in report.node.disconnected
         if _follows(status, peer) and not has_broken_path(status, member.id, peer)
     ]:
-        yield Problem(name, f"cannot reach {', '.join(cut)}", "check the network between their peer ports")
+        yield Problem(
+            name, f"cannot reach {', '.join(unreachable)}", "check the network between their peer ports"
+        )
     if report is not None and report.node.unlisted:
         problem = (
             f"--initial-cluster does not list {', '.join(report.node.unlisted)}, so it could form a second "
@@ -356,7 +368,8 @@ def _contradictions(status: ClusterStatus) -> Iterator[Problem]:
         "the runbook"
     )
     leaders = [report.table for member, report in status.nodes.items() if report.table.leader == member]
-    # A deposed leader that does not know it yet has an earlier term, and other voters.
+    # Two leaders are normal if one has been deposed and does not know it yet. But that leader has an earlier
+    # term, and is not the only voter of its cluster.
     has_only_voter = any(
         len(table.members) - len(status.nodes[table.member_id].node.learners) == 1 for table in leaders
     )
@@ -392,7 +405,7 @@ def _declaration(status: ClusterStatus, view: NodeReport) -> Iterator[Problem]:
 
 
 def _follows(status: ClusterStatus, member_id: int) -> bool:
-    """True if the member answers and is not the subject of a line about being cut off."""
+    """True if the member answers, and is not reported as cut off from the leader."""
     report = status.nodes.get(member_id)
     return report is not None and bool(report.table.leader or status.leader is None)
 
@@ -437,7 +450,7 @@ def _space(name: str, node: NodeReport) -> Iterator[Problem]:
     remedy = "delete keys, shorten --auto-compaction-retention, or enlarge its disk or quota"
     left, growth = node.headroom_bytes, node.growth_bytes_per_day
     if left <= 0:
-        return  # its alarm has a line
+        return  # `_alarms` reports it
     if node.used_bytes > NEARLY_FULL_SHARE * (node.used_bytes + left):
         yield Problem(name, f"has only {left // MIB} MiB left for data", remedy)
     elif node.missing_for_copy_bytes:
@@ -471,7 +484,8 @@ def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
 
 
 def _revocation_lists(status: ClusterStatus) -> Iterator[Problem]:
-    """Yield the servers that have an older list of a CA than another server or the caller."""
+    """Yield a problem for each server whose revocation list is older than one that another server or the
+    caller has from the same CA."""
     newest: dict[bytes, tuple[int, int]] = {}
     for other in (
         *status.own_lists,
@@ -505,7 +519,8 @@ def _releases(status: ClusterStatus) -> Iterator[Problem]:
 
 def _backup(status: ClusterStatus) -> Iterator[Problem]:
     reports = [report for _, report in status.servers() if report.HasField("backup_age_ms")]
-    # A server that the uploader has left, such as a former leader, has not heard of a loss since.
+    # Ignore outdated reports. A server to which the uploader no longer reports, such as a former leader,
+    # would not know that the backup has been lost since.
     outdated_ms = (
         min((report.backup_report_age_ms for report in reports), default=0) + BACKUP_REPORT_LASTS_S * 1000
     )

@@ -48,23 +48,24 @@ def examine(
     fetch_status: Callable[[Administration], Awaitable[ClusterStatus]],
     progress: Callable[[str], None],
 ) -> ClusterStatus:
-    """Call `fetch_status` for the cluster of a directory over SSH, with the problems of its machines. Raises
-    CertificatesRefused, Refused, OSError, or ValueError for an invalid key."""
+    """Inspect the machines of a `setup` directory over SSH, and call `fetch_status` for their cluster. Return
+    the status, with the machines' problems added. Raises CertificatesRefused, Refused, OSError, or ValueError
+    for an invalid key."""
     certificates, description = CertificateDirectory(directory), DescriptionFile(directory).description()
     folders = MachineFolders(certificates, description, description.certificate_days)
     refresh_operator(certificates)
-    with logins(description.ssh_key, progress) as made:
-        made.open(description.machines)
-        inspected = inspect(description, made, stands_in=False)
-        claimed, _ = claims.read(description.machines, made)
-        volumes = read_volumes(description, made, inspected)
-        found = trio.run(fetch_status, operator_client(folders, made))
+    with logins(description.ssh_key, progress) as connections:
+        connections.open(description.machines)
+        inspected = inspect(description, connections, stands_in=False)
+        claimed, _ = claims.read(description.machines, connections)
+        volumes = read_volumes(description, connections, inspected)
+        found = trio.run(fetch_status, operator_client(folders, connections))
     found.switched_off = _switched_off(description, inspected, found)
     found.machine_summary = summary_of_releases(inspected.facts)
-    problems = list(_of_unreachable(description, inspected, found))
-    problems += _of_machines(description, certificates, inspected)
+    problems = list(_unreachable_problems(description, inspected, found))
+    problems += _machine_problems(description, certificates, inspected)
     problems += problems_of_releases(description, inspected.facts, found)
-    problems += _of_protection(folders.last_seen(claimed.values()), found)
+    problems += _auth_problems(folders.last_seen(claimed.values()), found)
     if unfinished := Observation(description, Manifest(), volumes=volumes).unfinished_restore:
         command = Command("restore", *shlex.split(unfinished["command"]))
         advice = ("unless it is still running, finish it with ", command, " before you fix anything else")
@@ -84,28 +85,28 @@ def examine(
 
 def examine_this_machine() -> Iterator[Problem]:
     """Yield the problems of the services that a delivery has configured here."""
-    with suppress(OSError, Refused):  # there are none, or systemd does not answer this user
+    with suppress(OSError, Refused):  # no such services, or systemd refuses this user
         files = dict.fromkeys(sorted(os.listdir(_DELIVERED)), "")
         files[COUNT_FILE] = read_text(_DELIVERED / COUNT_FILE) or "0"
         units = inspection.states_of(list(units_of(files).values()))
-        yield from _of_units("this machine", units)
+        yield from _unit_problems("this machine", units)
         link = inspection.CURRENT_RELEASE
         record = releases.upgrade_recorded_in(link.parent)
         if problem := unfinished_upgrade("this machine", link.resolve().name, units, record):
             yield problem
-        yield from _of_renewal("this machine", inspection.renewal())
+        yield from _renewal_problems("this machine", inspection.renewal())
 
 
 def examine_protection(found: ClusterStatus) -> Iterator[Problem]:
     """Yield a problem if the cluster that this machine was delivered for has lost its authentication."""
     with suppress(OSError):
         recorded = LastSeen.of_texts([read_text(Path(LAST_SEEN_PATH)) or ""])
-        yield from _of_protection(recorded, found)
+        yield from _auth_problems(recorded, found)
 
 
 def is_set_up_without_backup(directory: Path | None) -> bool:
     """True if the description in this directory, or else the one that this machine runs, has no backup."""
-    with suppress(OSError, CertificatesRefused):  # then it is unknown
+    with suppress(OSError, CertificatesRefused):  # if that is unknown, expect a backup
         if directory is not None:
             return not DescriptionFile(directory).description().backup
         manifest = Manifest.parse(read_text(Path(MANIFEST_FILE)) or "")
@@ -113,7 +114,7 @@ def is_set_up_without_backup(directory: Path | None) -> bool:
     return False
 
 
-def _of_protection(recorded: LastSeen, found: ClusterStatus) -> Iterator[Problem]:
+def _auth_problems(recorded: LastSeen, found: ClusterStatus) -> Iterator[Problem]:
     if recorded.requires_auth and is_open(found):
         problem = "no longer has authentication enabled, so any certificate can read and write all keys"
         enable, accept = (Command("deliver", flag) for flag in ("--enable-auth", "--without-auth"))
@@ -132,7 +133,9 @@ def _switched_off(description: Description, found: Inspection, status: ClusterSt
     }
 
 
-def _of_unreachable(description: Description, found: Inspection, status: ClusterStatus) -> Iterator[Problem]:
+def _unreachable_problems(
+    description: Description, found: Inspection, status: ClusterStatus
+) -> Iterator[Problem]:
     servers = {
         machine.name for machine in description.machines if machine.ssh and machine.role is not Role.CLIENT
     }
@@ -143,18 +146,18 @@ def _of_unreachable(description: Description, found: Inspection, status: Cluster
         )
         yield Problem("cluster", problem, "fix SSH access before you fix anything else")
     for name, reason in sorted(found.unreachable.items()):
-        said, is_silent, remedy = reason.partition(f"; {SWITCH_ON}")
+        symptom, is_silent, remedy = reason.partition(f"; {SWITCH_ON}")
         if name in status.switched_off:
-            yield Problem(name, f"does not answer ({said})", SWITCH_ON + remedy)
+            yield Problem(name, f"does not answer ({symptom})", SWITCH_ON + remedy)
         elif is_silent:
-            yield Problem(name, f"is running, but cannot be checked over SSH ({said})", remedy)
+            yield Problem(name, f"is running, but cannot be checked over SSH ({symptom})", remedy)
         else:
             yield Problem(
                 name, f"cannot be checked over SSH ({reason})", "fix that, or deliveries will fail too"
             )
 
 
-def _of_machines(
+def _machine_problems(
     description: Description, certificates: CertificateDirectory, found: Inspection
 ) -> Iterator[Problem]:
     yield from found.problems
@@ -162,76 +165,83 @@ def _of_machines(
         if not (facts["is_installed"] and facts["is_configured"]):
             yield Problem(name, "has not been set up", _DELIVER)
             continue
-        yield from _of_units(name, facts["units"])
+        yield from _unit_problems(name, facts["units"])
         if facts["default_site"] and any(proxy.name == name for proxy in description.of(Role.PROXY)):
-            yield _of_default_site(name, facts["default_site"])
+            yield _default_site_problem(name, facts["default_site"])
         if name == description.renew_on and facts["renewal"]["directory"] != str(renewer.DIRECTORY):
             yield Problem(name, "does not renew the certificates", _DELIVER)
         else:
-            yield from _of_renewal(name, facts["renewal"], found.unreachable)
+            yield from _renewal_problems(name, facts["renewal"], found.unreachable)
     if description.renew_on:
         yield from _not_renewed(description, found)
         return
-    own = inspection.renewal()
-    if own["directory"] and Path(own["directory"]).resolve() == certificates.directory.resolve():
-        yield from _of_renewal(THIS_COMPUTER, own, found.unreachable)
+    local_renewal = inspection.renewal()
+    if (
+        local_renewal["directory"]
+        and Path(local_renewal["directory"]).resolve() == certificates.directory.resolve()
+    ):
+        yield from _renewal_problems(THIS_COMPUTER, local_renewal, found.unreachable)
     elif not any(facts["renewal"]["directory"] for facts in found.facts.values()):
-        yield from _of_lifetimes(description, certificates)
+        yield from _expiry_problems(description, certificates)
 
 
-def _of_default_site(name: str, state: str) -> Problem:
-    does = "listens on port 80" if state == inspection.LISTENING else "will open port 80 at the next reboot"
+def _default_site_problem(name: str, state: str) -> Problem:
+    action = "listens on port 80" if state == inspection.LISTENING else "will open port 80 at the next reboot"
     remedy = (
         "run `sudo systemctl mask --now nginx` there or, if you use that site, rename "
         f"{inspection.DEFAULT_SITE}"
     )
-    return Problem(name, f"NGINX's default site {does}, which raftd does not need", remedy)
+    return Problem(name, f"NGINX's default site {action}, which raftd does not need", remedy)
 
 
 def _not_renewed(description: Description, found: Inspection) -> Iterator[Problem]:
-    chosen = description.renew_on
-    if not (renewing := found.renewals.get(chosen)) or not renewing["key"]:
-        return  # that is reported already
-    for name, own in sorted(found.renewals.items()):
+    renewer_name = description.renew_on
+    if not (renewer_state := found.renewals.get(renewer_name)) or not renewer_state["key"]:
+        return  # the renewing machine has its own problem, which is reported already
+    for name, renewal in sorted(found.renewals.items()):
         if not found.facts[name]["is_configured"]:
             continue
-        if name not in renewing["renewed"]:
+        if name not in renewer_state["renewed"]:
             yield Problem(
-                name, f"its certificates will expire, because {chosen} does not renew them", _DELIVER
+                name, f"its certificates will expire, because {renewer_name} does not renew them", _DELIVER
             )
-        elif renewing["key"] not in own["accepted_keys"]:
+        elif renewer_state["key"] not in renewal["accepted_keys"]:
             yield Problem(
-                name, f"its certificates will expire, because {chosen} is not allowed to log in", _DELIVER
+                name,
+                f"its certificates will expire, because {renewer_name} is not allowed to log in",
+                _DELIVER,
             )
 
 
-def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
+def _unit_problems(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
     for unit, found in units.items():
         if unit == "proxyd" and NGINX_UNIT in units:
             if found["state"] in ("active", "activating"):
-                doing = "runs" if found["state"] == "active" else "keeps restarting"
+                activity = "runs" if found["state"] == "active" else "keeps restarting"
                 yield Problem(
-                    name, f"a standalone proxyd {doing}, although NGINX should be using its port", _DELIVER
+                    name, f"a standalone proxyd {activity}, although NGINX should be using its port", _DELIVER
                 )
             continue
         if found["failure"]:
             yield Problem(name, f"{unit} has failed: {found['failure']}", "fix that, and start it")
         elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT, BACKUP_UNIT)):
-            # NGINX hides a proxy from the cluster status, and a backup takes minutes to look old.
+            # The cluster status would not show these. NGINX hides a stopped proxy, and a backup is reported
+            # as old only after minutes.
             yield Problem(name, f"{unit} is not running", _DELIVER)
         if found["state"] and not found["is_enabled"]:
             yield Problem(name, f"{unit} is not enabled, so it will not start after a reboot", _DELIVER)
 
 
-def _of_renewal(name: str, renewal: Renewal, unreachable: Collection[str] = ()) -> Iterator[Problem]:
-    """A failure is not reported if it concerns only `unreachable` machines, which have their own lines."""
+def _renewal_problems(name: str, renewal: Renewal, unreachable: Collection[str] = ()) -> Iterator[Problem]:
+    """Yield a problem if the last certificate renewal has failed, unless the failure concerns only
+    `unreachable` machines, which are reported separately."""
     failures = renewal["undelivered"] or {"": renewal["failure"]}
     if failure := next((text for machine, text in failures.items() if machine not in unreachable), ""):
         remedy = f"fix that, and run `sudo systemctl start {RENEWAL_UNIT}` there"
         yield Problem(name, f"its last certificate renewal failed ({failure})", remedy)
 
 
-def _of_lifetimes(description: Description, certificates: CertificateDirectory) -> Iterator[Problem]:
+def _expiry_problems(description: Description, certificates: CertificateDirectory) -> Iterator[Problem]:
     delivered = {machine.name for machine in description.machines if machine.ssh}
     ends = [end for name, _, _, end, _ in certificates.show() if name in delivered]
     if ends and min(ends) < datetime.now(UTC) + MONTH:

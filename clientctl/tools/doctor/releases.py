@@ -13,8 +13,8 @@ from raftd.shared.tls.identity import Role
 
 def summary_of_releases(facts: Mapping[str, Facts]) -> str:
     """Return a sentence for the installed releases and one for the running ones, each after a space."""
-    installed = _listed({name: [own["release"]] for name, own in facts.items()})
-    running = _listed({name: running_on(own) for name, own in facts.items()})
+    installed = _listed({name: [machine["release"]] for name, machine in facts.items()})
+    running = _listed({name: running_on(machine) for name, machine in facts.items()})
     return "".join(
         f" {label}: {text}." for label, text in (("Installed", installed), ("Running", running)) if text
     )
@@ -24,13 +24,15 @@ def problems_of_releases(
     description: Description, facts: Mapping[str, Facts], status: ClusterStatus
 ) -> Iterator[Problem]:
     found = (
-        unfinished_upgrade(name, own["release"], own["units"], own["last_upgrade"])
-        for name, own in sorted(facts.items())
+        unfinished_upgrade(name, machine["release"], machine["units"], machine["last_upgrade"])
+        for name, machine in sorted(facts.items())
     )
     yield from (unfinished := list(filter(None, found)))
     servers = Servers(description.machines, facts)
-    installed = {name: [own["release"]] for name, own in servers.facts.items() if own["release"]}
-    # The servers' reports tell releases apart only by their code, and not by their Python or libraries.
+    installed = {name: [machine["release"]] for name, machine in servers.facts.items() if machine["release"]}
+    # If the servers report different releases, `doctor.cluster` says so already. But their reports
+    # distinguish releases only by our code, not by the Python or the libraries, so compare the installed
+    # releases too.
     is_reported = len({report.release for _, report in status.servers()}) > 1
     if len({release for (release,) in installed.values()}) > 1 and not (unfinished or is_reported):
         upgrade, rollback = (Command("deliver", flag) for flag in ("--upgrade", "--rollback"))
@@ -44,7 +46,7 @@ def problems_of_releases(
 
 def _listed(releases: Mapping[str, list[str]]) -> str:
     machines: defaultdict[str, list[str]] = defaultdict(list)
-    for name, own in sorted(releases.items()):
-        for release in filter(None, own):
+    for name, machine_releases in sorted(releases.items()):
+        for release in filter(None, machine_releases):
             machines[release].append(name)
     return "; ".join(f"{release} on {', '.join(names)}" for release, names in sorted(machines.items()))

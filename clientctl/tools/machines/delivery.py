@@ -151,8 +151,8 @@ class Delivery:
         if CLUSTER not in self.outcomes.dropped or not (nodes := self._fallback.trying(Role.NODE)):
             return False
         with suppress(Blocked):  # without a leader, no node is healthy
-            ailing = trio.run(observe, self._client()).ailing
-            return any(node.name in ailing for node in nodes)
+            unhealthy = trio.run(observe, self._client()).unhealthy_names
+            return any(node.name in unhealthy for node in nodes)
         return True
 
     def _make_plan(self) -> Plan:
@@ -428,7 +428,7 @@ class Delivery:
             )
         state = self._until_one_may_restart(stale)
         for node in sorted(
-            stale, key=lambda node: (node.name not in state.ailing, node.name == state.leader)
+            stale, key=lambda node: (node.name not in state.unhealthy_names, node.name == state.leader)
         ):
             self._restart(node, self._until_healthy)
 
@@ -441,7 +441,7 @@ class Delivery:
             self._check_restarted()
             with suppress(Blocked):
                 state = trio.run(observe, self._client())
-                if any(state.ailing == [node.name] for node in nodes):
+                if any(state.unhealthy_names == [node.name] for node in nodes):
                     return state
             raise
 

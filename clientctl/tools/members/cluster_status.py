@@ -34,7 +34,7 @@ class ClusterStatus(Reports):
 
     failures: dict[str, KeyValueError] = field(default_factory=dict)
     own_warning: str = ""
-    """About the caller's certificate."""
+    """A warning about the caller's own certificate, or empty."""
     own_lists: Sequence[RevocationList] = ()
     """The CAs' current revocation lists, if the caller has them."""
     is_run_by_hand: bool = field(default=False, kw_only=True)
@@ -45,16 +45,17 @@ class ClusterStatus(Reports):
     """What the caller adds to the summary about the machines."""
     switched_off: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     """The endpoint of each machine that answers neither SSH nor the cluster, by name; empty for a client
-    machine. `machine_problems` has one line for each, which is all there is to say about it."""
+    machine. `machine_problems` has one line for each such machine, and no other problem is reported for
+    it."""
     running: Set[str] = frozenset()
-    """The names of the nodes whose services the caller has seen run."""
+    """The names of the nodes whose services the caller has seen running."""
     sources: dict[int, str] = field(default_factory=dict)
     """An endpoint through which each of `nodes` has reported."""
     loses_large_messages: list[str] = field(default_factory=list)
     """The endpoints that answer the caller's small messages only."""
     request: ReportRequest = field(default_factory=ReportRequest)
     foreign_urls: set[str] = field(default_factory=set)
-    """Those of `failures` that members advertise, but that lead from here to another cluster."""
+    """The URLs in `failures` that members advertise, but that lead from this machine to another cluster."""
 
     def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
         for report in reports:
@@ -87,9 +88,9 @@ class ClusterStatus(Reports):
 
     def servers(self) -> Iterator[tuple[str, ServerReport]]:
         yield from sorted(
-            ((self.name_of(member), report) for member, report in self.nodes.items()), key=_first
+            ((self.name_of(member), report) for member, report in self.nodes.items()), key=_by_name
         )
-        for endpoint, answering in sorted(self.proxies.items(), key=_first):
+        for endpoint, answering in sorted(self.proxies.items(), key=_by_name):
             for report in sorted([answering, *answering.siblings], key=lambda report: report.listen_address):
                 which = f" ({report.listen_address})" if answering.siblings else ""
                 yield f"proxy {endpoint}{which}", report
@@ -123,7 +124,8 @@ def is_handshake_failure(failure: KeyValueError) -> bool:
 
 
 async def ask_again(client: Administration, found: ClusterStatus) -> None:
-    """Ask the endpoints once more that may have led to a hung proxyd, so that a sibling can name it."""
+    """Retry the endpoints whose handshake has failed. Behind a balancer, the first connection may have
+    reached a hung proxyd. The next may reach another proxyd of that machine, which reports the hung one."""
     failures = found.failures
     silent = [
         url
@@ -136,7 +138,8 @@ async def ask_again(client: Administration, found: ClusterStatus) -> None:
 
 
 async def revision_times(client: Administration, revisions: Sequence[int]) -> dict[int, int]:
-    """Return when a node first saw each revision, in seconds since 1970, as far as any remembers."""
+    """Return when a node first saw each revision, in seconds since 1970, for the revisions that some node
+    still remembers."""
     times_s: dict[int, int] = {}
     for report in (
         await fetch_cluster_status(client, revisions=revisions, waits_for_down_servers=False)
@@ -176,5 +179,5 @@ async def _ask(client: Administration, endpoint: str, found: ClusterStatus) -> N
         found.failures[endpoint] = NotDone(errors.INVALID_ARGUMENT, str(error))
 
 
-def _first(pair: tuple[str, ServerReport]) -> str:
+def _by_name(pair: tuple[str, ServerReport]) -> str:
     return pair[0]

@@ -2,8 +2,8 @@
 
     await reconcile(client, {"n1": "https://10.0.1.11:2380", …}, timeout_s=120)
 
-A call records its declaration in the cluster, and the leader takes its steps only while that is the newest.
-Each step follows from the declaration and the cluster's present state alone
+A call records its declaration in the cluster, and the leader accepts the call's steps only while that
+declaration is the newest. Each step follows from the declaration and the cluster's present state alone
 (`clientctl.tools.members.steps`), so a call that was interrupted is resumed by the next one. Starting and
 stopping the nodes is the caller's responsibility.
 
@@ -94,14 +94,15 @@ async def until_healthy(
     client: Administration, timeout_s: float, check: Callable[[], None] = lambda: None
 ) -> ClusterState:
     """Wait until all members vote and are healthy, so that one may restart. An alarm does not count, because
-    a restart with other settings may be its remedy. Raises Blocked, as `check` may to end the wait."""
+    a restart with other settings may be its remedy. Raises Blocked after `timeout_s`. `check` is called
+    before each poll, and may raise Blocked to end the wait."""
     deadline = trio.current_time() + timeout_s
     while True:
         await trio.to_thread.run_sync(check)
         try:
-            if not (state := await observe(client)).ailing:
+            if not (state := await observe(client)).unhealthy_names:
                 return state
-            reason = f"{', '.join(state.ailing)} did not catch up; run `clientctl doctor`"
+            reason = f"{', '.join(state.unhealthy_names)} did not catch up; run `clientctl doctor`"
         except Blocked as blocked:
             reason = str(blocked)
         if trio.current_time() >= deadline:
@@ -172,15 +173,16 @@ class _Applier:
     after: Callable[[Step], None] | None
     began_at: float
     _generation: int = 0
-    """That under which the cluster has this declaration; 0 until it has."""
+    """The generation under which the cluster has recorded this call's declaration; 0 until it is recorded."""
     _addresses: Sequence[str] = ()
-    """Of the members last seen, since those at the endpoints may be removed."""
+    """The client URLs of the members that were last seen. They are needed because the members at the client's
+    endpoints may be removed."""
     _previous: Step | None = None
     _begun: set[Step] = field(default_factory=set)
 
     async def advance(self) -> str:
-        """Look at the cluster, and take a step if one is due. Return what remains, or nothing. Raises
-        Blocked."""
+        """Look at the cluster, and take a step if one is due. Return a message that says what remains to be
+        done, or an empty string if the members match. Raises Blocked."""
         previous, self._previous = self._previous, None
         try:
             state = await observe(self.client, self._addresses)
@@ -215,7 +217,7 @@ class _Applier:
         return self._generation > 0
 
     async def _declare(self, state: ClusterState) -> str:
-        """Record the declaration. Return why that has failed, or nothing. Raises Blocked."""
+        """Record the declaration. Return the reason for a failure, or an empty string. Raises Blocked."""
         assert state.declaration is not None
         replaced, age_ms = state.declaration.generation, int((trio.current_time() - self.began_at) * 1000)
         declaration = rpc_pb2.MemberDeclaration(generation=replaced, members=self.declared, age_ms=age_ms)
@@ -232,8 +234,8 @@ class _Applier:
         return ""
 
     async def _take(self, step: Step, endpoint: str) -> str:
-        """Ask the cluster for the step's change, if it has one. Return why that has failed, or nothing.
-        Raises Blocked."""
+        """Ask the cluster for the step's change, if it has one. Return the reason for a failure, or an empty
+        string. Raises Blocked."""
         if step not in self._begun and self.before is not None:
             await self.before(step)
         self._begun.add(step)

@@ -11,11 +11,11 @@ from typing import Final
 from raftd.shared.pb.rpc_pb2 import MemberDeclaration
 
 MEMBERS_MAX: Final = 15
-"""The leader adds no more."""
+"""The leader refuses to add members beyond this number."""
 
 
 class Blocked(Exception):
-    """The cluster cannot get further. The text is a one-line message for the operator."""
+    """No further step is possible. The text is a one-line message for the operator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +52,10 @@ class ClusterState:
     leader: str
     endpoint: str = ""
     declaration: MemberDeclaration | None = None
-    """None if the leader's release records none."""
+    """The members that were last declared. None if the leader's release does not record declarations."""
 
     @property
-    def ailing(self) -> list[str]:
+    def unhealthy_names(self) -> list[str]:
         """The names of the members that are not healthy voters."""
         return [
             member.name_among({}) for member in self.members if not (member.is_voter and member.is_healthy)
@@ -85,7 +85,8 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class _Difference:
-    """The members by name: those that are declared, in that order, and the others, with the leader last."""
+    """The present members by name, compared with the declared ones. `kept` has the declared members, in the
+    order of the declaration. `surplus` has the others, with the leader last."""
 
     declared: Mapping[str, str]
     kept: dict[str, MemberState] = field(default_factory=dict)
@@ -99,9 +100,10 @@ class _Difference:
 def next_step(
     state: ClusterState, declared: Mapping[str, str], retired: Mapping[str, str] | None = None
 ) -> Step | None:
-    """Return the next step towards the `declared` peer URLs by name, or None if the members are those.
+    """Return the next step towards the `declared` peer URLs by name, or None if the members already match.
 
-    With `retired`, raises Blocked rather than remove a member that is in neither.
+    If `retired` is given, only the members in it may be removed: Blocked is raised for a member that is
+    neither declared nor retired.
     """
     if not 0 < len(declared) <= MEMBERS_MAX:
         raise Blocked(f"a cluster needs at least one member, and can have at most {MEMBERS_MAX}")
@@ -115,7 +117,8 @@ def next_step(
 
 
 def next_removal(state: ClusterState, declared: Mapping[str, str]) -> Step | None:
-    """Return the next step towards a cluster that has only `declared` members, or None if it has no other."""
+    """Return the next step towards a cluster that has only `declared` members, or None if all its members are
+    declared."""
     difference = _difference(state, declared, declared)
     if not difference.kept:
         raise Blocked("none of the listed nodes is a member; add one before you remove the others")
@@ -136,7 +139,8 @@ def check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
 
 
 def _difference(state: ClusterState, declared: Mapping[str, str], known: Mapping[str, str]) -> _Difference:
-    """A member that has not joined goes by the name that `known` has for its URL, if no other has that."""
+    """Compare the members with the declared ones. A member that has not joined has no name yet, so it gets
+    the name that `known` has for its URL, unless another member has that name."""
     joined = {member.name for member in state.members}
     awaited = {name: url for name, url in known.items() if name not in joined}
     members = {member.name_among(awaited): member for member in state.members}
@@ -145,8 +149,9 @@ def _difference(state: ClusterState, declared: Mapping[str, str], known: Mapping
     return _Difference(declared, kept, {name: members[name] for name in surplus})
 
 
-def _remove_idle(difference: _Difference) -> Step | None:
-    """Surplus learners and silent voters leave first: without them, the quorum needs no more of the rest."""
+def _remove_learner_or_unreachable(difference: _Difference) -> Step | None:
+    """Remove surplus learners and unreachable surplus voters first. That is safe, because it never raises the
+    number of votes needed from the remaining members."""
     for name, member in difference.surplus.items():
         if not (member.is_voter and member.is_in_contact):
             return Step(Action.REMOVE, name, member.id)
@@ -154,24 +159,24 @@ def _remove_idle(difference: _Difference) -> Step | None:
 
 
 def _move(difference: _Difference) -> Step | None:
-    """A member takes its new address once no surplus member has that. One that works restarts only while the
-    other voters are healthy."""
+    """Move a member to its declared address, once no surplus member holds that address. A move needs a
+    restart, so a healthy member moves only while the other voters are healthy."""
     kept = difference.kept
     holders = {name: difference.holder_of(difference.declared[name]) for name in kept}
     movers = [name for name, holder in holders.items() if holder != name and holder not in difference.surplus]
     if not movers:
         return None
     name = min(movers, key=lambda name: (bool(holders[name]), kept[name].is_healthy))
-    ailing = [
+    unhealthy = [
         other
         for other, member in (kept | difference.surplus).items()
         if member.is_voter and not member.is_healthy
     ]
-    return Step(Action.WAIT, ailing[0]) if ailing and kept[name].is_healthy else Step(Action.MOVE, name)
+    return Step(Action.WAIT, unhealthy[0]) if unhealthy and kept[name].is_healthy else Step(Action.MOVE, name)
 
 
 def _promote(difference: _Difference) -> Step | None:
-    """A declared learner votes before the next member is added."""
+    """Promote a declared learner before the next member is added."""
     for name, member in difference.kept.items():
         if not member.is_voter:
             return _wait_for(name, member) or Step(Action.PROMOTE, name, member.id)
@@ -179,7 +184,8 @@ def _promote(difference: _Difference) -> Step | None:
 
 
 def _add(difference: _Difference) -> Step | None:
-    """New members arrive before working ones leave, if there is room and their addresses are free."""
+    """Add new members before working ones are removed, if the cluster has room and their addresses are
+    free."""
     if len(difference.kept) + len(difference.surplus) < MEMBERS_MAX:
         for name, url in difference.declared.items():
             if name not in difference.kept and not difference.holder_of(url):
@@ -188,8 +194,8 @@ def _add(difference: _Difference) -> Step | None:
 
 
 def _remove_working(difference: _Difference) -> Step | None:
-    """A voter that works leaves only while all declared members are fit. Unfit ones leave first, and then
-    those whose addresses are needed."""
+    """Remove a reachable surplus voter, but only while all declared members are healthy and without alarms.
+    Surplus voters that are unhealthy or have an alarm go first, and then those whose addresses are needed."""
     surplus = difference.surplus
     if not surplus:
         return None
@@ -200,17 +206,18 @@ def _remove_working(difference: _Difference) -> Step | None:
 
 
 def _wait_for(name: str, member: MemberState) -> Step | None:
-    """Return the wait until the cluster can rely on a member, or None if it can."""
+    """Return a step that waits for the member to become healthy or for its alarm to clear, or None if no wait
+    is needed."""
     if not member.is_healthy:
         return Step(Action.WAIT, name)
     return Step(Action.WAIT_FOR_ALARM, name) if member.has_alarm else None
 
 
 _RULES: Final[Sequence[Callable[[_Difference], Step | None]]] = (
-    _remove_idle,
+    _remove_learner_or_unreachable,
     _move,
     _promote,
     _add,
     _remove_working,
 )
-"""The first that has a step decides."""
+"""The rules are tried in this order, and the first one that returns a step decides."""

@@ -8,12 +8,13 @@ from clientctl.arguments.key_ranges import key_range
 
 ROOT: Final = "root"
 RECORD: Final = "declared/"
-"""With a user's name, the role that has the permissions of the user's last declaration."""
+"""The role declared/NAME is the user's *record*: it has the permissions of the user's last declaration."""
 PENDING: Final = "pending/"
-"""With a user's name, the role that says what an unfinished change intends. It is written first, and deleted
-last."""
+"""The role pending/NAME holds the *intent* of an unfinished change to the user. A change writes this role
+first, and deletes it last."""
 AS_ADMIN: Final = (b"root", b"")
-"""In a record, it stands for the role root. Declared permissions are for ranges, so none looks like it."""
+"""In a record, a permission for this single key stands for the role root. It cannot be confused with a
+declared permission, because those are for ranges."""
 
 Permissions = Mapping[tuple[bytes, bytes], str]
 """`read`, `write` or `readwrite`, by `key` and `range_end`."""
@@ -26,7 +27,7 @@ class User(NamedTuple):
     permissions: Permissions = frozendict()
     is_admin: bool = False
     password: str = ""
-    """For a new user. Without one, it authenticates with its certificate."""
+    """Used when the user is created. A user without a password authenticates with its certificate."""
 
     @property
     def role(self) -> str:
@@ -49,20 +50,20 @@ class Intent(NamedTuple):
 
     action: Action = Action.UPDATE
     keys: Set[tuple[bytes, bytes]] = frozenset()
-    """Those of the permissions that it may have granted."""
+    """The key ranges to which the change may already have granted access."""
     roles: Sequence[str] = ()
-    """The roles that say so."""
+    """The roles in which this intent is stored."""
 
 
 class Accounts(NamedTuple):
-    """What a cluster has."""
+    """A cluster's users and roles, with the records and intents that are stored among the roles."""
 
     is_enabled: bool = False
     users: Set[str] = frozenset()
     roles: Set[str] = frozenset()
     records: Mapping[str, Permissions] = frozendict()
     roles_of: Mapping[str, Sequence[str]] = frozendict()
-    """Of root, and of the declared users that have no record."""
+    """The roles granted to root, and to each declared user that has no record."""
     pending: Mapping[str, Intent] = frozendict()
 
     @property
@@ -104,8 +105,8 @@ def below(prefix: str) -> tuple[bytes, bytes]:
 def changes_for(declared: Sequence[User], found: Accounts) -> list[Change]:
     changes = [change for user in declared if (change := _change_for(user, found))]
     begun = (name for name, intent in found.pending.items() if intent.action is Action.CREATE)
-    lost = {*found.records, *begun} - {ROOT, *(user.name for user in declared)}
-    return changes + [Change(Action.DELETE, User(name), withdraws=True) for name in sorted(lost)]
+    undeclared = {*found.records, *begun} - {ROOT, *(user.name for user in declared)}
+    return changes + [Change(Action.DELETE, User(name), withdraws=True) for name in sorted(undeclared)]
 
 
 def _change_for(user: User, found: Accounts) -> Change | None:
@@ -114,7 +115,7 @@ def _change_for(user: User, found: Accounts) -> Change | None:
         is_shared = not user.is_admin and name in found.roles and intent.action is not Action.CREATE
         details = f", with everything that the existing role {name} permits" if is_shared else ""
         return Change(Action.CREATE, user, _access(user) + details, widens=user.is_admin or is_shared)
-    if name not in found.records:  # it was made by hand, or by a release before 0.3.0
+    if name not in found.records:  # made by hand, or by a release without records
         roles = ", ".join(found.roles_of.get(name, ())) or "none"
         return Change(Action.ADOPT, user, f", which already exists, leaving it unchanged (roles: {roles})")
     before = found.records[name]

@@ -1,5 +1,5 @@
-"""Gives a cluster the users of the Helm chart: the rule of `reconcile_users`, a step for users from before
-0.3.0, and the passwords of the Secrets."""
+"""Gives a cluster the users of the Helm chart. Besides calling `reconcile_users`, it takes over the users
+that an old chart has created without records, and sets the passwords from the Secrets."""
 
 import shlex
 from collections.abc import Callable, Sequence
@@ -23,8 +23,8 @@ type Report = Callable[[str], None]
 async def declare_users(
     client: Administration, declared: Sequence[User], timeout_s: float, *, report: Report, warn: Report
 ) -> None:
-    """`report` each change, and `warn` of what differs from the values because somebody has changed it.
-    Raises Blocked."""
+    """Apply the declared users. `report` is called for each change, and `warn` for each manual change that
+    makes the cluster differ from the chart's values. Raises Blocked."""
     await through_outages(partial(_take_over_earlier_users, client, declared), timeout_s)
     await reconcile_users(client, declared, timeout_s, allows=lambda _: True, report=report)
     await through_outages(partial(_warn_of_differences, client, declared, warn), timeout_s)
@@ -32,10 +32,11 @@ async def declare_users(
 
 
 async def _take_over_earlier_users(client: Administration, declared: Sequence[User]) -> None:
-    """Give an empty record to each user that a chart before 0.3.0 has made, so that it gets its values.
+    """Give an empty record to each user that an old chart has created without one, so that `reconcile_users`
+    grants it the declared permissions.
 
-    Those charts withdrew nothing, and nothing tells their grants from an operator's. So the operator decides
-    about each permission that the values lack.
+    Those charts never revoked a permission, and their grants cannot be told from an operator's. So if such a
+    user has a permission that is not declared, raise Blocked and let the operator decide.
     """
     found = await read_accounts(client, declared)
     earlier = [
@@ -70,8 +71,8 @@ async def _surplus(client: Administration, user: User) -> list[str]:
 
 
 def _arguments(key: bytes, end: bytes) -> list[str]:
-    """Return how a command names these keys."""
-    first, last = (it.decode(errors="backslashreplace") for it in (key, end))
+    """Return the command-line arguments that select this key range."""
+    first, last = (bound.decode(errors="backslashreplace") for bound in (key, end))
     if end == b"\0":
         return ["--all"] if key == end else ["--from-key", "--", first]
     if end == prefix_end(key):

@@ -29,7 +29,8 @@ async def change_password(
 
 
 async def signs_in(client: Administration, name: str, password: str) -> bool:
-    """Raises KeyValueError, also if authentication is disabled."""
+    """True if the password is accepted. Raises KeyValueError on other failures, for example if authentication
+    is disabled."""
     try:
         await client.call_auth("Authenticate", name=name, password=password)
     except KeyValueError as error:

@@ -29,7 +29,8 @@ from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
 
 _ACTIONS: Final = frozendict({(b"create", b""): Action.CREATE, (b"adopt", b""): Action.ADOPT})
-"""The single keys that name an intent's action. One without either is an update."""
+"""An intent's role names its action by a permission for one of these single keys. An intent with neither is
+an update."""
 _MARKERS: Final = frozendict(
     {
         "granting/": Action.UPDATE,
@@ -38,8 +39,9 @@ _MARKERS: Final = frozendict(
         PENDING: Action.UPDATE,
     }
 )
-"""The roles that hold intents, in the order of their deletion. 0.3.0 wrote the first three."""
-_ALREADY_SO: Final = {
+"""The prefixes of the roles that hold intents, in the order of their deletion, with the action that each
+implies. The first three are an older format, which is still read."""
+_ALREADY_DONE_ERRORS: Final = {
     "RoleAdd": (errors.ROLE_EXISTS,),
     "UserAdd": (errors.USER_EXISTS,),
     "RoleDelete": (errors.ROLE_NOT_FOUND,),
@@ -72,8 +74,8 @@ async def _read_intents(client: Administration, roles: Set[str]) -> dict[str, In
     for marker, implied in _MARKERS.items():
         for name in _names_after(marker, roles):
             known, keys = pending.get(name, Intent()), (await permissions_of(client, marker + name)).keys()
-            actions = {known.action, implied, *(_ACTIONS[it] for it in keys if it in _ACTIONS)}
-            action = next(it for it in Action if it in actions)
+            actions = {known.action, implied, *(_ACTIONS[key] for key in keys if key in _ACTIONS)}
+            action = next(candidate for candidate in Action if candidate in actions)
             pending[name] = Intent(action, known.keys | keys - _ACTIONS.keys(), [*known.roles, marker + name])
     return pending
 
@@ -85,7 +87,10 @@ def _names_after(prefix: str, roles: Set[str]) -> list[str]:
 async def permissions_of(client: Administration, role: str) -> Permissions:
     """Raises KeyValueError."""
     found = (await client.call_auth("RoleGet", role=role)).perm
-    return {(it.key, it.range_end): Permission.Type.Name(it.permType).lower() for it in found}
+    return {
+        (permission.key, permission.range_end): Permission.Type.Name(permission.permType).lower()
+        for permission in found
+    }
 
 
 async def reconcile_users(
@@ -103,7 +108,7 @@ async def reconcile_users(
         if not found.is_enabled:
             await _prepare_root(client, found, report)
         for change in filter(allows, changes_for(declared, found)):
-            await _make(client, change, found)
+            await _apply_change(client, change, found)
             report(change.text_when_done)
         if not found.is_enabled:
             await _change(client, "AuthEnable")
@@ -140,9 +145,9 @@ async def _prepare_root(client: Administration, found: Accounts, report: Callabl
         report(f"created the user {ROOT}")
 
 
-async def _make(client: Administration, change: Change, found: Accounts) -> None:
+async def _apply_change(client: Administration, change: Change, found: Accounts) -> None:
     user, name = change.user, change.user.name
-    before, doubtful = found.records.get(name, {}), found.intent(name).keys
+    before, uncertain = found.records.get(name, {}), found.intent(name).keys
     if found.intent(name).action is Action.ADOPT:
         await _change(client, "RoleDelete", role=RECORD + name)
     if change.action is Action.DELETE:
@@ -155,7 +160,7 @@ async def _make(client: Administration, change: Change, found: Accounts) -> None
         if change.action is not Action.ADOPT:
             await _grant(client, change, found)
         await _change(client, "RoleAdd", name=RECORD + name)
-        await _update(client, RECORD + name, before, user.record, doubtful)
+        await _update(client, RECORD + name, before, user.record, uncertain)
     await _finish(client, name, found)
 
 
@@ -174,14 +179,14 @@ async def _delete(client: Administration, name: str, found: Accounts) -> None:
 async def _grant(client: Administration, change: Change, found: Accounts) -> None:
     """Create or update a user."""
     user, name = change.user, change.user.name
-    before, doubtful = found.records.get(name, {}), found.intent(name).keys
-    was_admin = AS_ADMIN in before or AS_ADMIN in doubtful
+    before, uncertain = found.records.get(name, {}), found.intent(name).keys
+    was_admin = AS_ADMIN in before or AS_ADMIN in uncertain
     if change.action is Action.CREATE or (name in found.users and (user.is_admin or was_admin)):
         await _add(client, user)
         if was_admin and not user.is_admin:
             await _change(client, "UserRevokeRole", name=name, role=ROOT)
-    if name in found.roles:  # one that somebody has deleted stays deleted
-        await _update(client, name, before, user.permissions, doubtful)
+    if name in found.roles:  # a role that somebody has deleted is not recreated
+        await _update(client, name, before, user.permissions, uncertain)
 
 
 async def _add(client: Administration, user: User) -> None:
@@ -197,19 +202,20 @@ async def _update(
     role: str,
     before: Permissions,
     after: Permissions,
-    doubtful: Set[tuple[bytes, bytes]] = frozenset(),
+    uncertain: Set[tuple[bytes, bytes]] = frozenset(),
 ) -> None:
-    """The role may have any access to the `doubtful` keys. Grant first, so that a narrowed prefix stays
-    accessible throughout."""
-    certain = {keys: access for keys, access in before.items() if keys not in doubtful}
+    """Change a role's permissions from `before` to `after`. An interrupted change may have left any access to
+    the `uncertain` key ranges, so these are always granted or revoked. Grants come before revocations, so
+    that a narrowed prefix stays accessible throughout."""
+    certain = {keys: access for keys, access in before.items() if keys not in uncertain}
     for permission in as_messages(_gained(certain, after)):
         await _change(client, "RoleGrantPermission", name=role, perm=permission)
-    for key, end in sorted((before.keys() | doubtful) - after.keys()):
+    for key, end in sorted((before.keys() | uncertain) - after.keys()):
         await _change(client, "RoleRevokePermission", role=role, key=key, range_end=end)
 
 
 def _gained(before: Permissions, after: Permissions) -> Permissions:
-    return {keys: it for keys, it in after.items() if before.get(keys) != it}
+    return {keys: access for keys, access in after.items() if before.get(keys) != access}
 
 
 async def _is_held(client: Administration, role: str) -> bool:
@@ -224,5 +230,5 @@ async def _change(client: Administration, method: str, **fields: object) -> None
     try:
         await client.call_auth(method, **fields)
     except KeyValueError as error:
-        if not any(known.matches(error) for known in _ALREADY_SO.get(method, ())):
+        if not any(known.matches(error) for known in _ALREADY_DONE_ERRORS.get(method, ())):
             raise

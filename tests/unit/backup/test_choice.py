@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from clientctl.tools.backup.catalog import timelines_of
-from clientctl.tools.backup.choice import Ambiguous, choose_timeline, outlived
+from clientctl.tools.backup.choice import Ambiguous, choose_timeline, concurrent_older_timelines
 from clientctl.tools.backup.errors import BackupError
 from clientctl.tools.backup.moments import Moment, find_moment
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Mark, TimelineId
@@ -59,9 +59,12 @@ def test_the_timeline_is_chosen_or_asked_for(case):
 
 def test_a_copy_that_outlives_its_original_is_told_from_a_successor():
     original, copy = timelines = backup((0, 30, 1, False), (12, 40, 2, True))
-    assert (outlived(timelines, copy), outlived(timelines, original)) == ([original], [])
+    assert (concurrent_older_timelines(timelines, copy), concurrent_older_timelines(timelines, original)) == (
+        [original],
+        [],
+    )
     timelines = backup((0, 10, 1, False), (12, 40, 2, True))
-    assert outlived(timelines, timelines[1]) == []
+    assert concurrent_older_timelines(timelines, timelines[1]) == []
 
 
 @pytest.mark.parametrize("is_live", [False, True])

@@ -37,7 +37,7 @@ def test_reads_overlap(stored):
 def test_reading_ahead_is_bounded(stored, monkeypatch, fitting, expected):
     repository, entries = stored
     started = []
-    monkeypatch.setattr(repositories, "_started", lambda fetch: started.append(fetch) or fetch)
+    monkeypatch.setattr(repositories, "_fetch_in_thread", lambda fetch: started.append(fetch) or fetch)
     size_bytes = max(entry.size_bytes for entry in entries)
     monkeypatch.setattr(repositories, "READ_AHEAD_BYTES_MAX", fitting * size_bytes)
     ahead = [len(started) - used for used, _ in enumerate(repository.get_records(entries, Check))]

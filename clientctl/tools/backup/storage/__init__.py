@@ -10,7 +10,8 @@ from clientctl.tools.backup.storage.directory import Directory
 from raftd.shared.systems import pip_install
 
 _REMOTE: Final = re.compile(r"[^/]*:|s3//|\\\\|\s|$|.*://", re.IGNORECASE)
-"""How places on other machines begin: s3:/bucket, s3:bucket, s3//bucket, user@host:/path, \\\\host\\share."""
+"""Matches the start of a mistyped or unsupported remote location: s3:/bucket, s3:bucket, s3//bucket,
+user@host:/path, \\\\host\\share."""
 
 
 class Storage(Protocol):
@@ -19,7 +20,7 @@ class Storage(Protocol):
     parallel_reads: int
     """How many objects are worth reading at once, each in a thread."""
     keeps_deleted: bool
-    """True once a deletion has shown that it only hides the object, as in a versioned bucket."""
+    """True once a deletion has turned out only to hide the object, as in a versioned bucket."""
 
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         """Yield the name and size of each object, or of those in one folder. Names that sort before `start`
@@ -39,8 +40,9 @@ class Storage(Protocol):
 
 
 def open_storage(url: str, s3_endpoint: str | None = None, *, retry_s: float = 0.0) -> Storage:
-    """Return the storage for a directory or s3://BUCKET/PREFIX. Raises BackupError. A bucket retries reads
-    for `retry_s`; an uploader instead reports each failure at once, and retries by itself."""
+    """Return the storage for a directory or s3://BUCKET/PREFIX. Raises BackupError. A bucket retries failed
+    reads for `retry_s`. An uploader leaves that at 0, because it reports each failure at once and has its own
+    retries."""
     if url.startswith("s3://"):
         try:
             from clientctl.tools.backup.storage.s3 import Bucket

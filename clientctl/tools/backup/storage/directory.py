@@ -22,8 +22,12 @@ MOUNTS: Final = Path("/proc/self/mounts")
 
 
 class Directory:
-    """The directory is created at the first write, but its parent is not. It is refused while a volume that
-    /etc/fstab names for it, or that it has been on, is not mounted: the backup would go to the wrong disk."""
+    """A `Storage` in a directory. The first write creates the directory, but not its parent.
+
+    The directory's volume must be mounted, or the backup would go to the wrong disk. That applies to any
+    volume that /etc/fstab names for the path, and to any volume on which this instance has seen the
+    directory.
+    """
 
     parallel_reads = 1
     keeps_deleted = False
@@ -130,7 +134,7 @@ def _size_of(path: Path) -> int:
     try:
         return path.stat().st_size
     except FileNotFoundError:
-        return 0  # it is listed nevertheless, because the file that has replaced it may not be
+        return 0  # list the deleted file anyway, because the listing may lack its replacement
 
 
 def _mount_points(table: Path) -> set[Path]:

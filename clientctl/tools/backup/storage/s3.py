@@ -34,7 +34,7 @@ from clientctl.tools.backup.errors import BackupError, Damaged, StorageError
 
 _AMAZON: Final = re.compile(r"\.amazonaws\.com(\.cn)?$")
 _REGION: Final = re.compile(r"[a-z-]+\d+")
-"""How the name of a zone begins. That of a Local Zone has more parts than its region's."""
+"""Matches the region at the start of a zone's name. A Local Zone's name has more parts after the region."""
 _OPEN_FILES: Final = "/proc/self/fd"
 _DEBIAN_BUNDLE: Final = "ca-certificates.crt"
 _NETWORK_ERRORS: Final = (NotConnected, HTTPClientError, IncompleteReadError, HTTPError)
@@ -59,7 +59,8 @@ class Bucket:
                 self._lister = _connect(session, endpoint, read_timeout=config.S3_LIST_TIMEOUT_S)
                 # Several other servers refuse boto3's trailing checksums. Each upload is read back anyway.
                 is_amazon = _AMAZON.search(urlsplit(self._lister.meta.endpoint_url).hostname or "")
-                # A bucket with Object Lock needs them all the same, so boto3's variables still count.
+                # A bucket with Object Lock needs the checksums anyway, so boto3's environment variables can
+                # turn them back on.
                 unset = [name for name in _CHECKSUM_OPTIONS if not os.environ.get(f"AWS_{name.upper()}")]
                 checksums = {} if is_amazon else dict.fromkeys(unset, "when_required")
                 self._client = _connect(session, endpoint, read_timeout=config.S3_READ_TIMEOUT_S, **checksums)
@@ -67,7 +68,7 @@ class Bucket:
             raise BackupError(f"{error}; give --s3-endpoint as https://HOST:PORT") from None
 
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
-        # StartAfter excludes the key itself, but a prefix of it sorts earlier.
+        # StartAfter would exclude `start` itself, so pass it without its last character, which sorts earlier.
         after = self._prefix + start[:-1] if start else ""
 
         def rest() -> Iterator[tuple[str, int]]:
@@ -124,7 +125,7 @@ class Bucket:
 
     def _resuming[Item](self, rest: Callable[[], Iterator[Item]]) -> Iterator[Item]:
         """Yield from `rest`, and call it again after a transient error. boto3's own retries end within a
-        second, and do not cover a body."""
+        second, and do not cover a failure while the response body is read."""
         failed_at: float | None = None
         with self._translated_errors():
             while True:
@@ -142,7 +143,7 @@ class Bucket:
 
     def _is_transient(self, error: Exception) -> bool:
         if not isinstance(error, ClientError):
-            return self._has_answered  # or else the endpoint is probably wrong
+            return self._has_answered  # an endpoint that has never answered is probably wrong
         status = int(error.response["ResponseMetadata"]["HTTPStatusCode"])
         is_busy = status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
         return is_busy or status >= HTTPStatus.INTERNAL_SERVER_ERROR
@@ -175,7 +176,8 @@ def _open_session(endpoint: str | None) -> Any:
         settings.set_config_variable("ca_bundle", _system_ca_file())
     region = None
     if not (endpoint or settings.get_config_variable("region")):
-        # Only a machine that has got its credentials from the metadata service is known to have one.
+        # Ask EC2's metadata service for the region only if it has provided the credentials, because other
+        # machines may have no such service.
         credentials = settings.get_credentials()
         if credentials is not None and credentials.method == "iam-role":
             found = _REGION.match(IMDSRegionProvider(settings).provide() or "")
@@ -196,7 +198,8 @@ def _system_ca_file() -> str | None:
 
 @cache
 def _joined(*paths: str) -> IO[bytes]:
-    """The file has no name, so that nothing can delete it under an uploader that runs for months."""
+    """Return a temporary file with the contents of all these files. It has no name, so that no cleanup of the
+    temporary directory can delete it while an uploader runs for months."""
     file = TemporaryFile()  # noqa: SIM115 (it stays open for as long as the process runs)
     file.write(b"\n".join(Path(path).read_bytes() for path in paths))
     file.flush()

@@ -37,7 +37,8 @@ __all__ = ["OtherCluster", "Uploader"]
 
 
 class Uploader:
-    """With `new_timeline`, a cluster that cannot be shown to descend from the backup is accepted, once."""
+    """Backs up one cluster to one storage. With `new_timeline`, the first cluster that it finds is accepted
+    even if it cannot be shown to descend from the existing backup."""
 
     def __init__(
         self,
@@ -74,7 +75,8 @@ class Uploader:
         raise failure
 
     async def _back_up(self) -> Exception:
-        """Follow one source after another. Return the failure that ends the uploader."""
+        """Back up the cluster, and open a new `Source` after each failure. Return the failure that ends the
+        uploader."""
         while True:
             try:
                 async with Source.open(self._client) as source:
@@ -83,12 +85,12 @@ class Uploader:
                 is_starting = self._attachment.timeline is None and not is_lack_of_space(error)
                 if isinstance(error, OtherCluster) or is_starting:
                     return error
-                # Without space, each attempt costs the cluster a snapshot.
+                # Pause longer if space is lacking, because each attempt makes the cluster send a snapshot.
                 pause_max_s = config.AUDIT_S_MAX if is_lack_of_space(error) else config.PAUSE_MAX_S
                 await trio.sleep(self._status.failed("resuming", error, pause_max_s, blocks_backup=True))
 
     async def _follow(self, source: Source) -> None:
-        """Record the source, until it may have been replaced."""
+        """Record the source's changes, until the cluster at the endpoints may have been replaced."""
         ended: Exception | None = None
         while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
             needs_snapshot = isinstance(ended, Overtaken | Spliced)
@@ -114,8 +116,8 @@ class Uploader:
         return ended
 
     async def _renew_mark(self) -> None:
-        """Continues while the cluster is down, so that a restore does not take a copy's timeline for the only
-        live one."""
+        """Renew the mark periodically, even while the cluster is down. Otherwise, a restore could take the
+        timeline of a copy of the cluster for the only live one."""
         status, complete_ms = self._status, 0
         while True:
             await trio.sleep(self._context.policy.audit_interval_s)
@@ -127,7 +129,8 @@ class Uploader:
                 status.failed("renewing the uploader's mark", error)
 
     async def _expire(self) -> None:
-        """Apply the retention after each verification, and while the storage fails: it may be full."""
+        """Apply the retention after each verification, and after each failure of the storage, which may be
+        full."""
         context, status = self._context, self._status
         verified_ms = failures = 0
         while True:
@@ -156,7 +159,7 @@ class Uploader:
                 if not complete_ms and not status.is_lost:
                     if not status.space.is_paused:
                         break
-                    complete_ms = status.newest_ms  # it has been paused since its start
+                    complete_ms = status.newest_ms  # the uploader has been paused since it started
                 with suppress(KeyValueError):
                     await self._client.report_backup_age(
                         endpoint,

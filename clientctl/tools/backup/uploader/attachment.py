@@ -36,7 +36,7 @@ from clientctl.tools.backup.uploader.source import Source
 
 
 class Tip(NamedTuple):
-    """An object to continue from, its newest version, and its leases."""
+    """The object from which a recording continues, with the newest key version and the leases at its end."""
 
     entry: Entry
     last_row: Row | None
@@ -50,11 +50,12 @@ class Start:
     tip: Tip
     chain: Chain
     reached: int
-    """As in `Timeline`."""
+    """See `Timeline.reached`."""
     duplicates: set[TimelineId]
-    """The result of `duplicates_of`. The cluster does not continue these."""
+    """The result of `duplicates_of` at the start. These timelines were not found to be the cluster's, so the
+    recording ignores them."""
     verified_ms: int
-    """When a replay last had the cluster's HashKV."""
+    """When a replay last matched the cluster's HashKV."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +63,11 @@ class Evidence:
     own: Timeline | None = None
     """The cluster's timeline, as shown by their common history, the lineage, or an earlier attachment."""
     tip: Tip | None = None
-    """Set only if the cluster's history is proven to lead through it."""
+    """The tip of `own`. It is set only if the cluster's history is proven to include the tip."""
     is_in_doubt: bool = False
     """True if a timeline has the cluster's id, and their histories cannot be compared."""
     clone: Timeline | None = None
-    """One that is being written for another cluster with the same id."""
+    """A timeline that is being written for another cluster with the same id."""
 
 
 class Continue(NamedTuple):
@@ -80,7 +81,7 @@ class Resnapshot(NamedTuple):
 
 class Begin(NamedTuple):
     must_be_related: bool
-    """If so, and the backup has snapshots, the cluster must be related to one of its timelines."""
+    """If this is true and the backup has snapshots, the cluster must be related to one of its timelines."""
 
 
 class Refuse(NamedTuple):
@@ -90,7 +91,8 @@ class Refuse(NamedTuple):
 def choose(
     evidence: Evidence, *, is_starting: bool, accepts_unrelated: bool, needs_snapshot: bool
 ) -> Continue | Resnapshot | Begin | Refuse:
-    """A running uploader begins a timeline beside a clone's, because its cluster must stay backed up."""
+    """Decide by the table in `clientctl.tools.backup`. Only a starting uploader refuses because of a clone. A
+    running one begins a new timeline, because its cluster must stay backed up."""
     if evidence.own and evidence.tip and not needs_snapshot:
         return Continue(evidence.own, evidence.tip)
     if evidence.own:
@@ -101,7 +103,8 @@ def choose(
 
 
 class Attachment:
-    """With `accepts_unrelated`, a cluster that is not known to be related to the backup is accepted, once."""
+    """Connects a cluster to its timeline. With `accepts_unrelated`, the first attachment accepts a cluster
+    that is not known to be related to the backup."""
 
     def __init__(self, context: Context, accepts_unrelated: bool) -> None:
         self.timeline: TimelineId | None = None
@@ -130,7 +133,7 @@ class Attachment:
                 base, segments = own.chain(tip.entry.revision)
                 chain = Chain(base, segments if tip.entry in (base, *segments) else [*segments, tip.entry])
             case Resnapshot(own):
-                self.timeline, self._source = own.id, source  # on a full volume, its objects must expire
+                self.timeline, self._source = own.id, source  # early, so that expiry can free a full volume
                 async with fetch_snapshot(context, source) as snapshot:
                     chain = Chain(await store_snapshot(context, own.id, snapshot, own.snapshots))
                 tip = Tip(chain.base, snapshot.last_row, snapshot.leases)
@@ -172,8 +175,8 @@ class Attachment:
                     clone = clone or timeline
         if known and all(timeline.id != known for timeline in with_same_id):  # its folder has vanished
             return Evidence(Timeline(known, ()))
-        # A live timeline with the same id but another history is a clone's. Only a restored etcd keeps its id
-        # too.
+        # A live timeline with the same id but another history belongs to a clone. A restored etcd also keeps
+        # its id, so this conclusion holds only for a cluster that reports a lineage.
         if source.lineage and is_starting and not (self._accepts_unrelated or is_in_doubt or clone):
             for timeline in with_same_id:
                 if await is_of_clone(context, timeline.id, lambda mark: False):
@@ -182,12 +185,14 @@ class Attachment:
 
     def _may_be_own(self, revision: int, mark: Mark) -> bool:
         """True if this may be the mark of another uploader of our cluster, which is at `revision`."""
-        # The timeline of an idle clone is a prefix of ours, but it never catches up.
+        # The history of an idle clone is a prefix of our cluster's, so it passes the comparison. The clone is
+        # recognised by its mark, which never reaches our revision.
         is_current = self.timeline is None or mark.revision >= revision
         return is_current and mark.members in ("", self._context.mark_writer.members)
 
     async def _examine(self, source: Source, timeline: Timeline, is_certain: bool) -> Evidence:
-        """With `is_certain`, the timeline is the cluster's unless it is proven not to be."""
+        """Compare a timeline with the cluster. With `is_certain`, the timeline counts as the cluster's unless
+        the comparison proves otherwise."""
         try:
             return Evidence(timeline, await self._prove(source, timeline, is_certain))
         except StorageError:
@@ -195,7 +200,8 @@ class Attachment:
         except Diverged:
             return Evidence()
         except (BackupError, OSError) as error:
-            # A new snapshot may fit although a replay of many changes does not.
+            # Lack of space is not fatal, because a new snapshot may fit although a replay of many changes
+            # does not.
             if isinstance(error, OSError) and not is_lack_of_space(error):
                 raise
             if is_certain:
@@ -207,8 +213,8 @@ class Attachment:
             return Evidence(is_in_doubt=True)
 
     async def _prove(self, source: Source, timeline: Timeline, is_certain: bool) -> Tip:
-        """Return the tip, if the cluster's history leads through it. Raises Diverged if it does not, and
-        another BackupError if that cannot be told."""
+        """Return the timeline's tip, if the cluster's history includes it. Raises Diverged if the histories
+        differ, and another BackupError if they cannot be compared."""
         repository = self._context.repository
         tip = await run_sync(_read_tip, repository, timeline)
         revision = tip.entry.revision
@@ -236,7 +242,8 @@ class Attachment:
                 f"this URL contains the backup of another cluster ({restorable[0].id.cluster_id:x}): give "
                 f"another URL, or --new-timeline if cluster {source.cluster_id:x} is its successor"
             )
-        # The mark of a timeline whose folder was removed must not come to describe a new one.
+        # Do not reuse the number of a timeline whose folder was removed, or its old mark would seem to
+        # describe the new timeline.
         marks = await in_thread(self._context.repository.marks)
         taken = [mark.timeline for mark in marks if not mark.is_live]
         taken += [timeline.id for timeline in timelines] + ([self.timeline] if self.timeline else [])
@@ -251,8 +258,8 @@ def duplicates_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
 
 
 def _preference(known: TimelineId | None, timeline: Timeline) -> tuple[object, ...]:
-    """All uploaders of a cluster prefer the same live timeline, then the one that they know, then the
-    newest."""
+    """A sort key. Live timelines rank first, by number, so that all uploaders of a cluster agree. Next comes
+    the timeline that this uploader knows, and then the one that was written last."""
     return timeline.is_live * timeline.id.number, timeline.id == known, timeline.recency
 
 

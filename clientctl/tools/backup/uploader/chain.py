@@ -34,16 +34,18 @@ class Chain:
         return Chain(snapshot, [segment for segment in self.segments if segment.revision > snapshot.revision])
 
     def check_last(self, repository: Repository) -> None:
-        """Look for the object that the next segment continues."""
+        """Check that the storage has the object that the next segment will continue."""
         _require(repository, self._ends[-1])
 
     def check_ends(self, repository: Repository) -> None:
-        """Look for the first and the last object, which an emptied or rolled back storage lacks."""
+        """Check that the storage has the first and the last object. This detects a storage that was emptied
+        or rolled back."""
         for entry in self._ends:
             _require(repository, entry)
 
     def check_all(self, repository: Repository) -> Timeline:
-        """Look for all objects. Return what the storage has of the timeline, from the oldest of them on."""
+        """Check that the storage has all objects of the chain. Return the stored timeline, listed from the
+        chain's oldest object on."""
         ours = [self.base, *self.segments]
         identity = self.base.timeline
         timeline = Timeline(identity, repository.entries(identity.folder, min(entry.name for entry in ours)))
@@ -66,7 +68,8 @@ class Chain:
             if segment.name not in ours and segment.revision > max(segment.after, self.base.revision)
         ]
         checks = [check for check in timeline.of_kind(VERIFIED) if check.position > self.base.position]
-        # The uploader of a clone replays its own snapshot, so only the checks of that one give it away.
+        # The uploader of a clone verifies its own snapshot, and only the checks of that snapshot reveal the
+        # clone. So one check of each snapshot is needed.
         newest_by_snapshot = {check.anchor: check for check in checks}
         return [*changes[-1:], *newest_by_snapshot.values()]
 

@@ -10,7 +10,8 @@ from clientctl.tools.backup.times import format_time
 
 
 class SteadyClock:
-    """Runs on the monotonic clock while `wall_ms` is in doubt. It goes back only to follow a lasting step."""
+    """Follows the wall clock `wall_ms`. After a jump of the wall clock, it advances with the monotonic clock
+    until the jump has lasted for `CLOCK_SETTLE_S`. Only such a lasting jump can make it go back."""
 
     def __init__(self, wall_ms: Callable[[], int], say: Callable[[str], None]) -> None:
         self._wall_ms = wall_ms
@@ -18,7 +19,8 @@ class SteadyClock:
         self._offset_s: float | None = None
         """The time of day, minus the monotonic time."""
         self._step: tuple[float, float] | None = None
-        """The offset that is in doubt, and when it was first read."""
+        """After a jump that is not accepted yet: the new offset, and the monotonic time at which it was first
+        seen."""
         self._last_ms = 0
 
     def now_ms(self) -> int:
@@ -37,5 +39,6 @@ class SteadyClock:
 
 
 def has_passed(seconds: float, since_ms: int, now_ms: int) -> bool:
-    """True if that much time is between the two. A clock that has gone back must not postpone anything."""
+    """True if the two times are at least `seconds` apart, in either direction, so that a clock that has gone
+    back does not postpone periodic work."""
     return abs(now_ms - since_ms) >= seconds * 1000

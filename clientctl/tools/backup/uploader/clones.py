@@ -11,12 +11,14 @@ from clientctl.tools.backup.objects import Mark, TimelineId
 from clientctl.tools.backup.uploader.context import Context, in_thread
 
 RENEWALS: Final = 2
-"""A mark may be outdated, or its uploader dead. Only its second renewal has certainly seen the present."""
+"""How many renewals of other uploaders' marks prove a clone. The mark that is found first may be outdated, or
+its uploader dead, and the first renewal may still carry an earlier state. The second one is certainly
+current."""
 
 
 async def is_of_clone(context: Context, timeline: TimelineId, is_ours: Callable[[Mark], bool]) -> bool:
-    """True if other uploaders keep renewing their marks on the timeline, and none of these `is_ours`. Waits
-    until that is clear, or they count as dead. Raises StorageError."""
+    """True if other uploaders keep renewing their marks on the timeline, and `is_ours` accepts none of these
+    marks. Waits until that is clear, or until those uploaders count as dead. Raises StorageError."""
     seen: set[Mark] = set()
     renewals, deadline = 0, trio.current_time() + config.LIVE_S
     while (marks := await in_thread(context.mark_writer.others_on, timeline)) and not any(

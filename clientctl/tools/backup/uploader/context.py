@@ -28,11 +28,12 @@ class Context:
     clock: SteadyClock
     mark_writer: MarkWriter
     stored_at: float = 0.0
-    """When the uploader last stored a segment, or else began, on Trio's clock."""
+    """When the uploader last stored a segment, on Trio's clock. Until the first segment, when it started."""
     volume: Volume | None = None
     """None for a bucket."""
 
 
 async def in_thread[Value](work: Callable[..., Value], *arguments: object) -> Value:
-    """Call the storage. A cancellation does not wait for it, because it may hang."""
+    """Run a blocking call of the storage in a thread. Cancellation abandons the thread, because the storage
+    may hang."""
     return await trio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)

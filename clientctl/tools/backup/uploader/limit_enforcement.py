@@ -36,15 +36,17 @@ class SizeLimit:
         self._is_outgrown = False
         self._objects = 0
         self._due_at_bytes = math.inf
-        """The `Repository.stored_bytes` at which the limit is applied ahead of its time."""
+        """When `Repository.stored_bytes` reaches this value, the limit is applied without waiting for the
+        interval."""
 
     @property
     def is_outgrown(self) -> bool:
-        """True if what must be kept exceeded the limit when that was last applied."""
+        """True if, when the limit was last applied, the objects that must be kept exceeded it."""
         return self._is_outgrown
 
     def excess_in(self, entries: Iterable[Entry]) -> int:
-        """Return what these objects count for if the backup has outgrown its limit, and otherwise 0."""
+        """Return the size that these objects count towards the limit if the backup has outgrown its limit,
+        and otherwise 0."""
         return size_on_disk(entries, self._record.file_bytes_min) if self._is_outgrown else 0
 
     def is_half_taken_by(self, entries: Iterable[Entry]) -> bool:
@@ -61,7 +63,7 @@ class SizeLimit:
                 await context.status.changed.wait()
                 while context.repository.stored_bytes < self._due_at_bytes:
                     await context.status.changed.wait()
-            if self._attachment.timeline:  # until then, the backup may be another cluster's
+            if self._attachment.timeline:  # before attaching, the backup may be another cluster's
                 await self.apply(self._attachment.timeline)
 
     async def apply_before_attaching(self, source: Source) -> None:
@@ -71,7 +73,7 @@ class SizeLimit:
             return
         newest = max(timelines, key=attrgetter("recency"))
         if newest.id.cluster_id == source.cluster_id:
-            members = await read_members(source.client)  # a clone has others
+            members = await read_members(source.client)  # a clone has other peer URLs
             is_ours = all(mark.members in ("", members) for mark in newest.marks if mark.is_live)
         else:
             is_ours = bool(source.lineage and is_related(source.lineage, newest)) and not newest.is_live
@@ -95,7 +97,8 @@ class SizeLimit:
             if plan.limit_bytes:
                 self._due_at_bytes = stored_bytes + math.ceil(plan.limit_bytes / config.LIMIT_STEP_DIVISOR)
             self._objects = sum(len(timeline.entries) for timeline in left)
-            # An earlier timeline keeps its end, but that does not bridge what has been deleted after it.
+            # An earlier timeline keeps its last objects. If later objects have been deleted, a gap follows,
+            # so that timeline is not reported as the oldest restore point.
             reached = [timeline for timeline in left if timeline.last_ms >= plan.record.deleted_until_ms]
             context.status.listed(reached, is_complete=True)
             self._report(plan)
@@ -110,9 +113,12 @@ class SizeLimit:
         repository, volume = self._context.repository, self._context.volume
         usage, record = None, self._record
         if volume:
-            usage = volume.usage()  # before the listing, or objects that expire meanwhile would count twice
-            # Another uploader may have raised the stored limit, and a full disk may have refused ours.
-            record = max(record, volume.read_record(), key=lambda it: it.default_limit_bytes or 0)
+            usage = volume.usage()  # before the listing, or an object deleted in between counts twice
+            # Another uploader may have raised the stored limit, and a full disk may have kept this uploader
+            # from storing its own. So take the higher one.
+            record = max(
+                record, volume.read_record(), key=lambda candidate: candidate.default_limit_bytes or 0
+            )
         timelines = repository.timelines()
         plan = plan_deletions(usage, record, timelines, own, self._context.policy, now_ms)
         repository.delete(names := [entry.name for entry in plan.deletions])
@@ -137,12 +143,14 @@ class SizeLimit:
         status.measured(plan.size_bytes, plan.limit_bytes or 0, is_shortened=is_shortened)
 
     async def _warn(self, volume: Volume, timeline: Timeline, plan: Plan) -> None:
-        """Report the space that a restore would lack, and a limit that suits the volume if ours does not."""
+        """Report how much space a restore would lack. If the present limit is too high for the volume, also
+        suggest one that fits."""
         status, work_bytes = self._context.status, await in_thread(volume.work_bytes, timeline)
         if not (usage := await in_thread(volume.usage)):
             return
         reserve_bytes = min(config.RESERVE_BYTES_MAX, usage.total_bytes // config.RESERVE_DIVISOR)
-        # A verification or a restore may be using the space for the other copies just now.
+        # Require room for only one copy of the database, because a verification or a restore may be using the
+        # space of the other copies right now.
         is_short = usage.free_bytes < reserve_bytes + work_bytes // config.REPLAY_COPIES
         missing_bytes = reserve_bytes + work_bytes - usage.free_bytes if is_short else 0
         if missing_bytes and not status.missing_bytes:

@@ -66,8 +66,9 @@ class Maintenance:
         )
 
     async def _must_verify_first(self) -> bool:
-        """True if another snapshot would only add to a backup that exceeds its limit. Nothing is deleted
-        after the last verified snapshot, so they would pile up for as long as verifications are cut short."""
+        """True if another snapshot would only add to a backup that exceeds its limit. Objects after the last
+        verified snapshot are never deleted, so unverified snapshots would pile up if verifications kept being
+        interrupted."""
         chain = self._recorder.chain
         if self._verified_ms or chain.has_failed or chain.base.auth != self._recorder.auth:
             return False
@@ -75,11 +76,14 @@ class Maintenance:
         return self._limit.is_outgrown and not self._would_snapshot_free_space(chain.base.size_bytes)
 
     def _would_snapshot_free_space(self, changes_bytes: int = 0) -> bool:
-        """True if only a new snapshot can bring the backup within its size limit, and the changes since the
-        last one take more than this; or if it soon will be so."""
+        """True if a new snapshot is needed so that the present chain can be deleted. That is so if the chain
+        takes half of the size limit and consists mostly of segments, or if the backup has outgrown the limit
+        and the chain's segments take more than `changes_bytes`."""
         chain, least_bytes = self._recorder.chain, config.EARLY_SNAPSHOT_BYTES_MIN
         # The chain can be deleted only once its successor is stored and verified, so both must fit.
-        is_long = sum(it.size_bytes for it in chain.segments) > max(chain.base.size_bytes, least_bytes)
+        is_long = sum(segment.size_bytes for segment in chain.segments) > max(
+            chain.base.size_bytes, least_bytes
+        )
         if is_long and self._limit.is_half_taken_by([chain.base, *chain.segments]):
             return True
         return self._limit.excess_in(chain.segments) > max(changes_bytes, least_bytes)

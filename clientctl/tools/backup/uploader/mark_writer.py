@@ -26,11 +26,12 @@ class MarkWriter:
         self._revision = 0
         """The newest revision that was confirmed on the mark's timeline."""
         self._first_seen_s: dict[Mark, float] = {}
-        """The live marks of other uploaders, and since when each has not been renewed."""
+        """The live marks of other uploaders, and when each was first seen. A renewal replaces a mark with a
+        new one."""
 
     def confirm(self, timeline: TimelineId, origin: int, revision: int) -> int:
-        """Make sure that the storage has this uploader's mark on the timeline, which has this revision.
-        Return the newest revision that the mark tells of, or will."""
+        """Record that the timeline has reached `revision`, and make sure that the storage has this uploader's
+        mark on the timeline. Return the revision that the mark has, or will have after its next renewal."""
         with self._lock:
             if self._has_left:  # the thread of a cancelled call may run after `leave`
                 return revision
@@ -46,12 +47,14 @@ class MarkWriter:
             return revision
 
     def renew(self, has_written: bool, monotonic_s: float) -> None:
-        """Show that the uploader is alive, and retire the marks of dead ones. Only if it `has_written` since
-        the last call does its timeline become the one that was written last."""
+        """Show that the uploader is alive, and retire the marks of dead ones. If the uploader `has_written`
+        since the last call, its mark also takes the next turn, which makes its timeline the one that was
+        written last."""
         with self._lock:
             if not (old := self._mark):
                 return
-            # If this renewal fails, so may those of others: their time then starts over.
+            # If this renewal fails, the storage may be failing for the other uploaders too. Their timeouts
+            # are then restarted, so that they are not taken for dead.
             first_seen_s, self._first_seen_s = self._first_seen_s, {}
             marks = self._repository.marks()
             if old in marks:
@@ -66,7 +69,7 @@ class MarkWriter:
     def others_on(self, timeline: TimelineId) -> set[Mark]:
         """Return the live marks of other uploaders on a timeline."""
         with self._lock:
-            if self._has_left or (self._volume and self._volume.is_alone()):  # any marks are of killed ones
+            if self._has_left or (self._volume and self._volume.is_alone()):  # other marks are stale
                 return set()
             live = {mark for mark in self._repository.marks() if mark.is_live and mark.timeline == timeline}
             return live - {self._mark}
@@ -81,7 +84,7 @@ class MarkWriter:
                 self._retire(old, self._revision)
 
     def _write(self, mark: Mark, marks: list[Mark]) -> None:
-        """Store a new mark, and delete those of the listed ones that it supersedes."""
+        """Store a new mark, and delete the `marks` that it supersedes."""
         old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
         self._repository.put_mark(mark)
         self._mark = mark

@@ -12,8 +12,8 @@ from raftd.shared import errors
 
 
 async def read_leases(client: Client, known: dict[int, int]) -> dict[int, int]:
-    """Return the TTL of each lease by id, asking only for those that are not `known`. A TTL of 0 is left for
-    the next call."""
+    """Return the TTL of each lease by id, asking only for those that are not `known`. A TTL that could not be
+    fetched in time is returned as 0, and the next call asks for it again."""
     leases = {lease.ID: known.get(lease.ID, 0) for lease in (await client.leases()).leases}
     unknown = [lease for lease, ttl_s in leases.items() if not ttl_s]
     deadline = trio.current_time() + LEASE_LOOKUPS_S
@@ -52,7 +52,8 @@ async def read_auth(client: Client) -> int:
     except InvalidRequest as refused:
         if refused.code != errors.UNIMPLEMENTED:
             raise
-    # etcd 3.4 does not tell its auth revision. Its listings show every change but that of a password.
+    # etcd 3.4 does not report its auth revision, so hash its users and roles. That detects every change
+    # except a new password.
     users = await call("UserList")
     roles = await call("RoleList")
     replies = [users, roles]

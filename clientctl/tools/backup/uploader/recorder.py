@@ -50,7 +50,7 @@ class Recorder:
         self._batches: list[RecordedEvents] = []
         self._waiting_bytes = 0
         self._polls = deque[tuple[int, int]](maxlen=config.POLLS_MAX)
-        """Times, and the cluster's revision at each, that the backup has not reached yet."""
+        """The time and the cluster's revision of each poll whose revision the backup has not reached yet."""
         self._is_due = trio.Event()
         self._has_room = trio.Event()
         self._end: Exception | None = None
@@ -76,12 +76,12 @@ class Recorder:
     async def check_cluster(self) -> int:
         """Return the cluster's revision. Raises Diverged if it has been replaced, or KeyValueError."""
         revision = await self._source.revision()
-        with suppress(Overtaken):  # the watch may be ahead of the tip, and reports it otherwise
+        with suppress(Overtaken):  # harmless if the watch is ahead; otherwise, the watch reports it
             await check_last_change(self._client, self.tip.revision, self._last_row)
         return revision
 
     async def _until_due(self) -> None:
-        """Wait for the next cut. If cancelled, first store what has been received."""
+        """Wait until the next segment is due. If cancelled, first store what has been received."""
         try:
             with trio.move_on_after(self._period_s + config.OBSERVATION_WAIT_S):
                 await self._is_due.wait()
@@ -118,7 +118,8 @@ class Recorder:
         if not response.events or self._end is not None:
             return
         self._source.check(response.header)
-        # Every revision has an event, but etcd omits deletions at the compacted revision.
+        # Every revision has an event, so a gap means that changes were missed. That can happen because etcd
+        # omits deletions at the compacted revision.
         revisions = {event.kv.mod_revision for event in response.events}
         if max(revisions) != self._received + len(revisions):
             raise Overtaken(f"the cluster has skipped changes after revision {self._received}")
@@ -127,7 +128,7 @@ class Recorder:
         self._waiting_bytes += len(self._batches[-1].response)
 
     async def _observe(self) -> None:
-        """Poll the cluster once per period, and then have a segment cut."""
+        """Poll the cluster once per period, and then make the next segment due."""
         while True:
             next_at = trio.current_time() + self._period_s
             try:
@@ -135,34 +136,35 @@ class Recorder:
                 self._polls.append((asked_ms, await self.check_cluster()))
                 leases, auth = await read_leases(self._client, self._leases), await read_auth(self._client)
                 members = await read_members(self._client)
-                await self._source.revision()  # they must not be another cluster's
+                await self._source.revision()  # raises if the replies may be from another cluster
                 self._leases, self.auth, self._context.mark_writer.members = leases, auth, members
                 self._status.succeeded("polling the cluster")
             except KeyValueError as error:
                 self._status.failed("polling the cluster", error)
             except Diverged as error:
                 if not isinstance(error, Replaced):
-                    self._batches = []  # they may be of the other lineage
+                    self._batches = []  # these events may be from the other lineage
                 self._stop(error)
                 return
             self._is_due.set()
             await trio.sleep_until(next_at)
 
     async def _audit(self) -> None:
-        """Look for everything that a restore needs, and at what other uploaders store."""
+        """Periodically check that the storage has everything that a restore needs, and that what other
+        uploaders store matches this cluster."""
         activity, compared = "checking the storage", list[Entry]()
         while True:
             await trio.sleep(self._context.policy.audit_interval_s)
             try:
-                theirs = await self._audit_chain()
+                foreign = await self._audit_chain()
                 marks = await in_thread(self._context.repository.marks)
                 self._status.succeeded(activity)
                 if duplicates := duplicates_of(self.tip.timeline, marks) - self._start.duplicates:
                     return self._stop(
                         Diverged(f"timeline {max(duplicates).number} may also belong to this cluster")
                     )
-                compared = [entry for entry in compared if entry in theirs]
-                for entry in theirs:
+                compared = [entry for entry in compared if entry in foreign]
+                for entry in foreign:
                     if entry not in (*compared, self.own_check):
                         with suppress(Damaged, Overtaken, KeyValueError):
                             await self._compare(entry)
@@ -257,7 +259,7 @@ class Recorder:
         self._context.stored_at = trio.current_time()
 
     async def _report(self, complete_ms: int) -> None:
-        """Report the tip as stored, if a restore would now give it."""
+        """Report the tip's revision as stored, if it can be restored now."""
         context, tip, chain = self._context, self.tip, self.chain
 
         def confirm() -> int:
@@ -266,7 +268,8 @@ class Recorder:
 
         reached = max(self._start.reached, await in_thread(confirm))
         has_failed = self.chain.has_failed or isinstance(self._end, Lost)
-        # A restore fails while the timeline lacks revisions that it has had.
+        # If the timeline has lost its newest objects, a restore fails until the chain is back at the revision
+        # `reached`.
         if not has_failed and chain.base == self.chain.base and chain.revision >= reached:
             self._status.stored(tip.revision, complete_ms)
         self._status.succeeded("storing changes", resumes_backup=True)

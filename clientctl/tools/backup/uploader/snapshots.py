@@ -59,8 +59,8 @@ async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snap
 async def store_snapshot(
     context: Context, timeline: TimelineId, snapshot: Snapshot, predecessors: Iterable[Entry]
 ) -> Entry:
-    """Store a snapshot that a restore prefers to the snapshots `predecessors`, and delete its file. Raises
-    NotDone, StorageError or OSError."""
+    """Store a snapshot, and delete its local file. It is named so that it sorts after the snapshots
+    `predecessors`, which makes a restore prefer it. Raises NotDone, StorageError or OSError."""
     time_ms, revision = snapshot.time_ms, snapshot.revision
     for predecessor in predecessors:
         if predecessor.revision > revision:
@@ -76,8 +76,8 @@ async def store_snapshot(
 
 
 def describe(path: Path, cluster_id: int) -> tuple[int, Row | None, dict[int, int]]:
-    """Return a snapshot's revision, newest version and leases. Blocks; raises Diverged if it is of another
-    lineage."""
+    """Return a snapshot's revision, newest key version and leases. Blocks; raises Diverged if the snapshot
+    belongs to another lineage than `cluster_id`."""
     with SnapshotFile(path) as file:
         last_row = file.last_row()
         revision = file.revision(last_row)

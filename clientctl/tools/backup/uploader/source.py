@@ -16,11 +16,13 @@ from raftd.shared.pb.rpc_pb2 import ResponseHeader
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The cluster, for as long as it is certain to be the same one.
+    """The cluster that is being backed up. Its methods raise Diverged once a different cluster may be
+    answering.
 
-    With a `lineage`, the cluster id in each reply tells. Other servers may keep their id when they are
-    restored or forced. But that breaks the connection or, behind a proxy, changes the term, so either of
-    these ends the source.
+    If the servers report a `lineage`, the cluster id in each reply reveals a change. Servers without one may
+    keep their id when they are restored or forced into a new cluster. But that breaks the connection or,
+    behind a proxy, changes the term. So for such servers, a broken connection or a new term counts as a
+    possible change.
     """
 
     client: Client
@@ -28,7 +30,8 @@ class Source:
     lineage: Lineage | None
     term: int
     sentinel: Watch
-    """Has no events, so it is recreated only if the stream of all watches is lost."""
+    """A watch that detects a broken connection. It filters out all events, so it is recreated only if the
+    stream that carries all watches is lost."""
 
     @classmethod
     @asynccontextmanager

@@ -24,9 +24,9 @@ class Status:
         """Every write before this time is stored."""
         self.verified_ms = 0
         self.is_lost = False
-        """True from the discovery that the backup cannot be restored until it can be again."""
+        """True while the backup is known not to be restorable."""
         self.missing_bytes = 0
-        """What the backup's volume lacks to leave room for a restore."""
+        """How much more free space the backup's volume needs for a restore."""
         self.space = BackupSpace()
         self.newest_ms = 0
         """The time of the newest object in the last listing."""
@@ -43,7 +43,8 @@ class Status:
         return min(self._oldest_ms.values(), default=0)
 
     def listed(self, timelines: Sequence[Timeline], *, is_complete: bool) -> None:
-        """Record what the storage has. Unless that `is_complete`, other timelines are as before."""
+        """Record a listing of the storage. Unless the listing `is_complete`, what is known of other timelines
+        is kept."""
         found = {timeline.id: timeline.snapshots[0].end_ms for timeline in timelines if timeline.snapshots}
         self._oldest_ms = found if is_complete else self._oldest_ms | found
         self.newest_ms = max((timeline.last_ms for timeline in timelines), default=0)
@@ -64,7 +65,8 @@ class Status:
         self.space.is_shortened = is_shortened
 
     def estimated(self, missing_bytes: int, fitting_limit_bytes: int) -> None:
-        """The limit frees the missing space or, if none is missing, replaces one that is too high."""
+        """Record the missing space, and a suggested size limit. That limit would free the missing space or,
+        if no space is missing, replace a limit that is too high for the volume."""
         self.missing_bytes, self.space.fitting_limit_bytes = missing_bytes, fitting_limit_bytes
 
     def ended(self, reason: Exception) -> None:
@@ -73,7 +75,7 @@ class Status:
         self.say(str(reason))
 
     def lost(self) -> None:
-        """Retract all that has been reported."""
+        """Record that the backup cannot be restored, and reset the reported revision and times."""
         self.revision = self.complete_ms = self.verified_ms = 0
         self.is_lost = True
         self._notify()

@@ -26,10 +26,11 @@ PROXY_FOLLOWS_S: Final = 5.0
 """How long a proxy may take to find the cluster's leader by itself."""
 CALL_TIMEOUT_MIN_S: Final = 5
 CALL_TIMEOUT_MAX_S: Final = 30
-"""A client machine's first call is short, so that a problem is reported early. Later ones get as long as the
-check has taken, so that a slow path passes too."""
+"""The bounds of the timeout for a client machine's test call. The first timeout is short, so that a problem
+is reported early. Later calls may take as long as the check has taken so far, so that a slow network passes
+too."""
 BACKUP_AGE_MAX_S: Final = 300
-"""As for `doctor`."""
+"""The same limit as in `doctor`."""
 BACKUP_REPORTED_S: Final = 3 * AGE_REPORT_S_MAX
 UPLOADER_RESTARTS_MAX: Final = 2
 """An uploader may fail once because it has started before the cluster."""
@@ -42,8 +43,8 @@ class UploaderFails(Refused):
 async def until_proxy_serves(
     client: Administration, proxy: Machine, wait_s: float, check: Callable[[], None]
 ) -> None:
-    """Wait until each proxyd of a machine answers and follows a leader. Raises Blocked, as `check` may to end
-    the wait."""
+    """Wait until each proxyd of a machine answers and follows a leader. Raises Blocked after `wait_s`.
+    `check` is called after each poll, and may raise Blocked to end the wait."""
     deadline = trio.current_time() + wait_s
     while True:
         report = (await fetch_cluster_status(client)).proxies.get(proxy_url(proxy))
@@ -51,7 +52,7 @@ async def until_proxy_serves(
         if (
             report
             and not report.silent_siblings
-            and all(it.table.leader for it in (report, *report.siblings))
+            and all(proxyd.table.leader for proxyd in (report, *report.siblings))
         ):
             return
         if trio.current_time() >= deadline:
@@ -93,7 +94,7 @@ def check_client(
 ) -> None:
     """Wait until a client machine reaches the cluster with its own settings. Raises Refused, or whatever
     `check` raises to end the wait."""
-    began_at, timeout_s, is_told = time.monotonic(), CALL_TIMEOUT_MIN_S, False
+    began_at, timeout_s, has_reported = time.monotonic(), CALL_TIMEOUT_MIN_S, False
     while reason := connection.call(inspection.call_cluster, key=f"{name}/", wait_s=timeout_s):
         check()
         if (elapsed_s := time.monotonic() - began_at) >= wait_s:
@@ -101,9 +102,9 @@ def check_client(
                 f"it cannot reach the cluster with its /etc/raftd/clientctl.toml ({reason}); run `clientctl "
                 "doctor`"
             )
-        if not is_told:
+        if not has_reported:
             progress(f"waiting for {name} to reach the cluster ({reason})")
-            is_told = True
+            has_reported = True
         timeout_s = int(max(CALL_TIMEOUT_MIN_S, min(elapsed_s, wait_s - elapsed_s, CALL_TIMEOUT_MAX_S)))
         time.sleep(POLL_S)
 
@@ -126,9 +127,9 @@ def check_backup(
             progress("waiting for the backup")
         time.sleep(POLL_S)
         found = connection.call(uploader.state)
-    said = connection.call(uploader.status_line, is_failing=is_failing)
+    status_line = connection.call(uploader.status_line, is_failing=is_failing)
     error = UploaderFails if is_failing else Refused
-    if "--new-timeline" in said:
+    if "--new-timeline" in status_line:
         raise error(
             "the backup does not work, because its URL contains the backup of another cluster; choose "
             "another with `clientctl setup --backup URL`, or add the line BACKUP_FLAGS=--new-timeline to "
@@ -136,7 +137,7 @@ def check_backup(
         )
     problem = "does not work" if is_failing else f"is not up to date after {wait_s:g} s"
     advice = "" if is_failing else "a large database may need a longer --wait; otherwise "
-    raise error(f"the backup {problem} ({said}); {advice}see `sudo journalctl -u raftd-backup` there")
+    raise error(f"the backup {problem} ({status_line}); {advice}see `sudo journalctl -u raftd-backup` there")
 
 
 async def until_backup_is_reported(client: Administration, wait_s: float = BACKUP_REPORTED_S) -> None:

@@ -180,14 +180,14 @@ class Cluster:
         return bool(self.running[unit]) and (unit, self.running[unit]) not in self.hangs
 
     async def _observe(self, client):
-        if len(ailing := [name for name in NODES if not self._serves(f"raftd@{name}")]) > 1:
+        if len(unhealthy := [name for name in NODES if not self._serves(f"raftd@{name}")]) > 1:
             raise Blocked("no leader is responding")
-        return SimpleNamespace(ailing=ailing, leader="n3")
+        return SimpleNamespace(unhealthy_names=unhealthy, leader="n3")
 
     async def _until_healthy(self, client, wait_s, check):
         check()
         with suppress(Blocked):
-            if not (state := await self._observe(client)).ailing:
+            if not (state := await self._observe(client)).unhealthy_names:
                 return state
         raise Blocked("a node did not catch up")
 

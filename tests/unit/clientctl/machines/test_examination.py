@@ -11,7 +11,7 @@ import pytest
 from clientctl.cli.remedies import place_beside
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.tools.doctor.cluster import diagnose
-from clientctl.tools.doctor.machines import _of_renewal, _of_units, examine
+from clientctl.tools.doctor.machines import _renewal_problems, _unit_problems, examine
 from clientctl.tools.machines.ssh.command import explain
 from clientctl.tools.machines.system_python import inspection, releases
 from clientctl.tools.members.cluster_status import ClusterStatus
@@ -52,9 +52,9 @@ def test_a_machine_that_is_off_gets_one_line(made, monkeypatch, is_replicating):
 
 def test_a_renewal_is_not_blamed_for_a_machine_that_is_off():
     renewal = {"failure": "to n1", "undelivered": {"app": "to app", "n1": "to n1"}}
-    assert not list(_of_renewal("p1", renewal, ["app", "n1"]))
-    assert "(to app)" in str(*_of_renewal("p1", renewal, ["n1"]))
-    assert "(bad key)" in str(*_of_renewal("p1", {"failure": "bad key", "undelivered": {}}, ["n1"]))
+    assert not list(_renewal_problems("p1", renewal, ["app", "n1"]))
+    assert "(to app)" in str(*_renewal_problems("p1", renewal, ["n1"]))
+    assert "(bad key)" in str(*_renewal_problems("p1", {"failure": "bad key", "undelivered": {}}, ["n1"]))
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_a_lone_proxyd_beside_nginx_is_noticed(monkeypatch, state, doing):
         return {"state": state if unit == "proxyd" else "active", "is_enabled": True, "failure": ""}
 
     monkeypatch.setattr(inspection, "state_of", state_of)
-    problems = _of_units("p1", inspection.states_of(["raftd-nginx", "proxyd@5401"]))
+    problems = _unit_problems("p1", inspection.states_of(["raftd-nginx", "proxyd@5401"]))
     assert [str(it).partition("a standalone proxyd ")[2].partition(",")[0] for it in problems] == doing
 
 
@@ -151,5 +151,5 @@ def test_only_the_packages_own_site_is_reported(tmp_path, monkeypatch, site, ser
 
 @pytest.mark.parametrize("unit", ["raftd-backup", "raftd-nginx", "proxyd@5401"])
 def test_a_stopped_service_that_no_report_shows_is_reported(unit):
-    (problem,) = _of_units("p1", {unit: {"state": "inactive", "is_enabled": True, "failure": ""}})
+    (problem,) = _unit_problems("p1", {unit: {"state": "inactive", "is_enabled": True, "failure": ""}})
     assert problem.problem == f"{unit} is not running"
