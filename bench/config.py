@@ -35,9 +35,9 @@ ERROR_TEXTS_MAX: Final = 50
 OTHER_ERRORS: Final = "(other errors)"
 
 HEAD_START_S: Final = 0.6
-"""An endpoint gets no load if it is silent for this long while another one answers. The library gives up
-sooner, but a benchmark must also load distant members. The rest of the one-second timeout for connecting must
-suffice to reach another endpoint, or else every connection would wait for a dead one."""
+"""An endpoint gets no load if it is silent for this long while another one answers. This is longer than in
+the library, because a benchmark must also load distant members. It must leave enough of the one-second
+connection timeout to reach another endpoint, or else every connection would wait for a dead one."""
 
 PROBE_TIMEOUT_S: Final = 5.0
 """Timeout of the check that a server is reachable, before a run."""
@@ -54,7 +54,8 @@ operation's deadline."""
 
 PROGRESS_INTERVAL_S: Final = 0.5
 PLAIN_PROGRESS_INTERVAL_S: Final = 5.0
-"""The progress line is redrawn at the first interval on a terminal, and appended at the second to a file."""
+"""On a terminal, the progress line is redrawn every `PROGRESS_INTERVAL_S`. In a file, a line is appended at
+this longer interval."""
 
 ESTIMATE_WEIGHT_S: Final = 10.0
 """In the estimate of the remaining time, the planned pace weighs as much as this many seconds of measured
@@ -113,18 +114,20 @@ PREFIX_BYTES_MAX: Final = 80
 CLEANUP_S: Final = 30.0
 CLEANUP_PAUSE_S: Final = 0.2
 ENDING_S: Final = CLEANUP_S + 10
-"""For this long after a signal, further ones do not kill the run: `timeout` and a lost terminal send two."""
+"""For this long after a signal, further signals do not kill the run, because `timeout` and a lost terminal
+each send two."""
 TURNS_MIN: Final = 10
-"""A closed loop's rate gets a caveat if the run lasts for fewer operations of each client."""
+"""A closed loop's rate gets a caveat if each client had time for fewer operations than this."""
 SPACE_SHARE: Final = 0.5
 """A run writes at most this fraction of the space that the fullest member has left."""
 SPACE_PER_BYTE: Final = 2
 SPACE_PER_PUT_BYTES: Final = 200
-"""With half-filled pages and the indexes, a put takes this multiple of its size, and this much more."""
+"""A put is assumed to take `SPACE_PER_BYTE` times its size, plus this much. That allows for half-filled pages
+and the indexes."""
 ETCD_QUOTA_BYTES: Final = 2 << 30
 """etcd's default. Only its newest releases report their quota."""
 UNKNOWN_HEADROOM_BYTES: Final = 256 << 20
-"""What is assumed of servers that do not tell this user their size."""
+"""The free space that is assumed if the servers do not report their size to this user."""
 
 MEASURE_STEP_S: Final = 2.0
 MEASURE_WARMUP_S: Final = 0.5

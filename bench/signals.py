@@ -35,7 +35,7 @@ class _Handler:
         self.callbacks: list[Callable[[], object]] = []
         for number in endings():
             previous = signal.signal(number, self)
-            if number == signal.SIGINT:  # that was the handler of a Trio run, which will have ended
+            if number == signal.SIGINT:  # do not restore Trio's handler: its run will have ended
                 previous = signal.default_int_handler
             context.call_on_close(partial(signal.signal, number, previous))
 

@@ -20,8 +20,9 @@ PERCENTILES: tuple[tuple[Percentile, float], ...] = (
 
 
 class Distribution:
-    """Nanosecond samples in ascending order. Each of the ascending `backlogs` stands for its members, because
-    an overloaded run can leave more operations unsent than memory could hold samples for."""
+    """Nanosecond samples in ascending order. `backlogs` are ascending ranges of further samples. They are not
+    expanded, because an overloaded run can leave more operations unsent than would fit into memory as
+    samples."""
 
     def __init__(self, samples: Iterable[int], backlogs: Iterable[range] = ()) -> None:
         self._samples = sorted(samples)

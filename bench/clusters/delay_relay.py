@@ -25,21 +25,21 @@ def _start(function: Callable[..., None], *arguments: Any) -> Thread:
     return thread
 
 
-def _receive(source: socket.socket, line: Queue[tuple[float, bytes]], delay_s: float) -> None:
+def _receive(source: socket.socket, in_transit: Queue[tuple[float, bytes]], delay_s: float) -> None:
     with suppress(OSError):  # a reset is passed on as the end of the stream
         while data := source.recv(CHUNK_BYTES):
-            line.put((time.monotonic() + delay_s, data))
-    line.put((time.monotonic() + delay_s, b""))
+            in_transit.put((time.monotonic() + delay_s, data))
+    in_transit.put((time.monotonic() + delay_s, b""))
 
 
-def _carry(source: socket.socket, target: socket.socket, delay_s: float) -> None:
+def _relay_one_direction(source: socket.socket, target: socket.socket, delay_s: float) -> None:
     """Relay one direction until it ends."""
     target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    line: Queue[tuple[float, bytes]] = Queue(CHUNKS_IN_FLIGHT)
-    _start(_receive, source, line, delay_s)
+    in_transit: Queue[tuple[float, bytes]] = Queue(CHUNKS_IN_FLIGHT)
+    _start(_receive, source, in_transit, delay_s)
     data = b"?"
     while data:
-        due_at, data = line.get()
+        due_at, data = in_transit.get()
         time.sleep(max(0.0, due_at - time.monotonic()))
         try:
             if data:
@@ -54,8 +54,8 @@ def _carry(source: socket.socket, target: socket.socket, delay_s: float) -> None
 def _relay(client: socket.socket, port: int, round_trip_s: float) -> None:
     time.sleep(round_trip_s)  # TCP's handshake
     with client, suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
-        replies = _start(_carry, server, client, round_trip_s / 2)
-        _carry(client, server, round_trip_s / 2)
+        replies = _start(_relay_one_direction, server, client, round_trip_s / 2)
+        _relay_one_direction(client, server, round_trip_s / 2)
         replies.join()
 
 

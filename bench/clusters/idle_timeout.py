@@ -10,13 +10,13 @@ import trio
 
 SAMPLE_S: Final = 0.25
 TIMEOUT_MAX_S: Final = 3600.0
-"""A server that spins is busy forever."""
+"""The overall limit, because a server that is stuck in a loop never becomes idle."""
 
 
 @contextmanager
 def fail_after_idle(seconds: float) -> Iterator[None]:
     """Raise trio.TooSlowError once the processes that this one has started, directly or not, have had nothing
-    to do for this long. On a crowded machine they are slow, but not idle."""
+    to do for this long. On a crowded machine they are slow but not idle, so the timeout does not expire."""
     watching = trio.CancelScope()
 
     async def extend(scope: trio.CancelScope) -> None:
@@ -46,9 +46,9 @@ def _is_any_busy(parent: int) -> bool:
 
 
 def _read_all(pid: int, name: str) -> str:
-    """Return this file of each of a process's threads."""
+    """Return the contents of the /proc file `name` for all threads of a process, joined by newlines."""
     texts = []
-    with suppress(OSError):  # it has ended
+    with suppress(OSError):  # the process or the thread has ended
         for thread in Path(f"/proc/{pid}/task").iterdir():
             texts.append((thread / name).read_text(errors="replace"))
     return "\n".join(texts)

@@ -173,13 +173,13 @@ def network(nodes: int) -> Iterator[Network]:
     Enter this before starting any thread, because existing threads would stay in the old namespace.
     """
     check_possible()
-    made = Network(secrets.token_hex(3), nodes)
+    namespaces = Network(secrets.token_hex(3), nodes)
     try:
-        made.make()
-        _enter(made.hub)
-        yield made
+        namespaces.make()
+        _enter(namespaces.hub)
+        yield namespaces
     finally:
-        made.remove()
+        namespaces.remove()
 
 
 def _enter(namespace: str) -> None:

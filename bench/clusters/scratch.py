@@ -16,12 +16,12 @@ def own_directory(base: Path, what: str) -> Iterator[Path]:
     """Create a temporary directory for a cluster. It is removed afterwards, unless the benchmark fails and
     its logs are needed."""
     try:
-        made = Path(tempfile.mkdtemp(prefix=f"bench-{what}-", dir=base))
+        directory = Path(tempfile.mkdtemp(prefix=f"bench-{what}-", dir=base))
     except OSError as error:
         raise ClusterFailed(f"cannot use {base}: {error.strerror}") from None
     try:
-        yield made
+        yield directory
     except BaseException:  # including Ctrl-C: say where the kept logs are
-        click.echo(f"The processes' logs are in {made}", err=True)
+        click.echo(f"The processes' logs are in {directory}", err=True)
         raise
-    shutil.rmtree(made)
+    shutil.rmtree(directory)

@@ -14,9 +14,10 @@ from raftd.shared.ports import PortGuard
 from raftd.shared.settings.hosts import split_address
 
 DEFAULT_TIMERS_UP_TO_MS: Final = 75
-"""For longer round trips the nodes get the timers that the manual advises."""
+"""The longest round trip at which the nodes keep their default heartbeat and election timeout. Above it, they
+get the values that the manual advises."""
 
-_NAMING_OTHER_SITES: Final = (
+_FLAGS_WITH_REMOTE_ADDRESSES: Final = (
     "--advertise-client-urls",
     "--initial-advertise-peer-urls",
     "--initial-cluster",
@@ -40,7 +41,7 @@ def spread(cluster: ClusterRecord, round_trip_ms: float, ports: Sequence[int]) -
     def rewritten(argv: tuple[str, ...]) -> tuple[str, ...]:
         flags = ("", *argv)
         return tuple(
-            relayed(argument) if flag in _NAMING_OTHER_SITES else argument
+            relayed(argument) if flag in _FLAGS_WITH_REMOTE_ADDRESSES else argument
             for flag, argument in zip(flags, argv, strict=False)
         )
 

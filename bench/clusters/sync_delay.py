@@ -30,7 +30,8 @@ SYSTEM_CALLS: Final = {"x86_64": (317, 74, 75, 18), "aarch64": (277, 82, 83, 68)
 _PIDFD_OPEN: Final = 434
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _LMDB_META_BYTES, _LMDB_META_OFFSET = 120, 32
-"""What a commit rewrites of a meta page. Every page begins at a multiple of 4096."""
+"""The size of an LMDB commit's write to a meta page, and its offset within that page. Every page begins at a
+multiple of 4096."""
 
 # From linux/filter.h and linux/seccomp.h.
 _LOAD_WORD, _AND, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x54, 0x15, 0x06

@@ -102,7 +102,8 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     "sync_delay_ms",
     type=click.IntRange(0, 1000),
     metavar="MS",
-    help="With --production: delay each sync of both systems by this much, as a network volume would.",
+    help="With --production: delay each sync of both systems by this much, as a network volume would. "
+    "Needs Linux 5.19 or later.",
 )
 @click.option(
     "--random-keys",
@@ -211,14 +212,17 @@ def compare(
     document: CompareDocument = {**results, **headline(results["runs"], task, access_path)}
     plot = partial(plot_compare, document, plot_path) if plot_path else None
     publish(document, partial(tables, document), notes(document), json_path, markdown_path, plot)
-    if failed or any(its["problems"] for paths in document["failover"].values() for its in paths.values()):
+    if failed or any(
+        figures["problems"] for paths in document["failover"].values() for figures in paths.values()
+    ):
         sys.exit(1)
     if failure := failure_of(errors_of(document["runs"])):
         raise click.ClickException(failure)
 
 
 def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
-    """Return the results, and whether a failure has cut them short. Raises ClickException without any."""
+    """Return the results, and whether a failure has cut them short. Raises ClickException if there are no
+    results."""
     results: CompareResults | None = None
     failure: str | None = None
     paths = access_paths(flags["ways"], has_third=bool(flags["third"]))

@@ -136,13 +136,13 @@ def _table(figures: dict[str, Outcomes]) -> str:
     rows = [
         (
             name,
-            f"{its['operations']:,}",
-            *(number(its["latency_ms"][figure]) for figure in _SHOWN),
-            f"{sum(its['errors'].values()):,}",
+            f"{outcomes['operations']:,}",
+            *(number(outcomes["latency_ms"][figure]) for figure in _SHOWN),
+            f"{sum(outcomes['errors'].values()):,}",
         )
-        for name, its in figures.items()
+        for name, outcomes in figures.items()
     ]
-    errors = {text for its in figures.values() for text in its["errors"]}
+    errors = {text for outcomes in figures.values() for text in outcomes["errors"]}
     return "\n".join(
         [
             aligned(("latency in ms", "count", "p50", "p99", "max", "failed"), rows),

@@ -319,8 +319,8 @@ def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFig
 
 
 async def _measure(workload: Workload, processes: int, fill_keys: bool) -> tuple[LoadResult[None], Cluster]:
-    """Check the endpoints and run the load, until a signal at most. Return the samples, and what they were
-    measured on."""
+    """Check the endpoints, and run the load until it ends or a signal arrives. Return the samples, and a
+    description of the cluster."""
     workload = await announce_and_probe(workload)
     if workload.connections < (endpoints := len(workload.endpoints)):
         remedy = f"to use all of them, specify --connections {endpoints} and at least as many --clients"
@@ -362,7 +362,7 @@ async def _generate(workload: Workload, processes: int, stop: trio.Event) -> Loa
 
 
 async def _fill(workload: Workload, stop: trio.Event) -> None:
-    """Raises NoServer, also if it is stopped."""
+    """Preload the keys, and show the progress. Raises NoServer on failure, or if `stop` is set."""
     progress = Progress("writing the keys to read", total=workload.key_space)
 
     def on_batch(keys: int) -> None:

@@ -258,7 +258,7 @@ def _measure_here(flags: _Options) -> MeasureDocument:
         raise click.ClickException(
             document["failure"] or f"no operation succeeded: {[*errors, 'interrupted'][0]}"
         )
-    problems = [problem for its in document["faults"].values() for problem in its["problems"]]
+    problems = [problem for figures in document["faults"].values() for problem in figures["problems"]]
     return document | {"finished_at": now(), "problems": problems}
 
 

@@ -31,8 +31,9 @@ _SYNC, _SLOWEST_SYNC, _ROUND_TRIP = (
 )
 _NOISE_FACTORS = {_SYNC: 1.5, _SLOWEST_SYNC: 2.1, _ROUND_TRIP: 1.5}
 _NOISE_MS = 0.2
-"""These conditions are measured, so they differ only if they do by over that factor and this time. Servers
-report their syncs in buckets, each twice as long as the last."""
+"""The conditions in `_NOISE_FACTORS` are measured, so they vary between runs. They count as different only if
+they differ both by more than their factor and by more than this time. The factor for the slowest sync exceeds
+2, because servers report syncs in buckets that double in size."""
 
 
 class _Percentage(click.ParamType[float]):
@@ -112,10 +113,11 @@ def _read(path: Path) -> _AnyDocument:
 
 def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
     if before["kind"] == "measure":
-        for pair in zip(*(key_figures(cast(MeasureDocument, its)) for its in (before, after)), strict=True):
+        for pair in zip(*(key_figures(cast(MeasureDocument, run)) for run in (before, after)), strict=True):
             yield pair[0].title
             yield wrapped(
-                f"  {name}: {its.value} ({its.detail})" for name, its in zip(names, pair, strict=True)
+                f"  {name}: {figure.value} ({figure.detail})"
+                for name, figure in zip(names, pair, strict=True)
             )
         yield ""
     yield aligned(("", *names, "after : before"), _ROWS[before["kind"]](before, after))
@@ -127,17 +129,17 @@ def _circumstances(before: _AnyDocument, after: _AnyDocument, names: tuple[str, 
     differences = differing(before, after)
     yield ""
     yield "Also different:" if differences else "Same flags, machine, versions and commit."
-    for name, (one, other) in differences.items():
-        yield f"  {name}: {'–' if one is None else one} | {'–' if other is None else other}"
+    for name, (old, new) in differences.items():
+        yield f"  {name}: {'–' if old is None else old} | {'–' if new is None else new}"
     for name, document in zip(names, (before, after), strict=True):
         yield from (f"{name}: {warning}" for warning in warnings(document))
         if "endpoints" in document["flags"] and not _cluster_facts(document).get("servers' releases"):
             yield f"{name}: it does not describe its servers, so they may differ too"
 
 
-def _row(name: str, one: float | None, other: float | None) -> Row:
-    ratio = f"{other / one:.2f}" if one and other is not None else "–"
-    return name, number(one), number(other), ratio
+def _row(name: str, old: float | None, new: float | None) -> Row:
+    ratio = f"{new / old:.2f}" if old and new is not None else "–"
+    return name, number(old), number(new), ratio
 
 
 def _load_rows(before: LoadDocument, after: LoadDocument) -> list[Row]:
@@ -154,14 +156,14 @@ def _load_rows(before: LoadDocument, after: LoadDocument) -> list[Row]:
 
 def _failover_rows(before: FailoverDocument, after: FailoverDocument) -> list[Row]:
     rows: list[Row] = []
-    for fault, its in before["faults"].items():
+    for fault, figures in before["faults"].items():
         if fault not in after["faults"]:
             continue
-        for figure, spread in its["summary_ms"].items():
+        for figure, spread in figures["summary_ms"].items():
             for column in SPREAD_COLUMNS:
-                other = after["faults"][fault]["summary_ms"].get(figure)
+                new = after["faults"][fault]["summary_ms"].get(figure)
                 title = f"{display_name(fault)}: {figure.replace('_', ' ')} {column}, ms"
-                rows.append(_row(title, spread[column], other[column] if other else None))
+                rows.append(_row(title, spread[column], new[column] if new else None))
     rows.append(_row("errors", sum(before["errors"].values()), sum(after["errors"].values())))
     rows.append(_row("problems", len(before["problems"]), len(after["problems"])))
     return rows
@@ -171,15 +173,15 @@ def _cell_rows(
     before: Sequence[Run], after: Sequence[Run], task: str, access_path: str, title: str
 ) -> list[Row]:
     """Return the rows for one task and access path, or none if either run lacks them."""
-    one, other = cell(before, task, access_path), cell(after, task, access_path)
-    if one is None or other is None:
+    old, new = cell(before, task, access_path), cell(after, task, access_path)
+    if old is None or new is None:
         return []
     figures = {"ops/s": rate_of, "p99 ms": p99_of}
     rows = [
-        _row(f"{task}: {title}, {name}", one.median(figure), other.median(figure))
+        _row(f"{task}: {title}, {name}", old.median(figure), new.median(figure))
         for name, figure in figures.items()
     ]
-    errors = [sum(sum(run["errors"].values()) for run in its.by_round.values()) for its in (one, other)]
+    errors = [sum(sum(run["errors"].values()) for run in side.by_round.values()) for side in (old, new)]
     return [*rows, _row(f"{task}: {title}, errors", *errors)] if any(errors) else rows
 
 
@@ -189,31 +191,33 @@ def _compare_rows(before: CompareDocument, after: CompareDocument) -> list[Row]:
         for access_path, title in before["ways"].items():
             rows += _cell_rows(before["runs"], after["runs"], task, access_path, title)
     for fault, access_paths in before["failover"].items():
-        for access_path, its in access_paths.items():
+        for access_path, figures in access_paths.items():
             if access_path in after["failover"].get(fault, {}):
                 rows += _outage_rows(
-                    f"{display_name(fault)}: {its['title']}", its, after["failover"][fault][access_path]
+                    f"{display_name(fault)}: {figures['title']}",
+                    figures,
+                    after["failover"][fault][access_path],
                 )
     return rows
 
 
-def _outage_rows(title: str, one: FaultFigures, other: FaultFigures) -> list[Row]:
-    gaps = [its["summary_ms"]["unavailable"] for its in (one, other)]
+def _outage_rows(title: str, old: FaultFigures, new: FaultFigures) -> list[Row]:
+    gaps = [figures["summary_ms"]["unavailable"] for figures in (old, new)]
     return [
         _row(f"{title}, without a write p50 ms", gaps[0]["p50"], gaps[1]["p50"]),
         _row(f"{title}, without a write max ms", gaps[0]["max"], gaps[1]["max"]),
-        _row(f"{title}, errors", sum(one["errors"].values()), sum(other["errors"].values())),
+        _row(f"{title}, errors", sum(old["errors"].values()), sum(new["errors"].values())),
     ]
 
 
 def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
     rows: list[Row] = []
     later = _runs_by_title(after)
-    for title, one in _runs_by_title(before).items():
-        if other := later.get(title):
-            rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
+    for title, old in _runs_by_title(before).items():
+        if new := later.get(title):
+            rows.append(_row(f"{title}: ops/s", old["ops_per_s"], new["ops_per_s"]))
             for name in ("p50", "p99"):
-                rows.append(_row(f"{title}: {name} ms", one["latency_ms"][name], other["latency_ms"][name]))
+                rows.append(_row(f"{title}: {name} ms", old["latency_ms"][name], new["latency_ms"][name]))
     for fault in (fault for fault in before["faults"] if fault in after["faults"]):
         rows += _outage_rows(display_name(fault), before["faults"][fault], after["faults"][fault])
     return rows
@@ -232,23 +236,23 @@ def _step_title(step: Step) -> str:
 
 def _kubernetes_rows(before: KubernetesDocument, after: KubernetesDocument) -> list[Row]:
     rows = [_row("writing all objects, s", before["load_s"], after["load_s"])]
-    for name, one in before["operations"].items():
-        if (other := after["operations"].get(name)) is None:
+    for name, old in before["operations"].items():
+        if (new := after["operations"].get(name)) is None:
             continue
-        rows.append(_row(f"{name}: count", one["operations"], other["operations"]))
+        rows.append(_row(f"{name}: count", old["operations"], new["operations"]))
         for figure in ("p50", "p99", "max"):
-            rows.append(_row(f"{name}: {figure} ms", one["latency_ms"][figure], other["latency_ms"][figure]))
-        rows.append(_row(f"{name}: errors", sum(one["errors"].values()), sum(other["errors"].values())))
+            rows.append(_row(f"{name}: {figure} ms", old["latency_ms"][figure], new["latency_ms"][figure]))
+        rows.append(_row(f"{name}: errors", sum(old["errors"].values()), sum(new["errors"].values())))
     return rows
 
 
 def _disk_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Row]:
-    one, other = before["disk"], after["disk"]
-    rows: list[Row] = [("directory", one["directory"], other["directory"], "")]
+    old, new = before["disk"], after["disk"]
+    rows: list[Row] = [("directory", old["directory"], new["directory"], "")]
     for name, title in (("fdatasync", "fdatasync"), ("lmdb_commit", "LMDB commit")):
         rows += [
-            _row(f"{title} {it} ms", one[f"{name}_{it}_ms"], other[f"{name}_{it}_ms"])
-            for it in ("p50", "p99")
+            _row(f"{title} {percentile} ms", old[f"{name}_{percentile}_ms"], new[f"{name}_{percentile}_ms"])
+            for percentile in ("p50", "p99")
         ]
     return rows
 
@@ -269,15 +273,15 @@ _NOTES: dict[Kind, Callable[[Any], list[str]]] = {
 
 def differing(before: _AnyDocument, after: _AnyDocument) -> dict[str, tuple[object, object]]:
     """Return what differs between the clusters, the disks, the flags and the load generators."""
-    one, other = _facts(before), _facts(after)
-    pairs = {name: (one.get(name), other.get(name)) for name in one | other}
+    old, new = _facts(before), _facts(after)
+    pairs = {name: (old.get(name), new.get(name)) for name in old | new}
     return {name: pair for name, pair in pairs.items() if not _are_alike(name, *pair)}
 
 
-def _are_alike(name: str, one: Any, other: Any) -> bool:
-    if name not in _NOISE_FACTORS or one is None or other is None:
-        return bool(one == other)
-    low, high = sorted((one, other))
+def _are_alike(name: str, old: Any, new: Any) -> bool:
+    if name not in _NOISE_FACTORS or old is None or new is None:
+        return bool(old == new)
+    low, high = sorted((old, new))
     return bool(high <= max(low * _NOISE_FACTORS[name], low + _NOISE_MS))
 
 

@@ -183,7 +183,7 @@ class Simulation:
 
     async def _update_one(self, name: str, objects: Objects, turn: int) -> None:
         link = self._links[turn % len(self._links)]
-        with self._counted(name, WRITE) as sent:
+        with self._recorded(name, WRITE) as sent:
             await objects.update(link, turn % len(objects), sent, self._timeout_s)
 
     async def _watch(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -206,7 +206,7 @@ class Simulation:
                 self._recorders["events"].failed(EVENT, sent, sent, trio.current_time(), UNDELIVERED)
 
     @contextmanager
-    def _counted(self, name: str, kind: int) -> Iterator[float]:
+    def _recorded(self, name: str, kind: int) -> Iterator[float]:
         """Record the block as an operation, which fails if it raises Status. Yields the time of its start."""
         recorder, sent = self._recorders[name], trio.current_time()
         try:
@@ -225,7 +225,7 @@ class Simulation:
         while len(self._pods) and trio.current_time() < until and not self.stop.is_set():
             request = range_request(key, end, limit=self._size.page, revision=revision)
             key, revision = first, 0
-            with self._counted("pages", READ):
+            with self._recorded("pages", READ):
                 link = self._links[turn % len(self._links)]
                 page: RangeResponse = await link.unary(KV["Range"], request, timeout=self._timeout_s)
                 if page.more:

@@ -143,7 +143,7 @@ class Generator:
         return self._start + (slot * workload.workers + workload.worker) / workload.rate
 
     def _count_write(self) -> None:
-        """Close the window with the last put for which there is space."""
+        """Count a put against the space limit, and close the window if it is the last put that fits."""
         self._writes_left -= 1
         if self._writes_left <= 0 and not self.space_limit_reached:
             self.space_limit_reached = True

@@ -85,8 +85,8 @@ class PeerLoad:
             except OSError as error:
                 raise LoadFailed(f"cannot start {argv[0]}: {error}") from None
             if done.returncode != 0:
-                said = done.stderr.decode(errors="replace").strip().splitlines()
-                raise LoadFailed(f"`{shlex.join(argv)}` failed: {said[-1] if said else done.returncode}")
+                lines = done.stderr.decode(errors="replace").strip().splitlines()
+                raise LoadFailed(f"`{shlex.join(argv)}` failed: {lines[-1] if lines else done.returncode}")
             return done.stdout.decode(errors="replace")
         raise LoadFailed(f"`{shlex.join(argv)}` did not finish")
 

@@ -81,8 +81,8 @@ class Recording:
         """Return the response times of all operations, or of one kind, whether they were answered or not."""
         if kind is None:
             return Distribution(self.response, (waits for _, waits in self.backlogs))
-        samples = (ns for ns, its in zip(self.response, self.kinds, strict=True) if its == kind)
-        return Distribution(samples, (waits for its, waits in self.backlogs if its == kind))
+        samples = (ns for ns, other_kind in zip(self.response, self.kinds, strict=True) if other_kind == kind)
+        return Distribution(samples, (waits for other_kind, waits in self.backlogs if other_kind == kind))
 
     def _answers_in_window(self) -> list[int]:
         end = int(self.window_s * _NS)

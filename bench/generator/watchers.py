@@ -131,7 +131,9 @@ class Watchers:
                 self.recorder.done(EVENT, self._trio_time(due_ns), self._trio_time(sent_ns), now)
         except KeyValueError as error:
             self.recorder.error(trio.current_time(), f"a watch ended: {error}")
-            await trio.sleep_until(self.end)  # the events that it misses count until then
+            await trio.sleep_until(
+                self.end
+            )  # the events that this watcher misses count as waiting until the end
         progress.is_finished = True
 
     def _trio_time(self, monotonic_ns: int) -> float:
@@ -142,21 +144,21 @@ class Watchers:
 
     async def _write_all(self, writer: Writer) -> None:
         """Send each put when it is due, and END when all have finished."""
-        places = trio.Semaphore(OPEN_LOOP_CLIENTS_MAX)
+        slots = trio.Semaphore(OPEN_LOOP_CLIENTS_MAX)
 
         async def write(number: int, had_to_wait: bool) -> None:
             sent = trio.current_time()
             due = self._due(number) if had_to_wait else sent
             if await self._put(writer, number, self._monotonic_ns(due), self._monotonic_ns(sent)):
                 self._acknowledged += 1
-            places.release()
+            slots.release()
 
         async with trio.open_nursery() as nursery:
             free_since = self._start
             for number in range(self._due_before(self.end)):
                 await trio.sleep_until(self._due(number))
-                is_full = not places.value
-                await places.acquire()
+                is_full = not slots.value
+                await slots.acquire()
                 if is_full:
                     free_since = trio.current_time()
                 if free_since >= self.end or trio.current_time() >= self.end + self._workload.timeout_s / 2:

@@ -6,10 +6,11 @@ from bench.model.measure import Step
 
 
 def clients_within(bound_ms: float, steps: Sequence[Step]) -> int:
-    """Return about as many clients as get a p99 of `bound_ms`, given closed loops with more and more of them.
+    """Estimate the number of clients at which the p99 latency reaches `bound_ms`. `steps` are closed loops
+    with increasing numbers of clients.
 
     Each step makes an estimate, and the highest one wins, so a pause that spoils one step matters little. The
-    result is continuous in every p99: one that rises by 1 % takes away at most 2 % of the clients.
+    result has no jumps: if a step's p99 rises by 1 %, the number of clients falls by at most 2 %.
     """
     usable = [
         (step["clients"], p99_ms)

@@ -84,8 +84,8 @@ def described(found: ClusterStatus) -> Cluster:
 
 
 def machines(before: Reading, after: Reading) -> list[Machine]:
-    """Return how much of each machine went to other programs between two readings. A machine is left out if
-    that is unknown, because one of its servers has stopped or restarted."""
+    """Return the share of each machine's CPU time that other programs used between two readings. A machine is
+    left out if that is unknown, because one of its servers has stopped or restarted."""
     programs: dict[str, list[str]] = {}
     for name, resources in before.resources.items():
         if resources.machine:

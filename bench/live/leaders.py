@@ -40,7 +40,8 @@ async def check_survives_failure(workload: Workload) -> None:
 
 
 async def leader_of_whole_cluster(client: Client) -> Leader | str:
-    """Return the leader if all members that can be asked follow it, and otherwise what is missing."""
+    """Return the leader if all members that can be asked follow it, and otherwise a phrase that completes
+    "Waiting for"."""
     found = await fetch_cluster_status(client)
     if (leader := found.leader) is not None:
         following = {
@@ -111,7 +112,7 @@ class Succession:
         if (term, leader) == (self._leader.term, self._leader.id):
             return
         now = time.time()
-        # An earlier doubt that led to no election says nothing about this failure.
+        # If an endpoint lost the leader long ago and no election followed, that was not this failure.
         if self.lost_at is None or now - self.lost_at > config.FAILOVER_TRIAL_S:
             self.lost_at = now
         if leader and term > self._leader.term:

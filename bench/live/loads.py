@@ -44,7 +44,7 @@ class Loads:
         check_space(2 * workload.key_space + reserved, writes_max, remedy)
         free = writes_max - workload.key_space - reserved
         self._writes_per_step = int(free * config.MEASURE_STEP_SPACE_SHARE)
-        self._writes_left = free - self._writes_per_step  # which is kept for the failovers
+        self._writes_left = free - self._writes_per_step  # one step's share is kept for the failovers
 
     def _stretched(self, full_s: float) -> float:
         """Return the length of a longer run: `full_s`, scaled down if --seconds is below its default."""
@@ -127,7 +127,8 @@ class Loads:
 
 
 def _closed_loop(workload: Workload, clients: int, writes_max: int, lighter: Step) -> Workload:
-    """Return a load whose warm-up takes at most half of its space, even at the latency of a lighter one."""
+    """Return a closed loop whose warm-up uses at most half of `writes_max`, even if its puts are as fast as
+    those of the `lighter` load."""
     warmup_s = workload.warmup_s
     if workload.operation == "put" and (latency_ms := lighter["latency_ms"]["p50"]):
         warmup_s = min(warmup_s, writes_max / 2 / clients * latency_ms / 1000)
@@ -145,7 +146,8 @@ def _figures(load: Workload, result: LoadResult[None]) -> Step:
 
 
 def _has_kept_up(load: Workload, result: LoadResult[None]) -> bool:
-    """True if the answers came at the offered rate. Below a generous bound, a queue could grow unnoticed."""
+    """True if the answers came at the offered rate. The latency alone would not show this: with a generous
+    p99 bound, a queue could grow throughout the run."""
     assert load.rate is not None
     assert load.seconds is not None
     if not len(recording := result.recording):

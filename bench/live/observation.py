@@ -26,7 +26,7 @@ from clientctl.errors import KeyValueError
 OBSERVED = "observed"
 """Takes the place of a fault's name if a person causes it."""
 CUE = "cue: "
-"""Begins the lines of `Cues`."""
+"""The prefix of the lines that `Cues` prints."""
 
 
 class Operator(Protocol):
@@ -57,7 +57,8 @@ class Person:
 
 
 class Cues:
-    """Tells the `bench` that has started this one over SSH, on standard error."""
+    """Requests each fault and its repair by printing a line on standard error. The `raftd-bench` that has
+    started this one over SSH reads these lines, and carries them out."""
 
     def fail(self, leader: Leader, fault: str) -> None:
         click.echo(CUE + json.dumps([leader.name, fault]), err=True)
@@ -173,8 +174,9 @@ async def _until_served(probe: Probe, since: float) -> None:
 
 
 async def _stored(client: Client, prefix: bytes) -> dict[bytes, list[Version]]:
-    """Each write has a key of its own, so no history is needed, which the cluster may compact at any time: a
-    write that was applied twice has the version 2. Raises ClusterFailed."""
+    """Return the versions of each key, without reading its history, which the cluster may compact at any
+    time. Each write has its own key, so a write that was applied twice shows as version 2. Raises
+    ClusterFailed."""
     try:
         pairs = (await client.get(prefix, prefix=True, timeout=config.CLEANUP_S)).kvs
     except KeyValueError as error:

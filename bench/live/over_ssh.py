@@ -34,7 +34,8 @@ _BENCH = "/opt/raftd/venv/bin/raftd-bench"
 
 
 class Order(NamedTuple):
-    """`arguments` are those of `bench` on the client machine. It asks for `trials` of each of `faults`."""
+    """What to run over SSH. `arguments` are passed to `raftd-bench` on the client machine, which then
+    requests `trials` trials of each of the `faults`."""
 
     directory: Path
     arguments: Sequence[str]
@@ -45,7 +46,8 @@ class Order(NamedTuple):
 
 
 def run_over_ssh(order: Order) -> object:
-    """Return the document that the command has written there. Raises ClickException."""
+    """Run the command on the client machine, and return the document that it has written. Raises
+    ClickException."""
     try:
         file = DescriptionFile(order.directory)
         if not file.exists:
@@ -57,8 +59,8 @@ def run_over_ssh(order: Order) -> object:
             CertificateDirectory(order.directory), description, description.certificate_days
         )
         refresh_operator(folders.certificates)
-        with logins(description.ssh_key, _say) as made:
-            return _Run(order, folders, made).run()
+        with logins(description.ssh_key, _say) as connections:
+            return _Run(order, folders, connections).run()
     except (CertificatesRefused, Refused, Blocked, OSError, ValueError) as error:
         raise click.ClickException(str(error)) from None
 
@@ -66,12 +68,12 @@ def run_over_ssh(order: Order) -> object:
 class _Run:
     """Methods may raise Refused or Blocked."""
 
-    def __init__(self, order: Order, folders: MachineFolders, made: Logins) -> None:
+    def __init__(self, order: Order, folders: MachineFolders, connections: Logins) -> None:
         self._order = order
         self._folders = folders
-        self._logins = made
+        self._logins = connections
         self._nodes = {node.name: node for node in folders.description.of(Role.NODE)}
-        self._harmed: Machine | None = None
+        self._failed_node: Machine | None = None
         self._is_interrupted = False
 
     def run(self) -> object:
@@ -82,7 +84,9 @@ class _Run:
         self._logins.open(description.machines)
         connection = self._logins.to(client)
         argv = [_BENCH, *order.arguments, f"--prefix={order.prefix or f'{client.name}/'}", "--json=-"]
-        argv.append(f"--cues={','.join(order.faults)}")  # even if empty: it leaves the summary to this side
+        argv.append(
+            f"--cues={','.join(order.faults)}"
+        )  # even if empty, so that only this side prints a summary
         if order.faults:
             self._confirm()
             argv.append(f"--trials={order.trials}")
@@ -108,7 +112,7 @@ class _Run:
         if order.faults and not self._is_interrupted:
             try:
                 self._until_spare_member()
-            except Blocked as blocked:  # the report matters all the more
+            except Blocked as blocked:  # still return the results
                 _say(f"After the last fault, {blocked}; run `clientctl doctor`.")
         return json.loads(output)
 
@@ -152,14 +156,14 @@ class _Run:
             self._until_spare_member()
             if self._is_interrupted:
                 return
-            self._harmed = node = self._nodes[name]
+            self._failed_node = node = self._nodes[name]
             _say(f"{name}: {display_name(fault)}")
             self._logins.to(node).call(faults.harm, unit=server_unit(node), fault=fault)
 
     def _heal(self) -> None:
-        if (node := self._harmed) is None:
+        if (node := self._failed_node) is None:
             return
-        self._harmed = None
+        self._failed_node = None
         try:
             self._logins.to(node).call(faults.heal, unit=server_unit(node))
         except Refused as refused:

@@ -34,8 +34,9 @@ def chosen_part(prefix: str) -> str:
 
 
 async def own_prefix(workload: Workload) -> str | None:
-    """Return a prefix that the user may read and write, if they may not use the default one. None if they
-    may, if they have no such prefix, or if the servers do not say."""
+    """Return a prefix that the user may read and write, if they may not use the default one. Return None if
+    the default prefix is allowed, if the user has no suitable prefix, or if the permissions cannot be
+    read."""
     certificate = workload.tls.cert if workload.tls else ""
     if not (workload.user or certificate):
         return None
@@ -93,7 +94,7 @@ async def announce_and_probe(workload: Workload, *, may_switch_protocol: bool = 
 
 
 async def _explain_refusal(refusal: NoServer, workload: Workload) -> NoServer:
-    """Return the refusal with the user's permissions, if it is for lack of them."""
+    """Return the refusal. If its cause is a missing permission, add what the user is permitted to do."""
     if isinstance(refusal, Denied):
         async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
             await explain_denial(refusal, client, _settings_of(workload))
@@ -117,8 +118,8 @@ def _settings_of(workload: Workload) -> Settings:
 
 @asynccontextmanager
 async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
-    """Delete the workload's prefix when the block ends, however it does. Raises NoServer, before the block,
-    if the user may not."""
+    """Delete the workload's prefix when the block ends, even after an error or a cancellation. If the user
+    may not delete it, NoServer is raised before the block runs."""
     async with workload.credentials.client(workload.endpoints, config.CLEANUP_S) as client:
         try:
             await client.delete(workload.key_prefix, prefix=True)

@@ -8,7 +8,7 @@ class Server(TypedDict):
     cores: int
     memory_bytes: int
     compiled: bool | None
-    """None, and no cores or memory, if the server does not report them."""
+    """None if the server does not report its resources. `cores` and `memory_bytes` are then 0."""
 
 
 class Cluster(TypedDict):

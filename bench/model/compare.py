@@ -9,7 +9,8 @@ from bench.model.load import Samples
 
 
 class Generated(Samples):
-    """A load by the `generator` "python", which also reports its shares of a core, or "compiled"."""
+    """The samples of one load. `generator` is "python" or "compiled". Only the Python generator reports its
+    shares of a core."""
 
     generator: str
     limited: bool

@@ -27,7 +27,7 @@ class Outcomes(Answers):
 
 
 class Samples(Outcomes):
-    """What a load's samples say. External generators omit the optional fields."""
+    """The figures that are computed from a load's samples. External generators omit the optional fields."""
 
     ops_per_s: float
     unsent: int

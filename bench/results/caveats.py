@@ -54,7 +54,8 @@ def load_caveats(document: LoadDocument) -> list[str]:
 
 
 def too_short(run: Samples) -> list[str]:
-    """Return a caveat if a closed loop's rate depends on whether a batch of answers just made it in time."""
+    """Return a caveat if a closed loop was so short that one more batch of answers would change its rate
+    noticeably."""
     latency_s = (run["latency_ms"]["p50"] or 0.0) / 1000
     if not run["operations"] or run.get("duration_s", math.inf) >= TURNS_MIN * latency_s:
         return []

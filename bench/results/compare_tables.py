@@ -85,19 +85,19 @@ def median_of(runs: Iterable[Run], figure: Figure) -> float | None:
 def cell(runs: Sequence[Run], task: str, access_path: str, generator: str | None = None) -> Cell | None:
     """Return the cell for `generator`, by default the one with the better results. None if there are no such
     runs."""
-    mine = [run for run in runs if run["task"] == task and run["way"] == access_path]
+    matching = [run for run in runs if run["task"] == task and run["way"] == access_path]
     by_generator: dict[str, list[Run]] = {}
-    for run in mine:
+    for run in matching:
         if generator in (None, run["generator"]):
             by_generator.setdefault(run["generator"], []).append(run)
     if not by_generator:
         return None
     better = max(sorted(by_generator), key=lambda name: _merit(by_generator[name]))
-    its = by_generator[better]
+    best_runs = by_generator[better]
     return Cell(
         generator=better,
-        limited=2 * sum(run["limited"] for run in its) > len(its),
-        by_round={run["round"]: run for run in its},
+        limited=2 * sum(run["limited"] for run in best_runs) > len(best_runs),
+        by_round={run["round"]: run for run in best_runs},
     )
 
 
@@ -117,9 +117,12 @@ def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ra
         return None
     ratios = []
     for number_of_round in ours.by_round.keys() & other.by_round.keys():
-        mine, its = figure(ours.by_round[number_of_round]), figure(other.by_round[number_of_round])
-        if mine is not None and its:
-            ratios.append(mine / its)
+        our_value, other_value = (
+            figure(ours.by_round[number_of_round]),
+            figure(other.by_round[number_of_round]),
+        )
+        if our_value is not None and other_value:
+            ratios.append(our_value / other_value)
     ratios.sort()
     return Ratio(median(ratios), percentile(ratios, 0.25), percentile(ratios, 0.75)) if ratios else None
 
@@ -145,14 +148,16 @@ def task_names(runs: Sequence[Run]) -> list[str]:
 def headline(runs: Sequence[Run], task: str, access_path: str) -> Headline:
     """Return a document's headline figures: the medians of one task and access path, and the errors of all
     runs."""
-    its = cell(runs, task, access_path)
+    found = cell(runs, task, access_path)
     errors: Counter[str] = Counter()
     for run in runs:
         errors.update(run["errors"])
     return {
         "headline": f"{task}: {access_path}",
-        "ops_per_s": its.median(rate_of) if its else None,
-        "latency_ms": {name: its.median(latency_of(name)) if its else None for name in COMMON_PERCENTILES},
+        "ops_per_s": found.median(rate_of) if found else None,
+        "latency_ms": {
+            name: found.median(latency_of(name)) if found else None for name in COMMON_PERCENTILES
+        },
         "errors": dict(errors.most_common()),
     }
 
@@ -175,12 +180,12 @@ def _all_tables(document: CompareResults) -> Iterator[tuple[str, Row, Sequence[R
     yield (
         "CPU seconds per 1,000 operations, all server processes together",
         header,
-        _rows(runs, titles, lambda its: number(its.median(cpu_of))),
+        _rows(runs, titles, lambda result: number(result.median(cpu_of))),
     )
     yield (
         "The same for the busiest process, which limits a cluster on separate machines",
         header,
-        _rows(runs, titles, lambda its: number(its.median(busiest_cpu_of))),
+        _rows(runs, titles, lambda result: number(result.median(busiest_cpu_of))),
     )
     for access_path, title in titles.items():
         if access_path != PEER:
@@ -228,7 +233,7 @@ def _rows(
         [
             task,
             *(
-                show(its) if (its := cell(runs, task, access_path)) else UNMEASURED
+                show(result) if (result := cell(runs, task, access_path)) else UNMEASURED
                 for access_path in access_paths
             ),
         ]
@@ -236,12 +241,12 @@ def _rows(
     ]
 
 
-def _rate_text(its: Cell) -> str:
-    return number(its.median(rate_of)) + (" c" if its.generator == COMPILED else "")
+def _rate_text(result: Cell) -> str:
+    return number(result.median(rate_of)) + (" c" if result.generator == COMPILED else "")
 
 
-def _latency_text(its: Cell) -> str:
-    return f"{number(its.median(p50_of))} / {number(its.median(p99_of))}"
+def _latency_text(result: Cell) -> str:
+    return f"{number(result.median(p50_of))} / {number(result.median(p99_of))}"
 
 
 def _ratio_rows(runs: Sequence[Run], access_path: str) -> list[list[str]]:
@@ -273,16 +278,16 @@ def _generator_rows(runs: Sequence[Run]) -> list[list[str]]:
         python, compiled = cell(runs, task, PEER, PYTHON), cell(runs, task, PEER, COMPILED)
         if python is None or compiled is None:
             continue
-        used = median_of(python.by_round.values(), lambda run: max(run["cpu_shares"]))
+        running = median_of(python.by_round.values(), lambda run: max(run["cpu_shares"]))
         waited = median_of(python.by_round.values(), lambda run: max(run["wait_shares"]))
         rows.append(
             [
                 task,
-                ", ".join(number(its.median(rate_of)) for its in (python, compiled)),
+                ", ".join(number(result.median(rate_of)) for result in (python, compiled)),
                 ratio_text(python, compiled),
-                ", ".join(number(its.median(p50_of)) for its in (python, compiled)),
-                ", ".join(number(its.median(p99_of)) for its in (python, compiled)),
-                f"{used:.0%}, {waited:.0%}",
+                ", ".join(number(result.median(p50_of)) for result in (python, compiled)),
+                ", ".join(number(result.median(p99_of)) for result in (python, compiled)),
+                f"{running:.0%}, {waited:.0%}",
             ]
         )
     return rows
@@ -300,17 +305,17 @@ def _failover_table(access_paths: Mapping[str, PathFailovers]) -> tuple[list[str
     header = ["", "without a write p50", "p95", "max", "first success p50", "p95", "max"]
     header += ["longest call", "errors", "at writes/s", "trials"]
     rows = []
-    for its in access_paths.values():
-        gap, first = its["summary_ms"]["unavailable"], its["summary_ms"]["first_success"]
+    for figures in access_paths.values():
+        gap, first = figures["summary_ms"]["unavailable"], figures["summary_ms"]["first_success"]
         rows.append(
             [
-                its["title"],
+                figures["title"],
                 *(number(gap[name]) for name in SPREAD_COLUMNS),
                 *(number(first[name]) for name in SPREAD_COLUMNS),
-                number(its["summary_ms"]["longest_wait"]["max"]),
-                f"{sum(its['errors'].values()):,}",
-                f"{its['rate']:g}",
-                str(len(its["trials"])),
+                number(figures["summary_ms"]["longest_wait"]["max"]),
+                f"{sum(figures['errors'].values()):,}",
+                f"{figures['rate']:g}",
+                str(len(figures["trials"])),
             ]
         )
     return header, rows
@@ -347,8 +352,10 @@ def notes(document: CompareResults) -> list[str]:
         )
     lines += error_lines(runs, titles)
     for fault, access_paths in document["failover"].items():
-        for its in access_paths.values():
-            lines += [f"{fault}, {its['title']}: {problem}" for problem in its["problems"][:PROBLEMS_SHOWN]]
+        for figures in access_paths.values():
+            lines += [
+                f"{fault}, {figures['title']}: {problem}" for problem in figures["problems"][:PROBLEMS_SHOWN]
+            ]
     return lines
 
 
@@ -362,8 +369,8 @@ def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str
         if min(rates) < max(rates):
             lines.append(f"{task}: the rounds offered {min(rates):,.0f} to {max(rates):,.0f} per second.")
         for access_path, title in titles.items():
-            its = cell(runs, task, access_path)
-            unsent = sum(run.get("unsent", 0) for run in its.by_round.values()) if its else 0
+            result = cell(runs, task, access_path)
+            unsent = sum(run.get("unsent", 0) for run in result.by_round.values()) if result else 0
             if unsent:
                 lines.append(f"{task}, {title}: {unsent:,} were due and never sent: no client was free.")
     return lines
@@ -373,10 +380,10 @@ def _compaction_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[st
     """Return how often each cluster was compacted under load, and whether it kept up."""
     lines = []
     for task, (access_path, title) in product(task_names(runs), titles.items()):
-        if (its := cell(runs, task, access_path)) and (
-            count := its.median(lambda run: run.get("compactions"))
+        if (result := cell(runs, task, access_path)) and (
+            count := result.median(lambda run: run.get("compactions"))
         ) is not None:
-            catch_up_s = number(its.median(lambda run: run["compaction_catch_up_s"]))
+            catch_up_s = number(result.median(lambda run: run["compaction_catch_up_s"]))
             lines.append(
                 f"{task}, {title}: {count:g} compactions per run; removing the rest of the history "
                 f"afterwards took {catch_up_s} s."

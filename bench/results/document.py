@@ -100,9 +100,10 @@ def write_document[Flags](path: Path, document: Heading[Flags]) -> None:
 
 @contextmanager
 def shown_afterwards(text: str, *paths: Path | None, is_partial: bool) -> Iterator[None]:
-    """Print results after the block has written them to `paths`, or failed to, because the terminal may be
-    gone. They go to standard error if one of those is standard output. The files of a run that `is_partial`
-    are named last, on standard error, which outlasts a pipe. Raises ClickException."""
+    """Print `text` after the block, which writes the results to `paths`. The files come first because the
+    terminal may be gone, and the text is printed even if writing them fails. If one of the paths is standard
+    output, the text goes to standard error. If the run `is_partial`, a last line names the files. That line
+    goes to standard error, which still works after a pipe has closed. Raises ClickException."""
     files: list[str] = []
     try:
         yield
@@ -119,8 +120,8 @@ def shown_afterwards(text: str, *paths: Path | None, is_partial: bool) -> Iterat
 
 
 def read_document(path: Path) -> Heading[Mapping[str, object]]:
-    """Read a document that this program wrote. That of `disk` has only `kind` and `disk`. Raises
-    ClickException."""
+    """Read a document that this program wrote. The document for a `disk` run has only the fields `kind` and
+    `disk`. Raises ClickException."""
     try:
         document = json.loads(path.read_bytes())
     except OSError as error:

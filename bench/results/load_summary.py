@@ -65,11 +65,11 @@ def _latency_line(latency: Latencies, operations: int) -> str:
 
 
 def _generator_lines(generator: GeneratorFigures) -> list[str]:
-    used, waited = (
+    running, waited = (
         ", ".join(f"{share:.0%}" for share in shares)
         for shares in (generator["cpu_shares"], generator["wait_shares"])
     )
-    lines = [f"  load generation used {used} of a core, and waited for one {waited} of the time"]
+    lines = [f"  load generation used {running} of a core, and waited for one {waited} of the time"]
     if generator["limited"]:
         lines.append(
             "  LIMITED BY THE GENERATOR: these figures measure raftd-bench, not the server; give it more "

@@ -71,7 +71,7 @@ def latency_by_throughput(steps: Sequence[Step], bound_ms: float | None, long_ru
 
 
 def _curve(points: Sequence[tuple[float, float]], style: str) -> Iterator[str]:
-    yield from (_line(*one, *other, style) for one, other in pairwise(points))
+    yield from (_line(*start, *end, style) for start, end in pairwise(points))
     yield from (_dot(x, y, style) for x, y in points)
 
 

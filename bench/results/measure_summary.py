@@ -93,10 +93,10 @@ def min_rate_verdict(document: MeasureDocument) -> list[str]:
 
 
 def _failover_time(document: MeasureDocument) -> tuple[str, str]:
-    """The fault with the longest outage comes first."""
+    """Return the value and the detail of the key figure. The fault with the longest outage comes first."""
     medians = [
-        (its["summary_ms"]["unavailable"]["p50"] or 0.0, FAULT_WORDS[fault])
-        for fault, its in document["faults"].items()
+        (figures["summary_ms"]["unavailable"]["p50"] or 0.0, FAULT_WORDS[fault])
+        for fault, figures in document["faults"].items()
     ]
     if not medians and document["interrupted"]:
         return _UNMEASURED, "the run ended early"
@@ -162,12 +162,12 @@ def _failover_table(document: MeasureDocument) -> Table:
     rows = [
         (
             FAULT_WORDS[fault],
-            str(len(its["trials"])),
-            number(its["summary_ms"]["unavailable"]["p50"]),
-            number(its["summary_ms"]["unavailable"]["max"]),
-            f"{sum(its['errors'].values()):,}",
+            str(len(figures["trials"])),
+            number(figures["summary_ms"]["unavailable"]["p50"]),
+            number(figures["summary_ms"]["unavailable"]["max"]),
+            f"{sum(figures['errors'].values()):,}",
         )
-        for fault, its in document["faults"].items()
+        for fault, figures in document["faults"].items()
     ]
     header = ("the leader was", "trials", "median ms without a write", "worst", "failed writes")
     return Table(f"Failovers, during {FAILOVER_RATE:g} writes per second.", header, rows)
@@ -189,9 +189,12 @@ def caveats(document: MeasureDocument) -> list[str]:
         lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
     for run in document["throughput"].values():
         lines += _throughput_caveats(document, run)
-    if busy := [it for it in document["machines"] if it["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE]:
+    if busy := [
+        machine for machine in document["machines"] if machine["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE
+    ]:
         shares = "; ".join(
-            (f"{it['other_cpu_share']:.0%} on the machine of {_listed(it['programs'])}") for it in busy
+            (f"{machine['other_cpu_share']:.0%} on the machine of {_listed(machine['programs'])}")
+            for machine in busy
         )
         lines.append(
             "The figures are noisy, because something else used CPU time on "

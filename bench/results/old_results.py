@@ -16,8 +16,9 @@ def from_version_2(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _measure(document: dict[str, Any]) -> dict[str, Any]:
-    """The sustainable rate of 0.5.0 is not a throughput, so it is dropped, along with its bound. Of the
-    search for it, only the runs with real failures remain, so that the result still counts as failed."""
+    """Convert a `measure` document. Its "sustainable rate" cannot be compared with a throughput, so it is
+    dropped, along with its p99 bound. Of the runs that searched for that rate, only those with errors other
+    than overload are kept, so that a failed result still counts as failed."""
     attempts = [run for search in document.get("sustainable", {}).values() for run in search["attempts"]]
     failed = [run for run in attempts if not all(map(is_refusal, errors_of([run])))]
     return {

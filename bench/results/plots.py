@@ -113,10 +113,12 @@ def plot_failover(document: FailoverDocument, path: Path) -> None:
     milestones."""
     faults = document["faults"]
     figure, rows = new_figure(2, rows=len(faults))
-    for (timeline, distribution), (fault, its) in zip(rows, faults.items(), strict=True):
-        _draw_timeline(timeline, its["trials"])
-        _draw_milestones(distribution, its["trials"])
-        timeline.set_title(f"{display_name(fault)} of the leader, {len(its['trials'])} trials", fontsize=10)
+    for (timeline, distribution), (fault, figures) in zip(rows, faults.items(), strict=True):
+        _draw_timeline(timeline, figures["trials"])
+        _draw_milestones(distribution, figures["trials"])
+        timeline.set_title(
+            f"{display_name(fault)} of the leader, {len(figures['trials'])} trials", fontsize=10
+        )
     save_figure(figure, path)
 
 

@@ -55,7 +55,9 @@ def _draw_groups(axes: Any, document: CompareResults, labels: dict[str, str], va
     height = 0.85 / len(document["ways"])
     for position, (access_path, title) in enumerate(document["ways"].items()):
         cells = [cell(document["runs"], task, access_path) for task in labels]
-        values = {row: value for row, its in enumerate(cells) if its and (value := its.median(value_of))}
+        values = {
+            row: value for row, result in enumerate(cells) if result and (value := result.median(value_of))
+        }
         rows = [row + (position - (len(document["ways"]) - 1) / 2) * height for row in values]
         bars = axes.barh(rows, list(values.values()), height, color=COLOURS[access_path], label=title)
         axes.bar_label(bars, [number(value) for value in values.values()], padding=2, fontsize=7)
@@ -77,14 +79,14 @@ def _draw_percentiles(axes: Any, document: CompareResults, task: str) -> None:
     sample."""
     curves, colours = {}, []
     for access_path, title in document["ways"].items():
-        mine = [
+        runs = [
             run
             for run in document["runs"]
             if run["task"] == task and run["way"] == access_path and run["generator"] == "python"
         ]
-        if mine:
-            mine.sort(key=lambda run: float(run["ops_per_s"]))
-            curves[title] = mine[len(mine) // 2]["percentile_curve"]
+        if runs:
+            runs.sort(key=lambda run: float(run["ops_per_s"]))
+            curves[title] = runs[len(runs) // 2]["percentile_curve"]
             colours.append(COLOURS[access_path])
     draw_percentiles(axes, curves, colours)
     axes.set_title(f"{task}, Python generator", fontsize=9)
@@ -100,11 +102,11 @@ def _draw_reads(axes: Any, document: CompareResults) -> None:
 def draw_outages(axes: Any, title: str, access_paths: dict[str, PathFailovers]) -> None:
     """Draw a bar for each trial, as long as its time without a write."""
     row, ticks = 0, {}
-    for access_path, its in access_paths.items():
-        outages = [trial["unavailable_ms"] or 0.0 for trial in its["trials"]]
+    for access_path, figures in access_paths.items():
+        outages = [trial["unavailable_ms"] or 0.0 for trial in figures["trials"]]
         bars = axes.barh(range(row, row + len(outages)), outages, color=COLOURS[access_path])
         axes.bar_label(bars, [f"{number(ms)} ms" for ms in outages], padding=2, fontsize=7)
-        ticks[row + (len(outages) - 1) / 2] = its["title"].replace(", ", ",\n", 1)
+        ticks[row + (len(outages) - 1) / 2] = figures["title"].replace(", ", ",\n", 1)
         row += len(outages) + 1
     axes.set_title(f"{title.removesuffix(', ms')}\ntime without a write in each trial", fontsize=10)
     axes.set_yticks(list(ticks), list(ticks.values()), fontsize=9)

@@ -57,10 +57,12 @@ def reasons_not_to_compare(before: _Document, after: _Document, names: tuple[str
     """Return the reasons why two runs of the same kind cannot show a regression."""
     runs = zip(names, (before, after), strict=True)
     found = [f"{name} ended early" for name, document in runs if document.get("interrupted")]
-    one, other = _conditions(before), _conditions(after)
-    for name in one | other:
-        first, second = one.get(name), other.get(name)
-        if first != second and not (name == "p99_ms" and None in (first, second)):  # a converted one has none
+    old, new = _conditions(before), _conditions(after)
+    for name in old | new:
+        first, second = old.get(name), new.get(name)
+        if first != second and not (
+            name == "p99_ms" and None in (first, second)
+        ):  # converted results have no bound
             found.append(f"{name} differs ({first or 'none'} and {second or 'none'})")
     if not found and not changes(before, after):
         found.append("they have no figure in common that could get worse")
@@ -122,12 +124,15 @@ def failures(document: Any) -> Iterator[str]:
         case "compare":
             errors = errors_of(run for run in document["runs"] if run["way"] != PEER)
             ours = (
-                its for paths in document["failover"].values() for path, its in paths.items() if path != PEER
+                figures
+                for paths in document["failover"].values()
+                for path, figures in paths.items()
+                if path != PEER
             )
-            has_problems = any(its["problems"] for its in ours)
+            has_problems = any(figures["problems"] for figures in ours)
         case "kubernetes":
             errors = errors_of(document["operations"].values())
-        case _:  # the errors of a failover are its fault's
+        case _:  # in a failover run, the injected fault causes errors
             errors = errors_of([])
     if failure := failure_of(errors):
         yield failure
@@ -167,10 +172,10 @@ def _compare_figures(document: CompareDocument) -> Iterator[Figure]:
     ours = {path: title for path, title in document["ways"].items() if path not in (PEER, "third")}
     for path, title in ours.items():
         for task in task_names(document["runs"]):
-            if its := cell(document["runs"], task, path):
-                yield Figure(f"throughput ({task}: {title})", its.median(rate_of), is_rate=True)
-                yield Figure(f"median latency ({task}: {title})", its.median(p50_of))
-                yield Figure(f"p99 latency ({task}: {title})", its.median(p99_of))
+            if result := cell(document["runs"], task, path):
+                yield Figure(f"throughput ({task}: {title})", result.median(rate_of), is_rate=True)
+                yield Figure(f"median latency ({task}: {title})", result.median(p50_of))
+                yield Figure(f"p99 latency ({task}: {title})", result.median(p99_of))
         for fault, paths in document["failover"].items():
             if path in paths:
                 outage_ms = paths[path]["summary_ms"]["unavailable"]["p50"]

@@ -91,8 +91,8 @@ def spread(values: Sequence[float | None]) -> Spread:
     }
 
 
-def spread_text(its: Spread) -> str:
-    return " / ".join(number(its[column]) for column in SPREAD_COLUMNS)
+def spread_text(times: Spread) -> str:
+    return " / ".join(number(times[column]) for column in SPREAD_COLUMNS)
 
 
 def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
@@ -104,12 +104,14 @@ def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
         if (etcd := document.get("etcd")) and fault in etcd["faults"]:
             faults[f"{display_name(fault)}, etcd {etcd['version']}"] = etcd["faults"][fault]
     rows = [
-        [title, *(_cell(its["summary_ms"][name], len(its["trials"])) for its in faults.values())]
+        [title, *(_cell(figures["summary_ms"][name], len(figures["trials"])) for figures in faults.values())]
         for name, title in TITLES.items()
-        if any(its["summary_ms"][name]["seen"] for its in faults.values())
+        if any(figures["summary_ms"][name]["seen"] for figures in faults.values())
     ]
-    rows.append(["trials", *(str(len(its["trials"])) for its in faults.values())])
-    rows.append(["errors seen by clients", *(f"{sum(its['errors'].values()):,}" for its in faults.values())])
+    rows.append(["trials", *(str(len(figures["trials"])) for figures in faults.values())])
+    rows.append(
+        ["errors seen by clients", *(f"{sum(figures['errors'].values()):,}" for figures in faults.values())]
+    )
     title = (
         f"Failures of the leader, {flags['rate']:g} writes/s by {flags['protocol']} protocol: "
         f"ms since the {'last write before the fault' if 'endpoints' in flags else 'fault'}, p50 / p95 / max"
@@ -117,19 +119,19 @@ def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
     return [(title, draw(["", *faults], rows))]
 
 
-def _cell(its: Spread, trials: int) -> str:
-    if not its["seen"]:
+def _cell(times: Spread, trials: int) -> str:
+    if not times["seen"]:
         return ""
-    text = spread_text(its)
-    return text if its["seen"] == trials else f"{text} ({its['seen']:g} of {trials})"
+    text = spread_text(times)
+    return text if times["seen"] == trials else f"{text} ({times['seen']:g} of {trials})"
 
 
 def notes(document: FailoverDocument) -> list[str]:
     """Return the notes to print below the table, including the result of the history check."""
     lines = [
         f"{display_name(fault)}: {count:,} × {text}"
-        for fault, its in document["faults"].items()
-        for text, count in its["errors"].items()
+        for fault, figures in document["faults"].items()
+        for text, count in figures["errors"].items()
     ]
     lines.append(
         f"{document['acknowledged']:,} writes acknowledged, {document['refused']:,} definitely not done, "

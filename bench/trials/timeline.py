@@ -95,8 +95,8 @@ def change_after(events: Iterable[Event], fault: float, old_leader: str, old_ter
     detected = next((event.at for event in ordered if _detects_failure(event, old_leader)), None)
     tables: dict[str, float] = {}
     for event in ordered:
-        names_it = event.name == log_events.LEADER_CHANGED and "address" in event.fields
-        if names_it and event.fields.get("term") == term:
+        names_leader = event.name == log_events.LEADER_CHANGED and "address" in event.fields
+        if names_leader and event.fields.get("term") == term:
             tables.setdefault(event.process, event.at)
     return Change(elected.process, term, detected, elected.at, tables)
 

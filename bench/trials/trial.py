@@ -111,8 +111,8 @@ class FailoverRun:
                 await trio.sleep(config.FAILOVER_LEAD_S + self.source.random() * CRASH_SPREAD_S)
                 fault_at = time.time()
                 self.fault.inject(self.cluster, leader)
-                # Only after the last write has ended: a leader that woke up earlier would answer calls that
-                # a vanished machine never does.
+                # Heal only after the last write has ended. A frozen leader that woke up earlier would answer
+                # pending calls, which a vanished machine never does.
                 afterwards.push_async_callback(self._heal, leader)
                 await self._until_recovered(trial, probe, logs, fault_at, old_term)
                 change = _read_change(logs, fault_at, leader, old_term)
