@@ -97,7 +97,11 @@ def _judge(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str], to
 
 
 def _read(path: Path) -> _AnyDocument:
-    """Return a document that has all that a comparison needs. Raises ClickException."""
+    """Return a document that has all that a comparison needs. Raises ClickException.
+
+    The document is validated by comparing it with itself. Checking it against its TypedDict would also reject
+    older results that only lack fields which a comparison does not read, such as flags that were added later.
+    """
     document = read_document(path)
     with refused_if_damaged(str(path)):
         if document["kind"] not in _ROWS:
