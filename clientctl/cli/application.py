@@ -44,7 +44,7 @@ def run(arguments: Sequence[str], *, as_etcdctl: bool = False) -> int:
             return _report_as_etcdctl(error)
         if arguments:
             say(_usage_line(error))
-        else:  # not before `main`, which shell completion also calls without arguments
+        else:  # checked only now, because shell completion also calls `main` without arguments
             say(click.Context(root, info_name=name, **root.context_settings).get_help())
         return USAGE
     except click.Abort:

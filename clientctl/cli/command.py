@@ -68,7 +68,8 @@ def subcommand(
 
 
 def _has_notable_default(option: click.Option) -> bool:
-    """False for a default that only means that the flag is not given, or that the help names already."""
+    """True if the help should show the option's default. It should not if the default only means "not given",
+    or if the help text mentions it already."""
     if option.is_flag or "default" in (option.help or ""):
         return False
     return isinstance(option.default, str | int | float) and option.default not in _UNSET
@@ -89,8 +90,9 @@ def with_client[Value](
     writes: bool = False,
     waits: bool = False,
 ) -> Value:
-    """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
-    cluster itself, it also runs when no server answers the login; its calls then log in.
+    """Run `operate` with a client in a new Trio event loop, and return its result. With `waits`, `operate`
+    does its own waiting for the cluster, so it runs even if no server answers the login. Its first successful
+    call then logs in.
 
     Raises `Interrupted`, or click's UsageError if the settings conflict.
     """
@@ -105,7 +107,8 @@ def run_on_trio[Value](
     waits: bool = False,
     session: tuple[int, int] | None = None,
 ) -> Value:
-    """`session` has the arguments of `Client.continue_session`."""
+    """Log in, and run `operate` in a new Trio event loop. `waits` is as in `with_client`. `session` has the
+    arguments of `Client.continue_session`, if the fast start has left a write in doubt."""
     client = CommandClient(settings)
     if session:
         client.continue_session(*session)
@@ -115,7 +118,7 @@ def run_on_trio[Value](
             try:
                 await client.sign_in()
             except NotDone as error:
-                if session:  # its write has been sent
+                if session:  # the fast start has already sent a write, which may have been executed
                     raise OutcomeUnknown.from_status(error.as_status()) from None
                 if not waits or isinstance(error, InvalidRequest):
                     raise
@@ -154,7 +157,8 @@ async def until_signal[Value](
     operate: Callable[[], Awaitable[Value]], *, unless_ignored: bool = False
 ) -> Value | None:
     """Run `operate` and return its result. On SIGINT or SIGTERM, cancel it and return None. With
-    `unless_ignored`, an ignored SIGINT stays so, for the commands that `operate` starts."""
+    `unless_ignored`, a SIGINT that is being ignored stays ignored, so that the commands which `operate`
+    starts inherit that."""
     is_ignored = unless_ignored and signal.getsignal(signal.SIGINT) == signal.SIG_IGN
     with trio.open_signal_receiver(signal.SIGTERM, *(() if is_ignored else (signal.SIGINT,))) as signals:
         return await race(lambda: anext(signals), operate)
@@ -201,7 +205,7 @@ async def until_stdout_closes(operate: Callable[[], Awaitable[int]]) -> int:
         return await operate()
 
     async def wait_for_pipe_closed() -> None:
-        while IS_WINDOWS:  # where a thread writes, and only that notices
+        while IS_WINDOWS:  # there, only the thread that writes the output notices a closed pipe
             await trio.sleep(_OUTPUT_CHECK_S)
             drain(0)
         # The write end of a pipe becomes readable when the read end is closed.

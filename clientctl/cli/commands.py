@@ -103,4 +103,4 @@ SUBJECTS: Final = {
 COMMANDS: Final = {name: entry for entries in SUBJECTS.values() for name, entry in entries.items()} | {
     "migrate": Entry("program.help", "Explain how to migrate data from etcd's v2 API.")
 }
-"""The help omits the last, which only etcdctl's scripts call."""
+"""All commands. The help omits `migrate`, which only scripts for etcdctl call."""

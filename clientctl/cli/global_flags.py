@@ -54,7 +54,8 @@ def global_options(*, is_root: bool) -> tuple[click.Option, ...]:
 
 @cache
 def directory_option(*, is_root: bool) -> click.Option:
-    """Return --dir. No variable or file sets it, so that no command turns to a production cluster unseen."""
+    """Return the option --dir. It cannot be set by a variable or a file, so that a command never reaches a
+    production cluster without the command line showing it."""
     return click.Option(
         ["--dir", "_directory"],
         metavar="DIR",
@@ -104,8 +105,8 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
 
 
 def settings_of(context: click.Context, default_file: str = "", *, only_nodes: bool = False) -> Settings:
-    """Return the effective settings for a command. `default_file` is read if it names no cluster. With
-    `only_nodes`, --dir selects no proxy."""
+    """Return the effective settings for a command. `default_file` is read if the user has named no cluster.
+    With `only_nodes`, --dir selects no proxy."""
     sources = _sources(context)
     base = operator_values(sources.directory, only_nodes=only_nodes) if sources.directory else {}
     try:

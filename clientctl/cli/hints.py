@@ -21,7 +21,8 @@ _BY_ETCD_TEXT: Final = {
         "and `clientctl user grant-role NAME ROLE` as root."
     ),
 }
-"""Without the codes, which a refused watch does not have."""
+"""Hints by error text. The status code is not compared, because a refused watch has etcd's text but not its
+code."""
 _DEFAULT_ADDRESS: Final = "127.0.0.1:2379"
 _CLIENT_METHODS: Final = r"/etcdserverpb\.\w+/(Range|Put|DeleteRange|Txn|Watch|Lease\w+|MemberList)"
 """Every client port has these, whatever the server's release."""
@@ -55,6 +56,7 @@ def hint_for(error: KeyValueError) -> str:
 
 
 def cause_first(error: KeyValueError) -> str:
-    """Begin an error's message with the revocation that has caused it, which a timeout would hide."""
+    """Return an error's message. If a revoked certificate has caused the error, say that first, because the
+    message may otherwise only mention a timeout."""
     is_revoked = errors.root_cause(error.as_status()).reason is Reason.CERTIFICATE_REVOKED
     return f"the certificate is revoked ({describe(error)})" if is_revoked else describe(error)

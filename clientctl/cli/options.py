@@ -16,8 +16,8 @@ from raftd.shared.settings.units import parse_duration, parse_size
 
 
 class WholeNumber(click.ParamType[int]):
-    """A number from `low` that fits into a signed integer of `bits`. Unlike click's ranges, it keeps that
-    limit out of the help, and out of messages that do not concern it."""
+    """An integer of at least `low` that fits into a signed integer of `bits` bits. Unlike click's ranges, it
+    mentions the huge upper limit neither in the help nor in the error for a number that is too small."""
 
     name = "integer"
 
@@ -49,7 +49,7 @@ class Quantity(click.ParamType[Any]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         is_whole = not isinstance(self._bounds, click.FloatRange)
-        with suppress(ValueError):  # unless it is a bare number
+        with suppress(ValueError):  # first try it as a bare number
             number: Any = int(value) if is_whole else float(value)
             if is_whole or not math.isnan(number):  # nan is within every range
                 return self._bounds.convert(number, param, ctx)
@@ -96,7 +96,8 @@ def parse_bytes(context: click.Context, parameter: click.Parameter, value: str |
 
 
 def parse_prefix(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes:
-    """Like `parse_bytes`, for a flag that confines what is written. An unset variable must not lift that."""
+    """Like `parse_bytes`, for a prefix that limits which keys are written. An empty value is refused, so that
+    an unset shell variable does not remove the limit."""
     if value == "" and not follows_etcdctl(context):
         raise click.BadParameter("it is empty; for no prefix, leave the flag out", context, parameter)
     return parse_bytes(context, parameter, value) or b""
@@ -122,7 +123,8 @@ def parse_text(context: click.Context, parameter: click.Parameter, value: str | 
 
 
 def parse_name(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes | None:
-    """Like `parse_bytes`, for a name that an unset shell variable must not stand for."""
+    """Like `parse_bytes`, but refuses an empty value, which most likely comes from an unset shell
+    variable."""
     if value == "":
         raise click.BadParameter("it is empty", context, parameter)
     return parse_bytes(context, parameter, value)
@@ -164,8 +166,9 @@ KEYS_TO_CHANGE = combined(
 def keys_to_change(
     key: bytes | None, range_end: bytes | None, prefix: bool, from_key: bool, is_range: bool, all_keys: bool
 ) -> tuple[bytes, bytes]:
-    """Return the `key` and `range_end` for a command that deletes, reverts or opens keys. An empty or a
-    surplus argument never selects more of them. Raises click's UsageError."""
+    """Return the `key` and `range_end` for a command that deletes keys, reverts them or grants access to
+    them. An empty or an extra argument is refused, so that it cannot select more keys by accident. Raises
+    click's UsageError."""
     context = click.get_current_context()
     check_range(range_end, prefix, from_key)
     if all_keys:
@@ -177,7 +180,9 @@ def keys_to_change(
         return key_range(b"", None, prefix=True, from_key=False)
     if key is None:
         raise click.MissingParameter(
-            ctx=context, param=next(it for it in context.command.params if it.name == "key"), param_hint="KEY"
+            ctx=context,
+            param=next(parameter for parameter in context.command.params if parameter.name == "key"),
+            param_hint="KEY",
         )
     if not follows_etcdctl(context):
         if not key:

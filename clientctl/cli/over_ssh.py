@@ -39,7 +39,8 @@ def operator_values(directory: str, *, only_nodes: bool) -> dict[str, Any]:
 
 
 def dialling(settings: Settings) -> Dial:
-    """Log in to the servers, until the command ends. Raises UsageError."""
+    """Return a dial function that tunnels over SSH. The logins stay open until the command ends. Raises
+    UsageError."""
     with _folders(settings.directory) as folders:
         return _logins(folders).dialling(settings.tls, renews_logins=True)
 
@@ -52,16 +53,18 @@ def backup_of(directory: str) -> tuple[str, str]:
 
 def _logins(folders: MachineFolders) -> Logins:
     context = click.get_current_context().find_root()
-    made: Logins | None = context.meta.get(_LOGINS)
-    if made is None:
-        made = context.with_resource(logins(folders.description.ssh_key, plans.progress))
-        context.meta[_LOGINS] = made
-        made.open(it for it in folders.in_service().machines if it.role is not Role.CLIENT)
-        if failure := made.failure_of_all():
+    connections: Logins | None = context.meta.get(_LOGINS)
+    if connections is None:
+        connections = context.with_resource(logins(folders.description.ssh_key, plans.progress))
+        context.meta[_LOGINS] = connections
+        connections.open(
+            machine for machine in folders.in_service().machines if machine.role is not Role.CLIENT
+        )
+        if failure := connections.failure_of_all():
             plans.progress(
                 f"Warning: no server is reachable over SSH, so connecting to the cluster directly: {failure}"
             )
-    return made
+    return connections
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from clientctl.tools.permissions import permissions_of, user_name
 from raftd.shared.pb.auth_pb2 import Permission
 
 SHOWN_RANGES_MAX: Final = 10
-"""For each kind of access."""
+"""The most key ranges that are shown for each kind of access."""
 _VERBS: Final = {Permission.READWRITE: "read and write", Permission.READ: "read", Permission.WRITE: "write"}
 
 
@@ -23,7 +23,7 @@ async def explain_denial(error: Exception, client: Client, settings: Settings) -
     with trio.move_on_after(settings.timeout), suppress(KeyValueError, OSError, ValueError):
         name = await user_name(settings.user_name, settings.cert)
         if (permissions := await permissions_of(client, name)) is None:
-            return  # it has all permissions, so the cause is another
+            return  # the user has all permissions, so the denial has another cause
         error.add_note(
             f"The user {name} may {describe(permissions)}. Granting more, like all administration, requires "
             "the root role."

@@ -30,8 +30,8 @@ _SYNONYMS = {
     "health": ("endpoint health",),
     "members": ("member list",),
 }
-"""What people who know other stores mean by a word: the first of these commands that the group has. By
-spelling alone, `delete` and `set` would lead to `undelete` and `setup`."""
+"""Command names from other stores, and the commands to suggest for each. The first one that the group has is
+suggested. A suggestion by spelling would turn `delete` and `set` into `undelete` and `setup`."""
 _INSTALLER_SYNONYMS = {
     **dict.fromkeys(("install", "deploy", "init"), ("setup and deliver",)),
     **dict.fromkeys(("upgrade", "update"), ("deliver --upgrade",)),
@@ -68,8 +68,9 @@ class InvalidInput(click.UsageError):
 
 
 class Command(click.Command):
-    """A command whose boolean flags may take a value, such as `--prefix=false`. `dash_advice` is for one
-    whose arguments may begin with a dash, and are then mistaken for flags."""
+    """A command whose boolean flags may take a value, such as `--prefix=false`. If the command's arguments
+    may begin with a dash, and would then be taken for flags, `dash_advice` is added to the resulting
+    error."""
 
     def __init__(self, *arguments: Any, dash_advice: str = "", **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
@@ -101,7 +102,7 @@ class Command(click.Command):
             if isinstance(parameter, click.Option)
             for spelling in (*parameter.opts, *parameter.secondary_opts)
         }
-        positional = [it.name for it in self.params if isinstance(it, click.Argument)]
+        positional = [parameter.name for parameter in self.params if isinstance(parameter, click.Argument)]
         words = 0
         remaining = iter(arguments)
         for argument in remaining:
@@ -122,7 +123,8 @@ class Command(click.Command):
     def _needs_value(self, argument: str) -> bool:
         """Like `_takes_value`, but false if the flag may also stand alone."""
         return self._takes_value(argument) and not any(
-            argument in it.opts and getattr(it, "_flag_needs_value", False) for it in self.params
+            argument in parameter.opts and getattr(parameter, "_flag_needs_value", False)
+            for parameter in self.params
         )
 
     def _advice_on(self, flag: str, context: click.Context, arguments: Sequence[str]) -> str:
@@ -254,7 +256,7 @@ class CommandGroup(Command, click.Group):
             matches = [name for name in known if args[0] and name.startswith(args[0])]
             matches = [name for name in matches if not self.commands[name].hidden] or matches
             # `loc` is short for `lock`, although there is `locks` too.
-            matches = [name for name in matches if all(it.startswith(name) for it in matches)]
+            matches = [name for name in matches if all(other.startswith(name) for other in matches)]
             if len(matches) != 1:
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)
             args = [*matches, *args[1:]]
@@ -268,7 +270,7 @@ def is_etcdctl(context: click.Context) -> bool:
 
 def follows_etcdctl(context: click.Context) -> bool:
     """True if the program was invoked as etcdctl, for a command that etcdctl has. It then accepts the
-    mistakes that etcdctl accepts."""
+    questionable arguments that etcdctl accepts, such as an empty key."""
     return is_etcdctl(context) and context.find_root().invoked_subcommand not in _NOT_IN_ETCDCTL
 
 

@@ -18,7 +18,7 @@ def password_of(settings: Settings) -> str:
     if not name or password is not None:
         return password or ""
     answers: dict[object, str] = _command_state().setdefault("clientctl.passwords", {})
-    account = name, frozenset(settings.endpoints)  # a hand-over may reorder them
+    account = name, frozenset(settings.endpoints)  # the fast start may reorder the endpoints
     if account not in answers:
         answers[account] = ask(f"Password of {name}")
     if not answers[account]:

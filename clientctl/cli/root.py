@@ -44,7 +44,11 @@ class _Root(CommandGroup):
         expect."""
         rows = []
         for subject, entries in SUBJECTS.items():
-            rows += [("", ""), (f"[{subject}]", ""), *((name, it.summary) for name, it in entries.items())]
+            rows += [
+                ("", ""),
+                (f"[{subject}]", ""),
+                *((name, entry.summary) for name, entry in entries.items()),
+            ]
         with formatter.section("Commands"):
             formatter.write_dl(rows[1:], col_max=max(map(len, COMMANDS)))
 

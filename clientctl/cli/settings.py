@@ -37,7 +37,7 @@ class Settings(NamedTuple):
     insecure_skip_tls_verify: bool = False
     debug: bool = False
     directory: str = ""
-    """That of `setup`, if the servers are to be reached over SSH."""
+    """The directory of `setup` (--dir), if the servers are to be reached over SSH."""
     as_etcdctl: bool = False
     """True if the program was invoked as etcdctl, and so uses its exit statuses and messages."""
 
@@ -53,7 +53,8 @@ class Settings(NamedTuple):
 
     @property
     def hex_leases(self) -> bool:
-        """True if JSON has lease ids as --lease takes them. As numbers, they are too large for jq."""
+        """True if JSON shows lease ids as hexadecimal strings, as --lease takes them. As numbers, they are
+        too large for jq."""
         return self.hex and not self.as_etcdctl
 
     @property
@@ -92,5 +93,5 @@ class Settings(NamedTuple):
 
 def settings_from(values: Mapping[str, Any], *, as_etcdctl: bool = False) -> Settings:
     """Build settings from flag values, ignoring flags that have no effect."""
-    used = {name: value for name, value in values.items() if name in Settings._fields}
-    return Settings(**used, as_etcdctl=as_etcdctl)
+    known = {name: value for name, value in values.items() if name in Settings._fields}
+    return Settings(**known, as_etcdctl=as_etcdctl)

@@ -21,9 +21,9 @@ class Target(Enum):
     """What a command acts on."""
 
     SERVERS = auto()
-    """Those of the endpoints, or of --dir."""
+    """The servers that the endpoints or --dir name."""
     MACHINES = auto()
-    """Those of a directory of `setup`, over SSH."""
+    """The machines described in a directory of `setup`, over SSH."""
     DIRECTORY = auto()
     """The files in a directory of `setup` or `certs init`."""
     ARGUMENTS = auto()
@@ -82,7 +82,7 @@ def decide_target(context: click.Context, formats: Collection[str]) -> Settings:
             raise click.UsageError("--password has no effect without a user; give --user")
         if command == "snapshot save" and not names_cluster(context):
             _refuse_to_guess(settings)
-    # A format from a file or a variable is not meant for the commands that have only one.
+    # A command with only one format ignores a format that comes from a file or a variable.
     if formats and settings.write_out not in ("simple", *formats):
         raise UnsupportedFormat(settings.write_out)
     return settings
@@ -99,7 +99,7 @@ def _refuse_ignored_flags(
             reason = "has no hexadecimal output" if value and not _is_in(command, _HAVE_HEX) else ""
         elif target is Target.SERVERS:
             reason = ""
-        elif name in _TIMEOUTS:  # a command that makes no call exceeds none
+        elif name in _TIMEOUTS:  # harmless for a command that makes no call
             reason = "has its own timeouts" if target is Target.MACHINES and command != "doctor" else ""
         elif target is Target.ARGUMENTS:
             reason = "does not contact a cluster"
@@ -114,18 +114,21 @@ def _is_in(command: str, names: Collection[str]) -> bool:
 
 
 def _refuse_remote_backup(directory: str, url: str) -> None:
-    """A cluster's backup in a directory can be read only on the machine that has it."""
-    own, machine = backup_of(directory)
+    """Raise UsageError if `url` is the cluster's backup directory on another machine, which cannot be read
+    from here."""
+    backup_url, machine = backup_of(directory)
     is_there = os.path.exists(_BACKUP_SETTINGS) and os.path.isdir(url)
-    if own.startswith("/") and os.path.normpath(url) == os.path.normpath(own) and not is_there:
+    if backup_url.startswith("/") and os.path.normpath(url) == os.path.normpath(backup_url) and not is_there:
         raise click.UsageError(
-            f"{own} is on {machine}, and --dir does not read it over SSH; run this on {machine}, with sudo "
-            "and without --dir"
+            f"{backup_url} is on {machine}, and --dir does not read it over SSH; run this on {machine}, with "
+            "sudo and without --dir"
         )
 
 
 def _refuse_to_guess(settings: Settings) -> None:
-    """Beside a delivered cluster's directory, a trial node's state must not replace its snapshot."""
+    """Raise UsageError if `snapshot save` would use the default endpoint although a delivered cluster's
+    directory is here. A snapshot of a local trial node could otherwise overwrite a snapshot of that
+    cluster."""
     directory = find_directory(None)
     if (
         settings.endpoints == Settings().endpoints

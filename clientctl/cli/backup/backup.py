@@ -331,7 +331,8 @@ def _restore(
 def _write_moment(
     repository: Repository, timeline: Timeline, rev: int | None, to: int | None, file: Path, reached: int
 ) -> Restored:
-    """A state that has failed its verification is restored only if it is asked for by its revision."""
+    """Restore the chosen moment into `file`. A state that has failed its verification is restored only if
+    --rev asks for it."""
     moment = find_moment(repository, timeline, rev, to)
     try:
         timeline = trusted(repository, timeline, moment)

@@ -158,8 +158,8 @@ def _restore(
         command.append(f"--bump-revision={bump_revision or 0}")
     ended = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
     if ended.returncode:
-        said = ended.stderr.strip() if ended.returncode > 0 else ""
-        say_error(said or f"the restore {describe_exit(ended.returncode)}; run it again")
+        message = ended.stderr.strip() if ended.returncode > 0 else ""
+        say_error(message or f"the restore {describe_exit(ended.returncode)}; run it again")
         return settings.not_done
     write_line(f"Restored {file} into {data_dir}")
     return DONE

@@ -96,7 +96,7 @@ async def _poll(client: CommandClient, endpoints: Sequence[str]) -> _Answers:
     """Return each server's status, or its error message."""
     answers: dict[int, StatusResponse | str] = {}
 
-    async def one(position: int, endpoint: str) -> None:
+    async def poll_server(position: int, endpoint: str) -> None:
         try:
             answers[position] = await client.progress(endpoint, CATCH_UP_REQUEST_S)
         except KeyValueError as error:
@@ -104,5 +104,5 @@ async def _poll(client: CommandClient, endpoints: Sequence[str]) -> _Answers:
 
     async with trio.open_nursery() as nursery:
         for position, endpoint in enumerate(endpoints):
-            nursery.start_soon(one, position, endpoint)
+            nursery.start_soon(poll_server, position, endpoint)
     return [(endpoint, answers[position]) for position, endpoint in enumerate(endpoints)]

@@ -154,8 +154,8 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
             after = await read_metric(settings.endpoints[0], _MEMORY, settings.tls, networks)
         finally:
             await keys.delete()
-        used = f"PASS: Approximate system memory used : {(after - before) / (1 << 20):.2f} MB."
-        _show(*(_errors(measured) or [used]))
+        verdict = f"PASS: Approximate system memory used : {(after - before) / (1 << 20):.2f} MB."
+        _show(*(_errors(measured) or [verdict]))
         return not measured.errors
 
     return DONE if with_client(settings, check, writes=True) else NEGATIVE

@@ -134,8 +134,10 @@ def _revocation_lists_beside(certificate: str) -> list[RevocationList]:
 
 
 def _expiry_warning(path: str) -> str:
-    own = parse_certificate(Path(path).read_bytes())
-    return expiry_warning(path, own.not_valid_before_utc, own.not_valid_after_utc, datetime.now(UTC))
+    certificate = parse_certificate(Path(path).read_bytes())
+    return expiry_warning(
+        path, certificate.not_valid_before_utc, certificate.not_valid_after_utc, datetime.now(UTC)
+    )
 
 
 def _is_local(found: ClusterStatus) -> bool:
@@ -175,7 +177,9 @@ def _print(diagnosis: Diagnosis, *, as_json: bool) -> None:
         problems = [problem._asdict() for problem in diagnosis.problems]
         write(replies.json_line(diagnosis._asdict() | {"problems": problems}))
         return
-    lines = [f"{it.subject}: {it.problem}. Remedy: {it.remedy}." for it in diagnosis.problems]
+    lines = [
+        f"{problem.subject}: {problem.problem}. Remedy: {problem.remedy}." for problem in diagnosis.problems
+    ]
     lines.append(diagnosis.summary if diagnosis.problems else f"All is well. {diagnosis.summary}")
     write("".join(f"{_without_control_characters(line)}\n" for line in lines).encode())
 

@@ -86,11 +86,11 @@ def _status(settings: Settings, cluster: bool) -> int:
     found = [(response.endpoint, response.status) for response in responses if response.status]
 
     def fields() -> bytes:
-        return b"".join(status_lines(*one) for one in found)
+        return b"".join(status_lines(*pair) for pair in found)
 
-    headings, rows = list(replies.STATUS_HEADINGS), [replies.status_row(*one) for one in found]
+    headings, rows = list(replies.STATUS_HEADINGS), [replies.status_row(*pair) for pair in found]
     if any(response.name for response in responses):
-        # Scripts cut the lines by position, so there the name comes last.
+        # Scripts select the fields of the simple format by position, so in that format the name comes last.
         at = headings.index("ID") + 1 if settings.write_out == "table" else len(headings)
         headings.insert(at, "NAME")
         for row, response in zip(rows, [response for response in responses if response.status], strict=True):
@@ -188,7 +188,7 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
     found = [(response.endpoint, response.hash) for response in responses if response.hash]
 
     def fields() -> bytes:
-        return b"".join(hash_lines(*one) for one in found)
+        return b"".join(hash_lines(*pair) for pair in found)
 
     write_rows(
         settings,
@@ -219,7 +219,7 @@ def _query_each(
 ) -> Sequence[_Response]:
     """Query all endpoints, and return their responses in endpoint order."""
 
-    async def one(client: FastStartClient, response: _Response) -> None:
+    async def timed_query(client: FastStartClient, response: _Response) -> None:
         start = time.monotonic()
         try:
             await query(client, response)
@@ -229,7 +229,7 @@ def _query_each(
 
     async def query_all(client: FastStartClient) -> Sequence[_Response]:
         responses = [_Response(endpoint) for endpoint in await servers(client, settings, cluster=cluster)]
-        await client.for_each(partial(one, client), responses)
+        await client.for_each(partial(timed_query, client), responses)
         return responses
 
     return with_fast_start(settings, query_all)

@@ -102,8 +102,8 @@ def _measures(row: ClientUsage | PrefixUsage) -> dict[str, float]:
 
 
 def _ranked(rows: Sequence[Any], sort: str | None) -> list[Any]:
-    """Sort rows by one measure, or by how close they come to the highest in any, so that each measure's
-    leader is near the top."""
+    """Sort rows by the measure `sort`. Without one, sort each row by the measure in which it comes closest to
+    the maximum, so that the top row of every measure is near the top."""
     measured = [_measures(row) for row in rows]
     highest = {name: max((measures[name] for measures in measured), default=0) or 1 for name in _MEASURES}
 
@@ -130,23 +130,33 @@ def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
     return "\n".join(parts)
 
 
-def _client_row(it: ClientUsage) -> list[str]:
-    name = it.name + (f" at {it.address}" if it.address and not it.name.endswith(it.address) else "")
-    name += f" via {', '.join(it.via)}" if it.via else ""
-    sizes = format_size(round(it.received_bytes_per_second)), format_size(round(it.sent_bytes_per_second))
-    counts = [f"{count:,}" for count in (it.in_flight, it.watches, it.connections)]
+def _client_row(client: ClientUsage) -> list[str]:
+    name = client.name + (
+        f" at {client.address}" if client.address and not client.name.endswith(client.address) else ""
+    )
+    name += f" via {', '.join(client.via)}" if client.via else ""
+    sizes = (
+        format_size(round(client.received_bytes_per_second)),
+        format_size(round(client.sent_bytes_per_second)),
+    )
+    counts = [f"{count:,}" for count in (client.in_flight, client.watches, client.connections)]
     return [
-        _rate(it.calls_per_second),
+        _rate(client.calls_per_second),
         *sizes,
         *counts,
-        _rate(it.refusals_per_second),
+        _rate(client.refusals_per_second),
         printable(name.encode()),
     ]
 
 
-def _prefix_row(it: PrefixUsage) -> list[str]:
-    figures = _rate(it.calls_per_second), format_size(round(it.bytes_per_second)), f"{it.watches:,}"
-    return [*figures, _rate(it.refusals_per_second), printable(it.prefix), printable(it.client.encode())]
+def _prefix_row(usage: PrefixUsage) -> list[str]:
+    figures = _rate(usage.calls_per_second), format_size(round(usage.bytes_per_second)), f"{usage.watches:,}"
+    return [
+        *figures,
+        _rate(usage.refusals_per_second),
+        printable(usage.prefix),
+        printable(usage.client.encode()),
+    ]
 
 
 def _rate(per_second: float) -> str:
@@ -236,8 +246,8 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
         )
         return DONE
 
-    def row(some: Sequence[Any], name: str) -> list[str]:
-        keys, live, history = (sum(folder[column] for folder in some) for column in (1, 2, 3))
+    def row(group: Sequence[Any], name: str) -> list[str]:
+        keys, live, history = (sum(folder[column] for folder in group) for column in (1, 2, 3))
         return [f"{keys:,}", format_size(live), format_size(history), name]
 
     shown, rest = folders[: limit or None], folders[limit or len(folders) :]

@@ -43,7 +43,7 @@ class _TransientError(Exception):
 
 
 class FastStartClient(ClusterCalls, StoreCalls):
-    """The client of a command that runs by `with_fast_start`. Such a command must await nothing but this
+    """The client of a command that `with_fast_start` runs. Such a command must await nothing but this
     client's methods, because there is no event loop until one of them hands over. Until then, all calls have
     the settings' timeout."""
 
@@ -51,7 +51,8 @@ class FastStartClient(ClusterCalls, StoreCalls):
         self.endpoints = settings.endpoints
         self.full: Client | None = None
         self.session_in_doubt: tuple[int, int] | None = None
-        """The session of a write without a result, which the full client must continue."""
+        """If a write was sent and its result is unknown: its session and lineage, in which the full client
+        must resend it."""
         self.is_first_endpoint_stalled = False
         self._settings = settings
         self._connections: dict[tuple[str, ...], BlockingConnection] = {}
@@ -69,8 +70,9 @@ class FastStartClient(ClusterCalls, StoreCalls):
         return self.full
 
     async def for_each[Item](self, read: Callable[[Item], Awaitable[None]], items: Sequence[Item]) -> None:
-        """Call `read` with each item: in turn, but concurrently after a transient error. It may be
-        repeated."""
+        """Call `read` with each item. The calls run one after another until the full client takes over, and
+        concurrently from then on. The call that causes the handover is restarted, so `read` must be safe to
+        repeat."""
         left = list(items)
         while left and self.full is None:
             steps = read(left[0]).__await__()
@@ -105,10 +107,11 @@ class FastStartClient(ClusterCalls, StoreCalls):
     ) -> Any:
         def attempt() -> Any:
             endpoints = self.endpoints if endpoint is None else (endpoint,)
-            # Once it is sent, the call cannot move to another server. So this one must first show a leader.
+            # Once the call is sent, it cannot move to another server. So first check that this server knows a
+            # leader.
             with suppress(NotDone):
                 if (table := self._table(endpoints)) is None or table.leader:
-                    return self._call_to_its_end(endpoints, method, request)
+                    return self._call_without_retry(endpoints, method, request)
             raise _TransientError
 
         return await self._try_or_hand_over(
@@ -116,7 +119,7 @@ class FastStartClient(ClusterCalls, StoreCalls):
         )
 
     async def _alarm(self, request: AlarmRequest, timeout: Duration | None) -> AlarmResponse:
-        if request.action != AlarmRequest.GET:  # only the first reply names an alarm that was cleared
+        if request.action != AlarmRequest.GET:  # not repeatable: a second reply would omit cleared alarms
             await self.hand_over()
         return await super()._alarm(request, timeout)
 
@@ -192,18 +195,20 @@ class FastStartClient(ClusterCalls, StoreCalls):
         return None
 
     def _try(
-        self, endpoints: Sequence[str], method: MethodDescriptor, request: Message, *answers: int
+        self, endpoints: Sequence[str], method: MethodDescriptor, request: Message, *final_codes: int
     ) -> Any:
-        """Make a call that is safe to repeat. Raises `NotDone` for the status codes `answers`, and
+        """Make a call that is safe to repeat. Raises `NotDone` if it fails with one of the `final_codes`, and
         `_TransientError` for any other failure."""
         try:
             return self._connection(endpoints).call(method, request, _metadata(endpoints, request))
         except OSError as error:
-            if isinstance(error, CallFailed) and error.ended.code in answers:
+            if isinstance(error, CallFailed) and error.ended.code in final_codes:
                 raise not_done(error.ended.code, error.ended.text) from None
             raise _TransientError from None
 
-    def _call_to_its_end(self, endpoints: Sequence[str], method: MethodDescriptor, request: Message) -> Any:
+    def _call_without_retry(
+        self, endpoints: Sequence[str], method: MethodDescriptor, request: Message
+    ) -> Any:
         """Make a call that is not safe to repeat. Raises `NotDone` or `OutcomeUnknown`."""
         timeout_s = self._settings.timeout
         metadata = {**_metadata(endpoints, request), "grpc-timeout": timeout_header(timeout_s)[1].decode()}

@@ -59,14 +59,14 @@ class BlockingConnection:
     def call(
         self, method: MethodDescriptor, request: Message, metadata: Mapping[str, str], timeout_s: float = 0
     ) -> Any:
-        """Send one request, and return the first reply. `timeout_s` is as in `allow`."""
+        """Send one request, and return the first reply. `timeout_s` is as in `set_timeout`."""
         self.begin(method, metadata)
-        self.allow(timeout_s)
+        self.set_timeout(timeout_s)
         self.send(request, is_last=True)
         return self.receive()
 
     def begin(self, method: MethodDescriptor, metadata: Mapping[str, str]) -> None:
-        """Begin a call, and cancel the last one unless it has ended."""
+        """Begin a call, and cancel the previous call unless it has ended."""
         if self._stream is not None:
             self._http2.reset(self._stream, ErrorCode.CANCEL)
         self._messages.clear()
@@ -74,7 +74,7 @@ class BlockingConnection:
         path, pairs = f"/{method.containing_service.full_name}/{method.name}", {**self.metadata, **metadata}
         self._stream = self._http2.open(request_block(path, self._address, self._scheme, pairs.items()))
 
-    def allow(self, seconds: float = 0) -> float:
+    def set_timeout(self, seconds: float = 0) -> float:
         """Set the timeout of the next round trip, and return it. By default it is short."""
         seconds = seconds or self._step_s
         self._until = time.monotonic() + seconds

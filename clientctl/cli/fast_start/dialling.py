@@ -27,9 +27,9 @@ _Attempt = Generator[tuple[socket.socket, int], None, socket.socket]
 def dial(
     settings: Settings, endpoints: Sequence[str], preface: bytes, silence_s: float
 ) -> tuple[str, socket.socket]:
-    """Return the address of a live server, and a socket on which it has been sent only `preface`.
+    """Return the address of a live server, and a socket to it on which only `preface` has been sent.
 
-    Raises TimeoutError after `silence_s` without a sign of life from any, OSError if all have failed, and
+    Raises TimeoutError if no server has responded for `silence_s`, OSError if all attempts have failed, and
     ValueError for settings that the full client must handle, or refuse.
     """
     attempts = _attempts(settings, endpoints, preface)
@@ -47,11 +47,11 @@ def dial(
                 break
             for address, attempt in due:
                 try:
-                    with suppress(OSError):  # the full client explains it, if no other endpoint answers
+                    with suppress(OSError):  # if all endpoints fail, the full client reports why
                         waiting.register(*next(attempt), (address, attempt))
                 except StopIteration as connected:
-                    # raftd refuses an incompatible certificate itself, so only other servers are worth the
-                    # parsing.
+                    # Checking our certificate means parsing it, which is slow. raftd refuses an incompatible
+                    # one itself, so the warning is only needed for other servers.
                     if settings.cert and not tls.is_of_raftd(connected.value):
                         warn_of_certificate(settings.tls)
                     return address, connected.value
@@ -74,7 +74,8 @@ def _attempts(settings: Settings, endpoints: Sequence[str], preface: bytes) -> I
     ):
         raise ValueError("the full client handles these flags")
     networks, context = networks_of(settings.plaintext_networks), None
-    # All of them, or the full client might refuse the settings after a write has been sent.
+    # Validate all endpoints now. Otherwise, the full client might refuse the settings after a write has been
+    # sent.
     parse_endpoints(settings.endpoints)
     check_transport(settings.endpoints, settings.tls, networks)
     if settings.tls:
@@ -85,7 +86,7 @@ def _attempts(settings: Settings, endpoints: Sequence[str], preface: bytes) -> I
             raise ValueError("the fast start is for TCP")
         with suppress(socket.gaierror):
             _, port = split_address(address)
-            # As text, the name would load the IDNA codec.
+            # Pass an ASCII name as bytes, because a str would load the IDNA codec, which slows the start.
             name = host.encode() if host.isascii() else host
             for family, _, _, _, target in socket.getaddrinfo(name, port, type=socket.SOCK_STREAM):
                 if context or allows(networks, str(target[0])):

@@ -18,7 +18,7 @@ def with_fast_start[Value](
     settings: Settings, operate: Callable[[FastStartClient], Awaitable[Value]], *, writes: bool = False
 ) -> Value:
     """Like `with_client`, for a function that awaits nothing but its client. Trio is imported only if that
-    hands over."""
+    client hands over to the full one."""
     client = FastStartClient(settings)
 
     async def run() -> Value:
@@ -40,13 +40,14 @@ def with_fast_start[Value](
         except StopIteration as finished:
             return cast(Value, finished.value)
         first, *others = settings.endpoints
-        # A server that greets, but leaves the login unanswered, would win the race again.
+        # Move a stalled endpoint to the end. If its server accepts connections but leaves the login
+        # unanswered, the full client would otherwise pick it again.
         client.endpoints = (*others, first) if client.is_first_endpoint_stalled else settings.endpoints
         moved = settings._replace(endpoints=client.endpoints)
         try:
             return run_on_trio(moved, take_over, session=client.session_in_doubt)
         except NotDone as error:
-            if client.full is None:  # the login has failed, and only the command knows how far it has come
+            if client.full is None:  # the login has failed; only the command knows what it has done so far
                 try:
                     steps.throw(error)
                 except StopIteration as finished:

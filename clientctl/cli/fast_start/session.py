@@ -23,6 +23,8 @@ _CLOSE_S: Final = 0.1
 
 
 class OneWrite:
+    """Registers a session, executes one write in it, and closes the session."""
+
     def __init__(self, kind: Kind, request: Message) -> None:
         self._kind, self._request = kind, request
         self.session_in_doubt: tuple[int, int] | None = None
@@ -45,7 +47,7 @@ class OneWrite:
         if result.outcome == Outcome.NOT_DONE:
             self.session_in_doubt = None
         reply = _body(result)
-        with suppress(OSError):  # the session then expires
+        with suppress(OSError):  # if closing fails, the session expires by itself
             _result(connection, session, _FIRST + 1, Kind.CLOSE, timeout_s=_CLOSE_S)
         return reply
 
@@ -67,7 +69,7 @@ def _result(
     timeout_s: float = 0,
 ) -> Result:
     """Send a command, and return its result. Raises OSError."""
-    command = Command(number, kind, request, max(1, int(1000 * connection.allow(timeout_s))))
+    command = Command(number, kind, request, max(1, int(1000 * connection.set_timeout(timeout_s))))
     connection.send(encode_request([Batch.of(session, number if session else 0, [command])]))
     while True:
         reply = connection.receive()

@@ -18,7 +18,8 @@ lazy from clientctl.cli.settings import Settings
 
 
 def context_of(settings: Settings) -> ssl.SSLContext:
-    """Raises ValueError or OSError for files that cannot be used."""
+    """Return the TLS context for these settings. Raises ValueError or OSError for files that cannot be
+    used."""
     if bool(settings.cert) != bool(settings.key):
         raise ValueError("a certificate needs its key")
     try:
@@ -35,13 +36,14 @@ def context_of(settings: Settings) -> ssl.SSLContext:
 def wrapped(context: ssl.SSLContext, connected: socket.socket, host: str) -> ssl.SSLSocket:
     """Return the socket that replaces `connected`, and is ready for `handshake`."""
     name = indicated_name(host)
-    # As text, the name would load the IDNA codec.
+    # Pass an ASCII name as bytes, because a str would load the IDNA codec, which slows the start.
     encoded = name.encode() if name and name.isascii() else name
     return context.wrap_socket(connected, server_hostname=encoded, do_handshake_on_connect=False)
 
 
 def handshake(secured: ssl.SSLSocket, host: str) -> Iterator[tuple[socket.socket, int]]:
-    """Shake hands, and yield each event to wait for. Raises OSError unless the server is `host`."""
+    """Perform the TLS handshake, and yield each socket event to wait for. Raises OSError unless the server is
+    `host`."""
     while True:
         try:
             secured.do_handshake()
@@ -54,5 +56,6 @@ def handshake(secured: ssl.SSLSocket, host: str) -> Iterator[tuple[socket.socket
 
 
 def is_of_raftd(secured: ssl.SSLSocket) -> bool:
-    """True if the server's certificate has a raftd identity. One from another CA may lack it."""
+    """True if the server's certificate has a raftd identity. A raftd whose certificate is from another CA may
+    lack that identity."""
     return b"raftd://" in (secured.getpeercert(binary_form=True) or b"")

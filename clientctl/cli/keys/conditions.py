@@ -68,7 +68,8 @@ async def _write_if[Reply: (PutResponse, DeleteRangeResponse)](
     request: PutRequest | DeleteRangeRequest,
     reply: Reply,
 ) -> Reply:
-    # A read within the transaction would take it off the fast start, because its reply could be large.
+    # The key is read separately if the condition fails. With a read inside, the transaction's reply could be
+    # large, and the fast start would have to hand over to the full client.
     done = await client.execute_txn(txn_request(conditions, [request]))
     for response in done.responses:
         reply.CopyFrom(

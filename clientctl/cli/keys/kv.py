@@ -62,7 +62,8 @@ lazy from raftd.shared.pb.rpc_pb2 import (
 
 _SORT_TARGETS = ("key", "version", "create", "modify", "value")
 _LIKE_SECONDS = r"[1-9]\d{0,6}"
-"""The lease ids that servers choose are much longer."""
+"""Matches a --lease that was probably meant as a number of seconds. The lease ids that servers choose are
+much longer."""
 _ORDERS = ("ascend", "descend")
 
 
@@ -242,7 +243,7 @@ def _put(
             return await put_if(client, conditions, request)
         except ConditionIsFalse:
             if ttl:
-                with suppress(KeyValueError):  # it has no key, and expires anyway
+                with suppress(KeyValueError):  # the lease has no key, and expires anyway
                     await client.lease_revoke(request.lease)
             raise
         except NotDone as error:
@@ -282,7 +283,8 @@ def _read_value(settings: Settings) -> bytes:
 
 
 def _is_input_an_empty_file() -> bool:
-    """Other empty input is more likely a missing argument, or the pipe from a command that has failed."""
+    """True if standard input is an empty regular file. Any other empty input more likely means a missing
+    argument, or a pipe from a command that has failed."""
     with suppress(OSError):
         found = os.fstat(sys.stdin.fileno())
         return stat.S_ISREG(found.st_mode) and not found.st_size
@@ -331,7 +333,8 @@ def _get_raw(settings: Settings, request: RangeRequest) -> int:
 
 
 async def _suggest_prefix(client: FastStartClient, absent: RangeRequest) -> None:
-    """Mention --prefix if keys begin with one that does not exist, or if it looks like a pattern."""
+    """Suggest --prefix for a key that does not exist, if other keys begin with it or if it ends with a
+    `*`."""
     if absent.key.endswith(b"*"):
         prefix = shlex.quote(absent.key.rstrip(b"*").decode(errors="replace"))
         say(f"There is no such key, and * is not a wildcard. Try: clientctl get {prefix} --prefix")

@@ -48,7 +48,8 @@ def _ls(settings: Settings, prefix: bytes, tree: bool, depth: int | None) -> int
 
 
 async def _walk(client: FastStartClient, prefix: bytes, depth: int | None) -> AsyncIterator[list[_Listed]]:
-    """Yield the entries in order, and each folder's own after it. A batch ends before each read."""
+    """Yield the entries depth first, in batches. The pending batch is yielded before each read from the
+    cluster."""
     # A stack instead of recursion, because a key may have any number of slashes.
     stack: list[tuple[bytes, Iterator[Entry], bytes | None]] = [(prefix, iter(()), b"")]
     listed: list[_Listed] = []

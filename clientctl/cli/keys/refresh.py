@@ -36,7 +36,7 @@ async def keep_refreshing(
 
         while True:
             status, problem = await jobs.run(command, {"ETCD_WATCH_REVISION": str(cache.revision)})
-            if status:  # it may have failed in an outage, and no further change need come
+            if status:  # retry: an outage may be the cause, and no further change may come
                 say(f"The command has failed ({problem}). It runs again in {retry_s:g} s, or after a change.")
             if await changes_within(retry_s if status else math.inf):
                 with trio.move_on_after(BURST_S):

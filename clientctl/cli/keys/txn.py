@@ -37,7 +37,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
 
     Exits with 1 if a condition is false.
     """
-    password_of(settings)  # on standard input, it comes first
+    password_of(settings)  # read it now: on standard input, the password precedes the transaction
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     lines = InputLines(TXN_SCRIPT_BYTES_MAX, is_total=True)
     sections: list[list[str]] = []

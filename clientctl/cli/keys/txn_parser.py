@@ -137,7 +137,7 @@ def unquote(word: str) -> bytes:
         return text[1:-1]
     if word[:1] != '"':
         return text
-    # `sub` would hold a list of all pieces.
+    # `re.sub` would need more memory, because it builds a list of all pieces.
     unescaped, position = bytearray(), 1
     for match in _ESCAPE.finditer(text, 1, len(text) - 1):
         unescaped += text[position : match.start()] + _unescape(match)

@@ -137,7 +137,7 @@ def _plan(request: _Request) -> _Plan:
         found = await deletions(client, *request.keys, with_leased=request.leased, timeout=timeout)
         shown = [deletion.revision for deletion in _to_show(found)]
         _show(request.settings, found, await revision_times(client, shown) if shown else {})
-        return found[-1].revision if found else 0, [each.revision for each in found if each.missing]
+        return found[-1].revision if found else 0, _with_missing_keys(found)
 
     if request.rev:
         return _Plan(request.selection(request.rev))
@@ -148,8 +148,9 @@ def _plan(request: _Request) -> _Plan:
 
 
 def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int]) -> None:
-    """Raise _NoChoice unless there is a newest deletion, and no other has keys that are still missing. An
-    older one is never chosen: once the newest has been undone, a repeated command would move on to it."""
+    """Raise _NoChoice unless there is a newest deletion, and no other deletion has keys that are still
+    missing. `open_revisions` are the deletions with missing keys. An older deletion is never chosen
+    automatically, because repeating the command would then undo one deletion after another."""
     if not newest:
         hint = "" if request.leased else f"; {_LEASED}"
         raise _NoChoice(f"nothing was deleted within the retained history{hint}")
@@ -167,6 +168,11 @@ def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int])
         f"--deletion {max(open_revisions)}, or restore all keys that existed before the first with "
         f"--rev {min(others) - 1}"
     )
+
+
+def _with_missing_keys(found: Sequence[Deletion]) -> list[int]:
+    """Return the revisions of the deletions whose keys are still missing."""
+    return [deletion.revision for deletion in found if deletion.missing]
 
 
 def _to_show(found: Sequence[Deletion]) -> list[Deletion]:
@@ -245,9 +251,7 @@ def _find_deleted(request: _Request, repository: Repository, history: list[tuple
     if past is not None and past.revision >= recorded.log.newest:
         say(f"the backup contains keys at revision {past.revision} whose deletion it did not record")
     try:
-        _check_choice(
-            request, past.revision + 1 if past else 0, [each.revision for each in found if each.missing]
-        )
+        _check_choice(request, past.revision + 1 if past else 0, _with_missing_keys(found))
     except _NoChoice:
         if past is not None:
             past.close()
@@ -282,7 +286,8 @@ async def _list_changes(client: Client, settings: Settings, plan: _Plan) -> tupl
     async for part in parts:
         total += len(part.keys)
         lines = (
-            f"{'delete' if each.past is None else 'put'} {printable(show(each.key))}\n" for each in part.keys
+            f"{'delete' if change.past is None else 'put'} {printable(show(change.key))}\n"
+            for change in part.keys
         )
         write("".join(lines).encode())
     if parts.leased:
@@ -291,7 +296,7 @@ async def _list_changes(client: Client, settings: Settings, plan: _Plan) -> tupl
 
 
 async def _revert(client: Client, settings: Settings, plan: _Plan, total: int) -> int:
-    """Return how many keys were left alone."""
+    """Apply the plan. Return how many keys were skipped because they were written in the meantime."""
     done = skipped = 0
     async for part in plan.parts(client, settings):
         skipped += await take_back_part(client, part)

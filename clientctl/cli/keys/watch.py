@@ -139,7 +139,7 @@ def _watch(settings: Settings, interactive: bool, refresh: bool, **parameters: A
 
     async def show_and_run(client: Client) -> int:
         status = await jobs.supervise(lambda: show(client))
-        if jobs.stop_signal:  # now that the commands have ended, it has its usual effect
+        if jobs.stop_signal:  # the user's commands have ended, so let the signal take effect
             signal.raise_signal(jobs.stop_signal)
         return status or DONE
 
@@ -172,7 +172,8 @@ async def _show_all(settings: Settings, watch: Watch, command: Sequence[str], jo
         if not command:
             continue
         for event in response.events:
-            # etcdctl passes the header's revision, after which a script that resumes would skip events.
+            # etcdctl passes the header's revision. A script that resumed from that revision could skip
+            # events, so clientctl passes the event's own.
             revision = response.header.revision if settings.as_etcdctl else event.kv.mod_revision
             if not await _run(jobs, command, revision, event):
                 return NEGATIVE

@@ -140,7 +140,8 @@ def _list(settings: Settings) -> int:
         settings,
         reply,
         lambda: (
-            b"found %d leases\n" % len(reply.leases) + b"".join(b"%016x\n" % one.ID for one in reply.leases)
+            b"found %d leases\n" % len(reply.leases)
+            + b"".join(b"%016x\n" % lease.ID for lease in reply.leases)
         ),
         json=lambda: _json(reply.header, {"leases": [{"id": lease.ID} for lease in reply.leases]}),
         lease_ids=_ID_MEMBERS,

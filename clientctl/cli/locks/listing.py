@@ -33,7 +33,8 @@ def _locks(settings: Settings, prefix: bytes) -> int:
 
     async def read(client: Client) -> tuple[list[HeldLock], dict[int, int]]:
         locks = await find_locks(client, prefix, settings.timeout)
-        revisions = sorted({it.since_revision for lock in locks for it in lock.holders} - {0}, reverse=True)
+        holders = [holder for lock in locks for holder in lock.holders]
+        revisions = sorted({holder.since_revision for holder in holders} - {0}, reverse=True)
         return locks, await revision_times(client, revisions) if revisions else {}
 
     locks, times_s = with_client(settings, read)
@@ -47,7 +48,11 @@ def _locks(settings: Settings, prefix: bytes) -> int:
     ]
     headings = ("WAITERS", "NAME", "KIND", "SINCE", "HOLDER", "KEY")
     write_columns(
-        settings, headings, rows, text_from=1, json=lambda: {"locks": [_as_json(it, times_s) for it in locks]}
+        settings,
+        headings,
+        rows,
+        text_from=1,
+        json=lambda: {"locks": [_as_json(lock, times_s) for lock in locks]},
     )
     return DONE
 
@@ -55,7 +60,8 @@ def _locks(settings: Settings, prefix: bytes) -> int:
 def _since(holder: HoldingKey, times_s: dict[int, int]) -> datetime | None:
     if time_s := times_s.get(holder.since_revision):
         return datetime.fromtimestamp(time_s, UTC)
-    # A description has the time at which its process began to wait.
+    # The holder's key records when its process asked for the lock. That is when it got the lock only if it
+    # did not have to wait.
     return holder.process.since if holder.process and not holder.has_waited else None
 
 

@@ -28,7 +28,8 @@ lazy from raftd.shared.tls.identity import Role
 
 
 class _Deliver(Command):
-    """An upgrade counts as attempted even if its arguments are wrong, such as a path that does not exist."""
+    """The `deliver` command. It records an upgrade as attempted even if the arguments cannot be parsed, for
+    example because a path does not exist."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         typed = list(args)

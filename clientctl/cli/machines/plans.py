@@ -77,7 +77,7 @@ def refuse_both(*, enable_auth: bool, without_auth: bool) -> None:
 
 
 def folders_of(certificates: CertificateDirectory) -> MachineFolders:
-    """Raises CertificatesRefused or OSError."""
+    """Return the machines' folders of a `setup` directory. Raises CertificatesRefused or OSError."""
     file = DescriptionFile(certificates.directory)
     if not file.exists and os.path.exists(MANIFEST_FILE):
         raise InvalidSetup(
@@ -121,7 +121,8 @@ def approve(plan: Plan, *, dry_run: bool, asks: bool) -> bool:
 
 
 def report(outcomes: Outcomes, *, only_failures: bool) -> list[str]:
-    """Print one line for each machine, and one more for each further failure. Returns the failed ones."""
+    """Print one line for each machine, and one more for each further failure. Return the names of the
+    machines that failed."""
     for name, outcome in outcomes.by_name.items():
         failures = [f"FAILED: {failure}" for failure in outcome.failures]
         if failures or not only_failures:

@@ -73,8 +73,8 @@ def _restore(
 
     def restore(certificates: CertificateDirectory) -> None:
         folders = plans.folders_of(certificates)
-        with logins(folders.description.ssh_key, plans.progress) as made:
-            run = Restore(folders, made, wait, plans.progress, options, source)
+        with logins(folders.description.ssh_key, plans.progress) as connections:
+            run = Restore(folders, connections, wait, plans.progress, options, source)
             if plans.approve(run.plan, dry_run=dry_run, asks=not yes):
                 _apply(run)
         failed.extend(plans.report(run.outcomes, only_failures=dry_run or bool(run.plan.refusal)))
@@ -123,7 +123,7 @@ def _source(
     if to is None:
         return Source(shlex.join(flags), flags=flags)
     try:
-        moment = format_time(parse_time(to, now_ms()))  # here, because the machines may be in another zone
+        moment = format_time(parse_time(to, now_ms()))  # parse here: the machines' time zone may differ
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--to") from None
     return Source(shlex.join(["--to", to, *flags]), flags=[f"--to={moment}", *flags])

@@ -35,9 +35,9 @@ def _teardown(
 
     def tear_down(certificates: CertificateDirectory) -> None:
         folders, left = plans.folders_of(certificates), []
-        with logins(folders.description.ssh_key, plans.progress) as made:
+        with logins(folders.description.ssh_key, plans.progress) as connections:
             teardown = Teardown(
-                folders, made, LOCK_WAIT_S, plans.progress, Deletions(delete_data, delete_backup)
+                folders, connections, LOCK_WAIT_S, plans.progress, Deletions(delete_data, delete_backup)
             )
             if plans.approve(teardown.plan, dry_run=dry_run, asks=not yes):
                 teardown.apply()

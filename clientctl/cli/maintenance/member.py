@@ -233,13 +233,13 @@ def find_member(listed: MemberListResponse, member: str, *, is_id: bool = False,
     Raises click's UsageError, which ends with `remedy`, if there is none. With `is_id`, an unknown id is
     returned for the server to reject.
     """
-    for each in listed.members:
-        if member.lower() == f"{each.ID:x}" or (member and member == each.name):
-            return each
+    for candidate in listed.members:
+        if member.lower() == f"{candidate.ID:x}" or (member and member == candidate.name):
+            return candidate
     if is_id and re.fullmatch("[0-9a-fA-F]{1,16}", member):
         return Member(ID=int(member, 16))
     # A new or replaced member has no name until it starts.
-    known = ", ".join(each.name or f"{each.ID:x} (not started yet)" for each in listed.members)
+    known = ", ".join(candidate.name or f"{candidate.ID:x} (not started yet)" for candidate in listed.members)
     raise click.UsageError(f"there is no member {member}; the members are {known}{remedy}")
 
 

@@ -58,7 +58,8 @@ async def _leader(client: Client, listed: MemberListResponse) -> tuple[int, str]
                 return status.leader, AdvertisedUrl(endpoint, cluster_id, status.leader)
             for client_url in urls.pop(status.leader, []):
                 url = AdvertisedUrl(client_url, cluster_id, status.leader)
-                # If the URL does not lead there from here, a later endpoint may.
+                # Check that this machine reaches the leader at that URL. If not, a later endpoint may be the
+                # leader or a proxy.
                 await client.call_once(MAINTENANCE["Status"], StatusRequest(), endpoint=url)
                 return status.leader, url
         except KeyValueError as error:

@@ -13,12 +13,12 @@ lazy from clientctl.cli.output.fields_format import field_lines
 lazy from clientctl.cli.output.tables import columns
 
 REPLY_FORMATS: Final = ("json", "fields", "protobuf")
-"""Those of a command that calls `write_reply` without a table."""
+"""The formats of a command that calls `write_reply` without a table."""
 ALL_FORMATS: Final = (*REPLY_FORMATS, "table")
 COLUMN_FORMATS: Final = ("json", "table")
-"""Those of `write_columns`."""
+"""The formats of a command that calls `write_columns`."""
 ROW_FORMATS: Final = ("json", "fields", "table")
-"""Those of `write_rows`."""
+"""The formats of a command that calls `write_rows`."""
 
 
 class UnsupportedFormat(click.UsageError):
@@ -43,7 +43,8 @@ def write_reply(
     """Write a server's reply.
 
     `json` returns the value to print as JSON; the default is the reply itself. A command that passes no
-    `table` must not list that format. `lease_ids` names the members of the JSON that hold them.
+    `table` must not list that format. `lease_ids` names the JSON members that hold lease ids, which --hex
+    shows in hexadecimal.
     """
     match settings.write_out:
         case "json":

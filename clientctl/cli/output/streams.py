@@ -140,7 +140,7 @@ def _reporting_failure() -> Iterator[None]:
 def say(text: str, end: str = "\n") -> None:
     """Write a message to standard error."""
     encoding = getattr(sys.stderr, "encoding", None) or "utf-8"
-    with suppress(OSError):  # it may be standard output that has failed
+    with suppress(OSError):  # the spool may be reporting a failure of standard output
         if _try_spool(sys.stderr, (text + end).encode(encoding, "backslashreplace")):
             return
     print(text + end, end="", file=sys.stderr, flush=True)  # in one write

@@ -80,7 +80,8 @@ def _centred(text: str, width: int) -> str:
 
 
 def utc_time(time_s: int | None) -> str:
-    """Format the time of a revision, in seconds since 1970. No node may remember it."""
+    """Format the time of a revision, in seconds since 1970. `time_s` is None if no node remembers the
+    time."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(time_s)) if time_s else "time unknown"
 
 

@@ -139,9 +139,8 @@ def _issue(
             for holder in holders:
                 if holder.name != OPERATOR:
                     file.add(holder)
-            MachineFolders(
-                certificates, file.description(), granted_days
-            ).changes()  # may refuse, before anything changes
+            # This raises if the new description is invalid, before any certificate is issued.
+            MachineFolders(certificates, file.description(), granted_days).changes()
         for holder in holders:
             certificates.issue(holder, granted_days)
             _print_folders(directory, [holder.name])

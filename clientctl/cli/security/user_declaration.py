@@ -19,7 +19,8 @@ lazy from clientctl.tools.users.changes import User, below
 lazy from clientctl.tools.users.chart import declare_users
 
 WAIT_S: Final = 20.0
-"""The Job then starts again, and learns whether it is still that of the release."""
+"""How long the command waits for the cluster. After that, the chart's Job starts again, and checks whether it
+still belongs to the current Helm release."""
 
 
 @subcommand(GROUP, "declare", hidden=True)
@@ -34,7 +35,7 @@ def _declare(settings: Settings, users: str) -> int:
     async def change(client: Client) -> int:
         try:
             await declare_users(
-                client, declared, WAIT_S, report=write_line, warn=lambda it: say(f"Warning: {it}.")
+                client, declared, WAIT_S, report=write_line, warn=lambda text: say(f"Warning: {text}.")
             )
         except Blocked as blocked:
             say_error(str(blocked))

@@ -19,15 +19,15 @@ IMPORT_RELEASE_S: Final = 15.0
 
 
 def random_lease_id() -> int:
-    """Return an id that no lease has. All are equally long."""
+    """Return a random lease id. All such ids have the same encoded length."""
     return 2**62 + secrets.randbits(62)
 
 
 class BatchLeases:
-    """A lease for each of `ttls`, which lasts `ttl_min_s` at least."""
+    """One lease for each of the `ttls`. A TTL below `ttl_min_s` is raised to that."""
 
     def __init__(self, calls: Calls, ttls: Collection[int], ttl_min_s: int) -> None:
-        # They are chosen here, so that a lease is known even if the reply to its grant is lost.
+        # The client chooses the ids, so that a lease can be revoked even if the reply to its grant is lost.
         self.ids = {ttl: random_lease_id() for ttl in ttls}
         self._calls = calls
         self._ttl_min_s = ttl_min_s
@@ -36,10 +36,10 @@ class BatchLeases:
         await for_each(self.ids, self._grant, len(self.ids))
 
     async def revoke_unused(self) -> None:
-        """Revoke those that have no key, even if the caller is being cancelled."""
+        """Revoke the leases that have no key, even if the caller is being cancelled."""
         with trio.move_on_after(IMPORT_RELEASE_S, shield=True), suppress(KeyValueError):
-            # A cancelled grant or transaction may still be on its way. This write, which finds no such lease,
-            # is executed after it.
+            # A cancelled grant or transaction may still be on its way. Revoking a nonexistent lease acts as a
+            # barrier, because that write is executed after them.
             with suppress(InvalidRequest):
                 await self._calls.make(partial(self._calls.client.lease_revoke, random_lease_id()))
             await for_each(self.ids.values(), self._revoke_if_unused, len(self.ids))

@@ -32,7 +32,8 @@ class Refused(Exception):
 
 
 class Calls:
-    """The methods raise the client's errors. Once the cluster has answered, they retry during an outage."""
+    """Wraps the client's calls with retries. The methods raise the client's errors. Once the cluster has
+    answered, they retry during an outage."""
 
     def __init__(self, client: Client) -> None:
         self.client = client

@@ -13,7 +13,8 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 
 
 class State(StrEnum):
-    """How a record compares with the cluster. An equal key has its value, and expires only if it does."""
+    """How a record compares with the cluster. A key is equal if it has the record's value, and has a lease
+    exactly if the record has a TTL."""
 
     NEW = "new"
     DIFFERENT = "different"
@@ -29,14 +30,14 @@ class Found(NamedTuple):
 
 
 async def compare_all(calls: Calls, batch: Batch) -> list[Found]:
-    """Return the state of each record. They are in the order of their keys. Raises `Refused`, or the client's
+    """Return the state of each record. The batch must be sorted by key. Raises `Refused`, or the client's
     errors."""
     if len(batch) == 1:
         return [await _compare_one(calls, batch[0])]
     if (pairs := await _read_as_range(calls, batch)) is None:
         request = txn_request([], [range_request(record.key) for record in batch])
         if (reply := await calls.transact(batch, request)) is None:
-            return [one for half in halves(batch) for one in await compare_all(calls, half)]
+            return [found for half in halves(batch) for found in await compare_all(calls, half)]
         pairs = [pair for answer in reply.responses for pair in answer.response_range.kvs]
     by_key = {pair.key: pair for pair in pairs}
     return [_found(record, by_key.get(record.key)) for record in batch]

@@ -35,7 +35,7 @@ def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
                 settings, lambda client: _write_keys(client, prefix, output, leased=leased)
             )
     except NotShown as failure:
-        if not failure.text:  # the reader has had enough
+        if not failure.text:  # the reader has closed the pipe
             raise
         say_error(f"{failure.text}; the export is incomplete")
         return NOT_DONE
@@ -46,14 +46,14 @@ def _export(settings: Settings, prefix: bytes, leased: bool) -> int:
 
 
 async def _write_keys(client: Client, prefix: bytes, output: ExportOutput, *, leased: bool) -> int:
-    """Return how many were left out."""
+    """Write the keys with this prefix to `output`. Return how many keys were left out."""
     left_out = 0
     async for page in client.get_pages(prefix, prefix=True):
         ttls = await _ttls_of(client, page.kvs) if leased else {}
         kept = [pair for pair in page.kvs if not pair.lease or pair.lease in ttls]
         left_out += len(page.kvs) - len(kept)
         lines = [_line(pair, ttls.get(pair.lease, 0)) for pair in kept]
-        await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # so that one page waits at most
+        await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # buffer at most one page
         output.add(lines)
     return left_out
 
@@ -71,7 +71,7 @@ def _member(name: str, data: bytes) -> str:
 
 
 async def _ttls_of(client: Client, pairs: Iterable[KeyValue]) -> dict[int, int]:
-    """Return the seconds that each of their leases has left, unless it has ended."""
+    """Return the remaining seconds of each lease of these keys. Leases that have ended are omitted."""
     ttls = {}
 
     async def look_up(lease: int) -> None:

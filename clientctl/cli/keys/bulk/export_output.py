@@ -18,12 +18,13 @@ from clientctl.cli.output.streams import NotShown, write
 _LINE_END: Final = b"}\n"
 _INCOMPLETE: Final = b'{"error": "the export has failed here, so it is incomplete"}\n'
 _ATOMIC_WRITE_BYTES: Final = getattr(select, "PIPE_BUF", 4096)
-"""A pipe takes this much whole or not at all. It could take a larger write just up to the end of a line."""
+"""A write of at most this size to a pipe is atomic. A larger write could be cut off exactly at the end of a
+line, and the export would look complete."""
 
 
 class ExportOutput:
-    """Standard output for the length of a block. The export is complete if that ends without an exception.
-    Raises `NotShown`."""
+    """A context manager that writes an export to standard output. The export is complete if the block ends
+    without an exception. Raises `NotShown`."""
 
     def __enter__(self) -> Self:
         self._held_back = b""
@@ -58,7 +59,8 @@ class ExportOutput:
 
 
 class _OutputFile:
-    """The regular file behind standard output. A full disk can cut it anywhere, also after a line."""
+    """The regular file behind standard output. A full disk can truncate the export anywhere, even exactly
+    after a line."""
 
     @classmethod
     def if_any(cls) -> Self | None:
@@ -72,8 +74,9 @@ class _OutputFile:
         self._earlier_bytes = os.fstat(descriptor).st_size
 
     def close(self, *, is_cut: bool) -> None:
-        """If the export `is_cut`, take it back, which makes room for the line that says so."""
-        with suppress(OSError):  # the failure that has cut it is reported
+        """If the export `is_cut`, remove it from the file, which makes room for the line that reports the
+        failure."""
+        with suppress(OSError):  # the original failure is reported instead
             if is_cut:
                 os.ftruncate(self._descriptor, self._earlier_bytes)
                 os.lseek(self._descriptor, 0, os.SEEK_END)

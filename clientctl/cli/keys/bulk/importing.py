@@ -100,7 +100,7 @@ def _import(
         raise click.UsageError(
             f"--prune must begin with the --prefix {quoted(prefix)}, or it would delete unrelated keys"
         )
-    password_of(settings)  # on standard input, it comes first
+    password_of(settings)  # read it now: on standard input, the password precedes the file
     job = _Import(settings, prune, overwrites=overwrite)
     try:
         with scratch_map(has_large_values=True) as scratch, click.open_file(file, "rb") as stream:
@@ -140,7 +140,7 @@ class _Import:
         self._has_begun_putting = False
 
     def read(self, file: IO[bytes], format: str, prefix: bytes, scratch: ScratchMap) -> None:
-        """Raises BadFile or OSError."""
+        """Read all records of the file into `scratch`. Raises BadFile or OSError."""
         self._scratch, is_prefix_used = scratch, False
         for record in records_in(file, format):
             if not (key := prefix + record.key):
@@ -170,9 +170,9 @@ class _Import:
         calls, states = Calls(client), Counter[State]()
         for batch in self._batches():
             found = await compare_all(calls, batch)
-            states.update(one.state for one in found)
-            if due := [one for one in found if one.state is not State.EQUAL]:
-                write_line("\n".join(f"{one.state}\t{printable(one.record.key)}" for one in due))
+            states.update(entry.state for entry in found)
+            if to_write := [entry for entry in found if entry.state is not State.EQUAL]:
+                write_line("\n".join(f"{entry.state}\t{printable(entry.record.key)}" for entry in to_write))
         counts, deletions = [f"{states[state]:,} {state}" for state in State], 0
         if self._pruning:
             await self._pruning.begin(calls, writes=False)
@@ -190,8 +190,8 @@ class _Import:
         largest: list[Record] = []
 
         async def check(batch: Batch) -> None:
-            if due := await check_batch(calls, batch, overwrites=overwrites):
-                largest[:] = [max((*largest, *due), key=txn_bytes)]
+            if to_write := await check_batch(calls, batch, overwrites=overwrites):
+                largest[:] = [max((*largest, *to_write), key=txn_bytes)]
 
         if self._pruning:
             await self._pruning.begin(calls, writes=True)

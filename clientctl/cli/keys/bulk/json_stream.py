@@ -14,7 +14,7 @@ _LOOKAHEAD_BYTES: Final = 16
 """A number or an escape that is this near to the end of what has been read may continue beyond it."""
 # Files that were concatenated may each begin with a byte-order mark.
 _SPACE: Final = re.compile(rb"(?:[ \t\r\n]++|\xef\xbb\xbf)*+")
-_COMPLAINT: Final = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
+_MSGSPEC_ERROR: Final = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 _NOT_A_NUMBER: Final = re.compile(rb"NaN|Infinity")
 _PAIR_BYTES: Final = len(rb"\ud83d\ude00")
 _HALF_PAIR: Final = re.compile(rb"(\\u[dD][89a-fA-F]\w\w)")
@@ -30,7 +30,8 @@ class Truncated(ValueError):
 
 
 class JsonStream:
-    """A position in a file. The methods raise OSError, or ValueError for what is wrong at `line`."""
+    """A position in a file. The methods raise OSError, or ValueError for invalid JSON, whose line number is
+    then in `line`."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self.line = 1
@@ -52,11 +53,11 @@ class JsonStream:
         """Return the text of the next value."""
         self.peek()
         while True:
-            end, complaint = self._scan()
+            end, problem = self._scan()
             if not self._read_beyond(end):
                 break
-        if complaint is not None:
-            raise self._error_at(end, complaint)
+        if problem is not None:
+            raise self._error_at(end, problem)
         text = memoryview(self._window)[self._position : end]
         self._move_to(end)
         return text
@@ -88,26 +89,28 @@ class JsonStream:
         if not (found := self.peek()):
             raise Truncated
         if found not in expected:
-            raise ValueError(f"expected {' or '.join(repr(it.decode()) for it in expected)}")
+            raise ValueError(f"expected {' or '.join(repr(token.decode()) for token in expected)}")
         self._position += 1
         return found
 
     def _scan(self) -> tuple[int, str | None]:
-        """Return where the next value ends or, with a complaint, where it stops being JSON."""
+        """Return where the next value ends, and None. For invalid JSON, return the position and the text of
+        the error."""
         try:
             return self._position + len(_skip(memoryview(self._window)[self._position :])), None
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
         except msgspec.DecodeError as error:
-            if not (parts := _COMPLAINT.match(str(error))):
+            if not (parts := _MSGSPEC_ERROR.match(str(error))):
                 return len(self._window), str(error)
             end = self._position + int(parts[2])
-            # This is how msgspec tells the end of a value that another follows.
+            # If another value follows this one, msgspec reports the boundary as "trailing characters".
             return (end - 1, None) if parts[1] == "trailing characters" else (end, parts[1])
 
-    def _error_at(self, position: int, complaint: str) -> ValueError:
-        # msgspec takes a file for cut off if it ends less than one escape after half a pair.
-        is_escape = "surrogate" in complaint or "end of hex escape" in complaint
+    def _error_at(self, position: int, problem: str) -> ValueError:
+        # Look for half a surrogate pair even if the error is not about one. msgspec reports a truncated file
+        # if the input ends less than one escape after such a half.
+        is_escape = "surrogate" in problem or "end of hex escape" in problem
         pattern = _HALF_PAIR if is_escape else _HALF_PAIR_IN_LAST_STRING
         half = pattern.search(self._window, max(self._position, position - _PAIR_BYTES), position)
         self._move_to(half.start() if half else position)
@@ -115,14 +118,14 @@ class JsonStream:
             return ValueError(f"{half[1].decode()} is half of a surrogate pair; remove or complete it")
         if word := _NOT_A_NUMBER.match(self._window, position):
             return ValueError(f"{word[0].decode()} is not a JSON value; put it in quotes")
-        return Truncated() if position >= len(self._window) else ValueError(f"invalid JSON: {complaint}")
+        return Truncated() if position >= len(self._window) else ValueError(f"invalid JSON: {problem}")
 
     def _move_to(self, position: int) -> None:
         self.line += self._window.count(b"\n", self._position, position)
         self._position = position
 
     def _read_beyond(self, position: int) -> bool:
-        """Read more if `position` is near the end of the window. Return whether it was."""
+        """Read more if `position` is near the end of the window. Return True if more was read."""
         if self._has_ended or position + _LOOKAHEAD_BYTES < len(self._window):
             return False
         kept_bytes = len(self._window) - self._position

@@ -13,7 +13,7 @@ from raftd.shared.encoding.compression import COMPRESSED, is_compressed
 from raftd.shared.encoding.text_files import NOT_UTF_8
 
 VALUE_BYTES_MAX: Final = 16 << 20
-"""Twice what a node can be set to take, and more than etcd recommends."""
+"""Twice the largest request that a node can be configured to accept, and more than etcd recommends."""
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 """The longest TTL that servers grant."""
 
@@ -30,17 +30,19 @@ class BadFile(ValueError):
 
 
 class Record(NamedTuple):
-    """A key as a file has it. `ttl` is 0 if it never expires, and None if it has a lease of unknown TTL."""
+    """A key as it is read from a file. `ttl` is 0 if it never expires, and None if it has a lease of unknown
+    TTL."""
 
     key: bytes
     value: bytes
     ttl: int | None
     number: int
-    """Its line or, in the format of etcdctl, its position."""
+    """The record's line number or, in etcdctl's format, its position in the list of keys."""
 
 
 class _Entry(msgspec.Struct, forbid_unknown_fields=True):
-    """A record of `export`. It has `flags` only to be able to refuse Consul's records by name."""
+    """A record of `export`. `flags` is declared only so that a record from Consul gets a specific error
+    message."""
 
     key: msgspec.Raw = msgspec.Raw()
     key_base64: bytes | None = None
@@ -77,10 +79,10 @@ def place_of(record: Record, format: str) -> str:
 
 
 def records_in(file: IO[bytes], format: str) -> Iterator[Record]:
-    """Yield the keys of a file. Only the end shows that they are all it should have. Raises BadFile or
-    OSError."""
+    """Yield the keys of a file. Whether the file is complete is known only at its end, so BadFile may be
+    raised after the last key. Raises BadFile or OSError."""
     stream = JsonStream(file)
-    if not stream.peek():  # which is all that a pipe holds if its export could not start
+    if not stream.peek():  # as in a pipe from an export that could not start
         raise BadFile("the input is empty")
     try:
         for record in _READERS[format](stream):
@@ -160,7 +162,7 @@ def _of_etcdctl(stream: JsonStream) -> Iterator[Record]:
         raise BadFile('the file contains only some of the keys ("more": true); run `get` without --limit')
     if not number and summary.get("count", b"0") != b"0":
         raise BadFile("the file contains a count but no keys; run `get` without --count-only")
-    # Only what a server has printed can be a listing.
+    # Suspect --keys-only only in real output of `get`, which has revisions or a count.
     if number and not has_values and (has_revisions or "count" in summary):
         raise BadFile("no key has a value, as with `get --keys-only`; if they are empty, use `export`")
 

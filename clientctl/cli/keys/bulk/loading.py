@@ -34,11 +34,13 @@ _DIFFERS: Final = (
 async def check_batch(calls: Calls, batch: Batch, *, overwrites: bool) -> Batch:
     """Return the records that need writing, without writing any. Raises `Refused` if one of them could not be
     written, or the client's errors."""
-    due = [found.record for found in _due(await compare_all(calls, batch), overwrites=overwrites)]
-    if due:
-        await check_order_of_jobs(calls, due)
-        await check_permission(calls, due)
-    return due
+    to_write = [
+        found.record for found in _records_to_write(await compare_all(calls, batch), overwrites=overwrites)
+    ]
+    if to_write:
+        await check_order_of_jobs(calls, to_write)
+        await check_permission(calls, to_write)
+    return to_write
 
 
 async def write_batch(calls: Calls, tally: Tally, batch: Batch, *, overwrites: bool) -> None:
@@ -48,8 +50,9 @@ async def write_batch(calls: Calls, tally: Tally, batch: Batch, *, overwrites: b
         raise Refused(contended[0], "another program keeps writing it")
 
 
-def _due(compared: Sequence[Found], *, overwrites: bool) -> list[Found]:
-    """Return the records that need writing. Raises `Refused` if one would replace a value uninvited."""
+def _records_to_write(compared: Sequence[Found], *, overwrites: bool) -> list[Found]:
+    """Return the records that need writing. Raises `Refused` if one would replace an existing key and
+    `overwrites` is not set."""
     for found in compared:
         if found.state is State.DIFFERENT and not overwrites:
             raise Refused(found.record, _DIFFERS)
@@ -64,27 +67,28 @@ class _BatchWriter:
         self._tally = tally
         self._overwrites = overwrites
         self._ttl_min_s = 0
-        """Raised whenever a lease expires before its transaction is executed."""
+        """The minimum TTL of new leases. It is increased whenever a lease expires before its transaction is
+        executed."""
 
     async def try_write(self, batch: Batch) -> Batch:
         """Compare the records and write those that differ. Return the ones that remain to be written."""
         compared = await compare_all(self._calls, batch)
         self._tally.count([found for found in compared if found.state is State.EQUAL])
-        due = _due(compared, overwrites=self._overwrites)
-        if due and not await self._write_with_leases(due):
-            return [found.record for found in due]
-        self._tally.count(due)
+        to_write = _records_to_write(compared, overwrites=self._overwrites)
+        if to_write and not await self._write_with_leases(to_write):
+            return [found.record for found in to_write]
+        self._tally.count(to_write)
         return []
 
-    async def _write_with_leases(self, due: Sequence[Found]) -> bool:
+    async def _write_with_leases(self, to_write: Sequence[Found]) -> bool:
         """Grant the leases that the records need, and send the transaction. Return True if it succeeded."""
-        ttls = {found.record.ttl for found in due if found.record.ttl}
+        ttls = {found.record.ttl for found in to_write if found.record.ttl}
         leases = BatchLeases(self._calls, ttls, self._ttl_min_s)
         began_at = trio.current_time()
         is_written = False
         try:
             await leases.grant()
-            is_written = await self._send(due, leases.ids)
+            is_written = await self._send(to_write, leases.ids)
         except InvalidRequest as error:
             if not errors.LEASE_NOT_FOUND.matches(error):
                 raise
@@ -101,16 +105,16 @@ class _BatchWriter:
         # Double the TTL, but to no more than twice the time that an attempt takes.
         self._ttl_min_s = 2 * min(granted_s, took_s)
 
-    async def _send(self, due: Sequence[Found], lease_by_ttl: Mapping[int, int]) -> bool:
+    async def _send(self, to_write: Sequence[Found], lease_by_ttl: Mapping[int, int]) -> bool:
         request = TxnRequest()
-        for record, _, revision in due:
+        for record, _, revision in to_write:
             lease = lease_by_ttl[record.ttl] if record.ttl else 0
             # The request is built in place, because `txn_request` would copy each value twice.
             request.compare.add(key=record.key, target=Compare.MOD, mod_revision=revision)
             request.success.add(request_put={"key": record.key, "value": record.value, "lease": lease})
         reply = await self._calls.make_for(
-            [found.record for found in due],
+            [found.record for found in to_write],
             partial(self._calls.client.execute_txn, request),
-            on_unknown=partial(self._tally.doubt, due),
+            on_unknown=partial(self._tally.doubt, to_write),
         )
         return reply is not None and reply.succeeded

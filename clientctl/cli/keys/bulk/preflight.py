@@ -33,7 +33,7 @@ def txn_bytes(record: Record) -> int:
 async def check_size(calls: Calls, record: Record) -> None:
     """Check that the server accepts this record's put with its guard. Raises `Refused`."""
     put = put_request(record.key, record.value, lease=random_lease_id() if record.ttl else 0)
-    # It is never true, and as long as the longest real guard.
+    # This guard is never true, and is as large as the largest real guard.
     guard = compare(record.key, "mod", "=", _UNREACHED_REVISION)
     await calls.transact([record], txn_request([guard], [put]))
 

@@ -17,7 +17,8 @@ _DELETIONS_PER_TXN: Final = TXN_OPERATIONS // 2
 
 
 class Pruning:
-    """The methods raise the client's errors. `is_in_file` tells the keys that must stay."""
+    """Finds and deletes the surplus keys under `prefix`. Keys for which `is_in_file` is true are kept. The
+    methods raise the client's errors."""
 
     def __init__(self, prefix: bytes, is_in_file: Callable[[bytes], bool]) -> None:
         self.prefix = prefix
@@ -28,14 +29,16 @@ class Pruning:
         self._began_at = self._read_at = 0
 
     async def begin(self, calls: Calls, *, writes: bool) -> None:
-        """Note the revision after which a write protects a key, and check the user's permissions."""
+        """Check the user's permissions, and note the current revision. A key that is written after that
+        revision is not deleted."""
         # The server checks the permissions for both branches, so the deletion goes into one that never runs.
         deletions = [delete_request(self.prefix, prefix=True)] if writes else []
         request = txn_request([compare(self.prefix, "mod", "<", 0)], deletions)
         self._began_at = (await calls.make(partial(calls.client.execute_txn, request))).header.revision
 
     async def surplus(self, calls: Calls) -> AsyncIterator[list[KeyValue]]:
-        """Yield the keys to delete. Each page is read at the latest revision, which no compaction ends."""
+        """Yield the keys to delete. Each page is read at the latest revision, so that a compaction cannot
+        make the scan fail."""
         request = range_request(self.prefix, prefix_end(self.prefix), limit=PRUNE_PAGE_KEYS, keys_only=True)
         while True:
             page = await calls.make(partial(calls.client.execute_range, request))
@@ -57,7 +60,8 @@ class Pruning:
                 await write_in_batches(batch, partial(self._delete, calls), attempts_max=1)
 
     async def _delete(self, calls: Calls, batch: Sequence[KeyValue]) -> Sequence[KeyValue]:
-        """Each key has a guard of its own, so the transaction can be repeated, and leaves nothing to redo."""
+        """Delete the keys that are unchanged. Each key has its own guard, so the transaction is safe to
+        repeat. Return an empty sequence, because no key needs another attempt."""
         deletions = [
             txn_request(
                 [compare(pair.key, "mod", "=", pair.mod_revision)],
@@ -67,7 +71,7 @@ class Pruning:
             for pair in batch
         ]
         reply = await calls.make(partial(calls.client.execute_txn, txn_request([], deletions)))
-        kept = sum(each.response_txn.responses[0].response_range.count for each in reply.responses)
+        kept = sum(response.response_txn.responses[0].response_range.count for response in reply.responses)
         self.written_meanwhile += kept
         self.deleted += len(batch) - kept
         return ()
