@@ -164,7 +164,7 @@ def _current_task() -> object:
 
 
 def _when_set[T](promise: Promise[T], callback: Callable[[], object]) -> None:
-    """Call `callback` in the running loop once `promise` is set, perhaps twice."""
+    """Call `callback` in the running loop once `promise` is set. The callback may be called twice."""
     loop = asyncio.get_running_loop()
 
     def schedule() -> None:
@@ -201,8 +201,11 @@ async def _enter[T](context: HeldContext[T]) -> T:
 
 
 class _Body:
-    """The body of a block, in the current task. It is cancelled if it has a `lease` that is lost, or whose
-    counterpart on the client's thread is cancelled."""
+    """The body of an `async with` statement, which runs in the current asyncio task.
+
+    `context` is the matching block on the client's thread. If there is a `lease`, the task is cancelled when
+    the lease is lost, or when the block on the client's thread is cancelled.
+    """
 
     def __init__(self, context: HeldContext[Any], lease: Lease | None) -> None:
         task = asyncio.current_task()
@@ -225,15 +228,17 @@ class _Body:
         self._timer = asyncio.get_running_loop().call_later(lease.on_trio.remaining_s, self._on_timer, lease)
 
     def _on_timer(self, lease: Lease) -> None:
-        """After a pause of the process, this loop may run before the client's thread does."""
+        """Cancel the body if the lease has run out. The client's thread checks that too, but after the
+        process was paused, the asyncio loop may run first."""
         if not lease.on_trio.remaining_s and lease.on_trio.lost:
             self._cancel()
         else:
             self._set_timer(lease)
 
     async def end(self, error: BaseException | None) -> bool:
-        """Exit the counterpart. Return True if `error`, with which the body has ended, is a cancellation by
-        this object. Any other error takes precedence over that of the counterpart."""
+        """Leave the block on the client's thread. `error` is the exception that ended the body, if any.
+        Return True if it is the cancellation that this object requested. Any other `error` takes precedence
+        over an exception from leaving the block."""
         self._is_running = False
         if self._timer is not None:
             self._timer.cancel()
@@ -583,8 +588,8 @@ class Mutex(MutexHandle, AsyncGuard):
         context.outlive(self, self._description)
         return lock
 
-    # These two note their caller at once, because `asyncio.wait_for` and `asyncio.shield` may run the
-    # coroutine in another task.
+    # `acquire` and `release` identify their caller before they return the coroutine, because
+    # `asyncio.wait_for` and `asyncio.shield` may run the coroutine in another task.
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> Coroutine[Any, Any, bool]:
         """Wait for the lock and return True, or return False if it is still held by someone else after
@@ -593,7 +598,7 @@ class Mutex(MutexHandle, AsyncGuard):
 
         async def acquire(caller: Caller | None) -> bool:
             context = self._new_context(self._wait_s(blocking, timeout))
-            with suppress(WaitTimeout), self._noting_outcome(caller):
+            with suppress(WaitTimeout), self._recording_attempt(caller):
                 await self._take(context)
                 return True
             return False
@@ -862,7 +867,7 @@ class Election(ElectionHandle):
                 async with self.campaign(value) as leadership:
                     terms.on_elected(leadership)
                     return await function(leadership)
-            if task.cancelling() > cancellations:  # an error in the function's cleanup has replaced it
+            if task.cancelling() > cancellations:  # the function's cleanup has swallowed a cancellation
                 raise asyncio.CancelledError
             await _wait(self._thread, self._election._pause)
 

@@ -210,7 +210,8 @@ class Cache(CacheView):
 
 
 class _Changes(Reader[Snapshot]):
-    """It refers to the cache, which would otherwise end once its program drops it."""
+    """The iterator of `Cache.changes`. It holds a reference to the cache, because a cache is closed when it
+    is garbage collected, and the program may keep only the iterator."""
 
     def __init__(self, cache: Cache) -> None:
         super().__init__()
@@ -231,8 +232,9 @@ class _Changes(Reader[Snapshot]):
 
 
 class _Follower:
-    """Keeps the contents of a `Cache` current. Its task does not refer to the `Cache`, so a cache that its
-    program has dropped is garbage collected, and then ends."""
+    """Keeps the contents of a `Cache` current. This is a separate object so that the background task does not
+    refer to the `Cache`. A cache that the program has dropped can then be garbage collected, which stops the
+    task."""
 
     def __init__(
         self, client: RecipeClient, keys: tuple[bytes, bytes], stale_after: float, seen: Seen
@@ -267,7 +269,7 @@ class _Follower:
         return f"<Cache {self._name}, {contents}{', stale' if self.is_stale else ''}>"
 
     async def start(self, nursery: trio.Nursery, fallback: Snapshot | None) -> None:
-        """Load the prefix, or take the `fallback` if no server answers. Then follow it in `nursery`."""
+        """Load the keys, or take the `fallback` if no server answers. Then watch the keys in `nursery`."""
         if fallback is None:
             await self._client.outages.retry_transient(self._load)
         else:
@@ -359,7 +361,8 @@ class _Follower:
                 await trio.sleep(CACHE_RETRY_S)
 
     async def _watch(self) -> None:
-        """Apply events, until they are of another lineage."""
+        """Apply events. Return as soon as a response comes from another lineage, as it does after a
+        restore."""
         cluster_id = self.snapshot().cluster_id
         watch = self._client.watch(self._key, self._range_end, start_revision=self.snapshot().revision + 1)
         watch.position.cluster_id = cluster_id
@@ -399,7 +402,7 @@ class _Follower:
                 await self._confirm_by_scan()
         except KeyValueError as error:
             self.error = error
-            if not is_outage(error):  # that is logged once for the whole client
+            if not is_outage(error):  # an outage is logged once for the whole client
                 self._confirm_attempts.failed(error.text)
         else:
             self._confirm_attempts.succeeded()
@@ -411,7 +414,7 @@ class _Follower:
             return False
         requested_at, snapshot = self._now(), self.snapshot()
         header = (await self._client.get(self._key, keys_only=True)).header
-        if not self._expect(header, snapshot, requested_at):
+        if not self._confirm_once_reached(header, snapshot, requested_at):
             return True
         if self.snapshot().revision < header.revision and not self._trusts_progress:
             self._trusts_progress = not await self._client.reports_progress_early()
@@ -434,15 +437,18 @@ class _Follower:
         )
         # `count` ignores the filter, so it reveals deletions.
         is_unchanged = not changed.kvs and changed.count == len(snapshot)
-        is_valid = self._expect(changed.header, snapshot, requested_at)
+        is_valid = self._confirm_once_reached(changed.header, snapshot, requested_at)
         if is_valid and is_unchanged and self.snapshot().revision < changed.header.revision:
             self._publish(snapshot.at(changed.header.revision))
 
-    def _expect(self, header: ResponseHeader, snapshot: Snapshot, requested_at: float) -> bool:
-        """Note the revision of a linearizable read that began at `snapshot`. Return False if the cluster's
-        history does not continue that snapshot."""
+    def _confirm_once_reached(self, header: ResponseHeader, snapshot: Snapshot, requested_at: float) -> bool:
+        """Record that the cache is confirmed as of `requested_at` once it reaches the revision in `header`.
+
+        `header` is from a linearizable read that was sent while the cache held `snapshot`. Return False, and
+        record nothing, if the cluster's history does not continue that snapshot.
+        """
         if snapshot.cluster_id != self.snapshot().cluster_id:
-            return False  # it has been reloaded meanwhile
+            return False  # the cache was reloaded during the read
         if header.revision < snapshot.revision or snapshot.cluster_id != header.cluster_id:
             self._watching.cancel()
             return False

@@ -157,11 +157,11 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         lease_limits: LeaseLimits | None = None,
     ) -> None:
         addresses = parse_endpoints(endpoints)
-        signed_in = None
+        login = None
         if user:
-            signed_in = User(user, password)
-        super().__init__(endpoints, timeout, dial, tls, dial_timeout, signed_in, plaintext_networks)
-        self._signed_in = signed_in
+            login = User(user, password)
+        super().__init__(endpoints, timeout, dial, tls, dial_timeout, login, plaintext_networks)
+        self._login = login
         self._limits = limits or ClientLimits()
         self._lease_limits = lease_limits or LeaseLimits()
         self._pipeline = Pipeline(pipeline_limits)
@@ -265,7 +265,7 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         """False if the endpoints may be wrong, or have been unreachable for the dial timeout."""
         links = (self._session_link, self._watch_link, self._side_link)
         has_reached = self._pipeline.replies_served > 0 or any(link.has_reached_server for link in links)
-        has_reached |= self._signed_in is not None and self._signed_in.has_reached_server
+        has_reached |= self._login is not None and self._login.has_reached_server
         return has_reached and not self._session_link.dial_timed_out
 
     def has_sessions(self) -> bool:
@@ -548,7 +548,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
         down when the block ends, the lease is revoked as soon as it is back.
         """
         with trio.move_on_at(self._deadline(None)) as waiting:
-            await self.revocations.settled(lease_id)  # it would hit the new lease
+            # A pending revocation of an earlier lease with this id would revoke the new lease.
+            await self.revocations.settled(lease_id)
         if waiting.cancelled_caught:
             raise NotDone(*errors.TIMEOUT)
         requested_at = Moment.now()
@@ -582,7 +583,8 @@ class Client(Administration, StoreCalls, Keys, AsyncOnly):
     async def _own(self, grant: LeaseGrantResponse, requested_at: Moment) -> AsyncIterator[Lease]:
         """Keep a new lease alive while the block runs, and revoke it afterwards."""
         try:
-            # The TTL counts from the request, so a grant that has waited out an outage would be lost at once.
+            # The client counts the TTL from the time of the request. If the grant was delayed by an outage,
+            # the lease would count as lost almost at once, so renew it first.
             answered_at = Moment.now()
             is_late = answered_at.time - requested_at.time > grant.TTL / 2
             if is_late and (await self.lease_keep_alive(grant.ID)).TTL > 0:

@@ -59,12 +59,13 @@ class LeaseLimits:
 
 
 FAILURE_LOGGED_S: Final = 4.0
-"""Background work logs a warning once it has failed for this long. A failover is shorter, and a call with the
-default timeout is longer."""
+"""Background work logs a warning once it has failed for this long. That is longer than a failover, which
+needs no warning, and shorter than the default timeout of a call."""
 
 
 SUSPENSION_CHECK_S: Final = 0.5
-"""How often a client with leases looks whether its machine was suspended, which no timer notices."""
+"""How often a client with leases checks whether its machine was suspended. Timers stand still in that
+time."""
 
 
 TXN_OPERATIONS: Final = 128
@@ -85,9 +86,10 @@ class MirrorLimits:
     rivals_max: int = 100
     # How many leases are looked up, granted or revoked at a time.
     lease_calls_max: int = 256
-    # How often the source must show that it answers, while copies of its leases are renewed.
+    # How often the mirror checks that the source is reachable. It renews copied leases only while it is.
     source_check_s: float = 1.0
-    # The TTL of a copy whose original's lease has already ended, so that the key's next change is on its way.
+    # The TTL of a copied key whose lease has already ended at the source. The TTL can be short, because the
+    # watch is about to deliver the key's next change.
     ended_ttl_s: int = 5
 
 
@@ -120,16 +122,17 @@ JOBS_LISTED: Final = 100
 """The default size of a page of `Queue.jobs`."""
 JOB_RETRY_DELAY_S: Final = 1
 JOB_RETRY_DELAY_MAX_S: Final = 600
-"""By default, a failed job waits for a time that doubles with each attempt, between these two."""
+"""The default first and longest delay before a failed job is retried. The delay doubles with each attempt."""
 
 
 JOBS_FIRST_PAGE: Final = 8
 JOBS_PER_PAGE: Final = 512
-"""The number of jobs whose keys a client reads at once doubles with each read, between these two."""
+"""How many jobs a client lists in its first read, and at most. The page size doubles with each read."""
 
 
 JOBS_SPREAD_MAX: Final = 512
-"""A client that meets conflicts may pass over this many of the oldest free jobs."""
+"""After conflicts with other clients, a client picks among the oldest free jobs, and skips up to this
+many."""
 
 
 CATCH_UP_REQUEST_S: Final = 1.0
@@ -141,7 +144,7 @@ ROUND_PAUSE_S: Final = 0.1
 
 
 LEADER_SEARCH_S: Final = 1.0
-"""If that server has no leader, the client waits this long for each round trip to another endpoint."""
+"""How long the client allows for each round trip when it asks the endpoints who the leader is."""
 
 STALE_AFTER_S: Final = 10.0
 """A cache is stale if no server has confirmed it for this long. It checks three times per period."""

@@ -30,13 +30,13 @@ class Leadership:
     """Leadership of an election. `key` is the leader's key, and `revision` is a fencing token, as for a lock.
     `held` is a condition for `Client.txn` that is true only while this client leads."""
 
-    def __init__(self, client: QueueClient, place: Turn, lease: Lease, limits: LeaseLimits) -> None:
-        self.key = place.entry.key
-        self.revision = place.entry.revision
+    def __init__(self, client: QueueClient, turn: Turn, lease: Lease, limits: LeaseLimits) -> None:
+        self.key = turn.entry.key
+        self.revision = turn.entry.revision
         self.lease = lease
-        self.held = place.key.condition
+        self.held = turn.key.condition
         self._client = client
-        self._turn = place
+        self._turn = turn
         self._limits = limits
 
     def __repr__(self) -> str:
@@ -103,7 +103,8 @@ class Election:
             await self._pause()
 
     async def _pause(self) -> None:
-        """Wait between two terms, or a function that fails at once would campaign in a tight loop."""
+        """Wait between two terms. Otherwise `lead` would campaign in a tight loop if its function fails at
+        once."""
         with self._waits.wait():
             await trio.sleep(self._limits.renewal_pause_min_s)
 
@@ -113,8 +114,9 @@ class Election:
         thread or from a signal handler."""
         self._waits.cancel()
 
-    def _at(self, client: QueueClient) -> Election:
-        """Return this election at another client. `cancel` covers both."""
+    def _with_client(self, client: QueueClient) -> Election:
+        """Return a copy of this election that uses `client`. Calling `cancel` on either object cancels
+        both."""
         other = Election(client, self.name, self.ttl, self._limits)
         other._waits = self._waits
         return other
@@ -182,7 +184,7 @@ class Observation(Reader[KeyValue]):
     async def _find_leader(self) -> None:
         """Read the current leader and watch its key, or watch the whole queue if there is no leader."""
         reply = await self._client.outages.retry_until_done(self._election.first)
-        self._waits.check()  # nothing would close the watch
+        self._waits.check()  # if `close` was called during the read, a new watch would never be closed
         start = reply.header.revision + 1
         self._is_vacant = not reply.kvs
         if reply.kvs:

@@ -169,12 +169,12 @@ class _Search:
 
     def _add(self, pair: KeyValue) -> None:
         self._previous_cursor = self.cursor or b""
-        at = pair.key.find(self._separator, len(self._prefix)) if self._separator else -1
-        if at < 0:
+        index = pair.key.find(self._separator, len(self._prefix)) if self._separator else -1
+        if index < 0:
             self.found.append(Entry(pair.key, mod_revision=pair.mod_revision))
             self.cursor = pair.key + b"\0"
         else:
-            name = pair.key[: at + len(self._separator)]
+            name = pair.key[: index + len(self._separator)]
             self.found.append(Entry(name))
             beyond = prefix_end(name)
             self.cursor = None if beyond == _END else beyond
@@ -184,7 +184,7 @@ async def _count(
     client: _Reader, found: list[Entry], revision: int, timeout: Duration | None, now: Callable[[], float]
 ) -> None:
     """Fill in the key count of each folder, until the time budget is spent."""
-    indexes = [at for at, entry in enumerate(found) if not entry.mod_revision]
+    indexes = [index for index, entry in enumerate(found) if not entry.mod_revision]
     until = now() + FOLDER_S
     # At a past revision, each count may be slow.
     size = 1 if revision else FOLDERS_COUNTED
@@ -193,8 +193,9 @@ async def _count(
             return
         part = indexes[first : first + size]
         counting = [
-            range_request(found[at].name, prefix=True, count_only=True, revision=revision) for at in part
+            range_request(found[index].name, prefix=True, count_only=True, revision=revision)
+            for index in part
         ]
         reply = await client.execute_txn(txn_request((), counting), timeout=timeout)
-        for at, counted in zip(part, reply.responses, strict=True):
-            found[at] = replace(found[at], count=counted.response_range.count)
+        for index, counted in zip(part, reply.responses, strict=True):
+            found[index] = replace(found[index], count=counted.response_range.count)

@@ -115,7 +115,7 @@ class Queue:
         """Return a position if the job is added or is a duplicate, and None after a conflict."""
         client, keys = self._client, self._keys
         named = await client.execute_range(range_request(keys.names + name), timeout=remaining_s())
-        if name and named.kvs:  # the name outlives a job that was deleted by other means
+        if name and named.kvs:  # the key of the id remains if someone deleted the job's key directly
             job = range_request(keys.jobs + named.kvs[0].value, count_only=True)
             if (await client.execute_range(job, timeout=remaining_s())).count:
                 return named.kvs[0].value
@@ -263,7 +263,8 @@ class Queue:
             with lease.guard(), self._client.held_keys.guard(job._claim):
                 yield job
             job.has_ended = True
-            # Outside the guard, whose `LeaseLost` would wrongly say that nothing has been written.
+            # Finish the job outside the guard. The guard could raise `LeaseLost` after the job's writes were
+            # applied, and that exception promises that nothing was written.
             if job.is_done and job.retry_delay_s is None:
                 await dispatcher.claims.finish(claim, lease, job.operations, job.id)
                 is_finished = True
@@ -280,7 +281,8 @@ class Queue:
     async def _next_within_attempts(
         self, dispatcher: JobDispatcher, waits: Waits, max_attempts: float
     ) -> tuple[Claim, Lease]:
-        """Wait for a job that has attempts left. Others, whose last worker has died, are marked as failed."""
+        """Wait for a job that has attempts left. A free job has none left if its worker died during the last
+        attempt; such a job is marked as failed, and skipped."""
         while True:
             with waits.wait():
                 claim, lease = await dispatcher.wait(math.inf)

@@ -28,9 +28,11 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 __all__ = ["Lease"]
 
 LEASE_MARGIN_S: Final = 0.05
-"""A holder gives up an unrenewed lease this much before its TTL ends, to cancel its block in time."""
+"""A holder treats an unrenewed lease as lost this long before the TTL ends, so that its block is cancelled
+before a server can expire the lease."""
 CLOCK_DRIFT_MAX: Final = 0.001
-"""It also allows for a server's clock that is faster by this fraction. NTP slews each clock by up to half."""
+"""A holder also allows for a server's clock that runs faster than its own by this fraction. NTP may slew each
+of the two clocks by half as much."""
 
 
 def _trusted_until(sent_at: float, ttl: int) -> float:
@@ -68,7 +70,8 @@ class Lease:
 
     @property
     def has_ended(self) -> bool:
-        """Like `lost`, for the library. A block that revokes its own lease fails only if it has seen `lost`.
+        """Like `lost`, but without a side effect, for use inside the library. Reading `lost` latches the
+        loss, so a block that revokes its own lease raises `LeaseLost` only if the program has read `lost`.
 
         :meta private:
         """
@@ -91,7 +94,7 @@ class Lease:
         with trio.CancelScope() as scope:
             self._blocks[scope] = trio.lowlevel.current_trio_token()
             try:
-                self._limit(scope)
+                self._update_deadline(scope)
                 yield
             finally:
                 del self._blocks[scope]
@@ -102,8 +105,8 @@ class Lease:
         return lease_lost(self.id, LeaseGivenUp if self._is_revoked else LeaseLost)
 
     def confirm(self, header: ResponseHeader) -> None:
-        """Lose the lease if this reply about it is from another cluster than the first one. A restored
-        cluster may have the lease, but not the keys of its locks."""
+        """Mark the lease as lost if this reply has another cluster id than the first reply about the lease. A
+        restored cluster may have the lease, but not the keys of its locks."""
         self._cluster_id = self._cluster_id or header.cluster_id
         if header.cluster_id not in (0, self._cluster_id):
             self.refused()
@@ -120,27 +123,27 @@ class Lease:
             self.ttl = response.TTL
             self._deadline = Moment.at(_trusted_until(sent_at, response.TTL))
             self.due_at = sent_at + max(response.TTL / 3, pause_min_s)
-            self._limit_blocks()
+            self._update_deadlines()
 
     def refused(self) -> None:
         """Mark the lease as lost, because no server will renew it."""
         self._is_lost = True
-        self._limit_blocks()
+        self._update_deadlines()
 
     def revoking(self) -> None:
-        """Make `lost` true, because this client is about to revoke the lease. That cancels no block yet: the
-        revocation may come from one."""
+        """Make `lost` true, because this client is about to revoke the lease. No block is cancelled yet,
+        because the call that revokes the lease may be running in one of those blocks."""
         self._is_revoked = True
 
-    def _limit_blocks(self) -> None:
+    def _update_deadlines(self) -> None:
         for scope, token in self._blocks.copy().items():
             if token is trio.lowlevel.current_trio_token():
-                self._limit(scope)
+                self._update_deadline(scope)
             else:
                 with suppress(trio.RunFinishedError):
-                    token.run_sync_soon(self._limit, scope)
+                    token.run_sync_soon(self._update_deadline, scope)
 
-    def _limit(self, scope: trio.CancelScope) -> None:
+    def _update_deadline(self, scope: trio.CancelScope) -> None:
         if not self.remaining_s:
             scope.cancel()
         elif trio.lowlevel.current_clock() is self._clock:
@@ -159,7 +162,8 @@ def lease_lost(lease_id: int, kind: type[LeaseLost] = LeaseLost) -> LeaseLost:
 
 
 def log_loss(what: str, error: Exception) -> None:
-    """Log the error that has ended a hold whose handle was dropped, unless the program has meant it."""
+    """Log that `what`, such as a lock, was lost after the program had dropped its handle. Nothing is logged
+    if the program ended the lease itself."""
     if isinstance(error, KeyValueError) and not isinstance(error, LeaseGivenUp):
         log("%s is lost: %s", what, error)
 
@@ -186,7 +190,8 @@ class LeaseKeeper:
         # the lease's `due_at`.
         self._due = TimerHeap(self._is_active)
         self._entries = 0
-        # The leases with a renewal in flight, oldest first. One may have been left, and its id be kept again.
+        # The leases with a renewal in flight, oldest first. The holder of such a lease may have left its
+        # block since, and `_leases` may even have a new `Lease` with the same id.
         self._unanswered: dict[int, Lease] = {}
         self._work = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()
@@ -260,7 +265,7 @@ class LeaseKeeper:
             if self._suspended_s != (total_s := suspended_s()):
                 self._suspended_s = total_s
                 for lease in self._leases.values():
-                    lease._limit_blocks()
+                    lease._update_deadlines()
                     if not lease.sent:
                         lease.due_at = trio.current_time()
                         self._schedule(lease)
@@ -272,7 +277,8 @@ class LeaseKeeper:
         return bool(self._unanswered) or (bool(self._due) and self._due.peek()[0] <= trio.current_time())
 
     def _on_failed(self, error: Status) -> None:
-        # Without a renewal to send, no reply would show that the next connection works.
+        # Count the failure only if a renewal is due. Otherwise the next connection would get no reply that
+        # clears the failure.
         if self._is_renewal_due:
             self._attempts.failed(error.text)
 

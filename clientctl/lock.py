@@ -49,11 +49,11 @@ class Lock:
     reject requests from earlier holders.
     """
 
-    def __init__(self, place: Turn, lease: Lease) -> None:
-        self.key = place.entry.key
-        self.revision = place.entry.revision
+    def __init__(self, turn: Turn, lease: Lease) -> None:
+        self.key = turn.entry.key
+        self.revision = turn.entry.revision
         self.lease = lease
-        self._turn = place
+        self._turn = turn
 
     def __repr__(self) -> str:
         return describe_holder("Lock", self.key, self.revision, self.lost)
@@ -114,11 +114,11 @@ class BaseMutex[LeaseT](ABC):
     def __init__(self, timeout: Duration | None, name: bytes = b"") -> None:
         self.name = name
         self._timeout_s = timeout_of(timeout)
-        self._has_one_user = False
-        """True for a permit of a semaphore."""
+        self._is_permit = False
+        """True for a permit of a semaphore, which has only one user."""
         self._waits = Waits()
         self._acquirer: object = None
-        self._turned_away: deque[Caller] = deque(maxlen=LOCK_FAILURES_KEPT)
+        self._failed_callers: deque[Caller] = deque(maxlen=LOCK_FAILURES_KEPT)
 
     def __repr__(self) -> str:
         state = "not acquired" if not self.locked() else "lost" if self.lost else "held"
@@ -126,7 +126,7 @@ class BaseMutex[LeaseT](ABC):
 
     @property
     def _description(self) -> str:
-        return f"{'a permit of' if self._has_one_user else 'the lock'} {quoted(self.name)}"
+        return f"{'a permit of' if self._is_permit else 'the lock'} {quoted(self.name)}"
 
     @abstractmethod
     def _current(self) -> Held[LeaseT] | None:
@@ -174,31 +174,36 @@ class BaseMutex[LeaseT](ABC):
         return lock
 
     def _caller(self, runner: object) -> Caller | None:
-        """Describe the caller of the method that calls this, if there can be several."""
-        return None if self._has_one_user else Caller.of_method(runner, helpers=1)
+        """Identify who called `acquire` or `release`. None for a permit, whose callers need not be told
+        apart."""
+        return None if self._is_permit else Caller.of_method(runner, helpers=1)
 
     @contextmanager
-    def _noting_outcome(self, caller: Caller | None) -> Iterator[None]:
-        """Run a block that acquires the lock or raises."""
+    def _recording_attempt(self, caller: Caller | None) -> Iterator[None]:
+        """Wrap an attempt to acquire the lock. If the attempt raises while someone else holds this object,
+        remember the caller for `_check_release`."""
         try:
             yield
         except BaseException:
             if caller and self.locked() and caller.runner != self._acquirer:
-                self._turned_away.append(caller.to_keep())
+                self._failed_callers.append(caller.to_keep())
             raise
         else:
             self._acquirer = caller and caller.runner
-            self._turned_away.clear()
+            self._failed_callers.clear()
 
     def _check_release(self, caller: Caller | None) -> None:
-        """As with `threading.Lock`, anybody may release the lock for its holder, but not a caller who has
-        just failed to acquire it, and releases it in a `finally` block."""
-        if caller and any(map(caller.likeness, self._turned_away.copy())):
+        """Raise RuntimeError if `caller` has failed to acquire the lock from its current holder.
+
+        As with `threading.Lock`, anybody else may release the lock for its holder. The check catches a
+        `release` in a `finally` block that also runs after a failed `acquire`.
+        """
+        if caller and any(map(caller.likeness, self._failed_callers.copy())):
             raise RuntimeError(NOT_THE_CALLERS)
 
     def _wait_s(self, blocking: bool, timeout: Duration | None) -> float:
         """Return how long `acquire` waits. Unlike in `threading.Lock.acquire`, a timeout of -1 does not mean
-        "forever", because a computed one can have that value."""
+        "forever", because a timeout computed from a deadline may happen to be -1."""
         if not isinstance(blocking, int):
             raise TypeError("blocking must be True or False: pass a duration as timeout=")
         if timeout is None:
@@ -268,7 +273,7 @@ class Mutex(BaseMutex[Lease], AsyncGuard):
         """Wait for the lock and return True, or return False if it is still held by someone else after
         `timeout`, which defaults to the one passed to `Client.lock`. With `blocking=False`, do not wait.
         Losing the lock does not cancel your task, so check `lost`."""
-        with suppress(WaitTimeout), self._noting_outcome(self._caller(trio.lowlevel.current_task())):
+        with suppress(WaitTimeout), self._recording_attempt(self._caller(trio.lowlevel.current_task())):
             keeper = _Keeper(await self._take_turn(self._wait_s(blocking, timeout)))
             try:
                 self._lock = await self._client.queue_entries.nursery().start(keeper.run)
@@ -318,15 +323,16 @@ class _Keeper:
         self._block = block
         self._stopping, self._stopped = trio.Event(), trio.Event()
         self._error: Exception | None = None
-        self._orphan = ""
-        """What is held, once nobody can release it."""
+        self._orphan_description = ""
+        """Describes the lock, for the log. It is set only if the program drops the `Mutex` without releasing
+        it."""
 
     def outlive(self, mutex: Mutex, what: str) -> None:
         """Warn if `mutex` is garbage collected before `stop`. The lock stays held."""
         self._finalizer = when_dropped(mutex, partial(self._on_dropped, what))
 
     def _on_dropped(self, what: str) -> None:
-        self._orphan = what
+        self._orphan_description = what
         if not self._lock.lease.has_ended:
             warn_of_drop(unreleasable(what))
 
@@ -341,8 +347,8 @@ class _Keeper:
             if not is_started:
                 raise
             self._error = error
-            if self._orphan:
-                log_loss(self._orphan, error)
+            if self._orphan_description:
+                log_loss(self._orphan_description, error)
         finally:
             self._stopped.set()
 

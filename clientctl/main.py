@@ -37,7 +37,8 @@ lazy from raftd.shared.crashes import log_stacks_on_crash
 
 _OBJECTS_BEFORE_COLLECTING = 100_000
 _LAZY_IMPORTERS = sys.stdlib_module_names | {"clientctl", "raftd", "click", "google", "msgspec"}
-"""What a short command loads. Others, such as Trio and boto3, import as their authors have tested."""
+"""The packages whose own imports are made lazy: those that a short command loads. Other packages, such as
+Trio and boto3, import eagerly, because their authors have tested only that."""
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -81,12 +82,14 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
 
 
 def _import_lazily() -> None:
-    """Load a module only when it is used. Most of those that click and protobuf import never are."""
+    """Load a module only when it is first used. Most modules that click and protobuf import are never
+    used."""
 
     def is_lazy(importer: str | None, *_: object) -> bool:
         if "trio" in sys.modules:
-            # Such a command may run for months, and should not first load its modules in an outage. The
-            # filter must go too, because it also overrules the keyword `lazy`.
+            # A command that needs Trio may run for months, and should not have to load modules in the middle
+            # of an outage. Remove the filter too, because it would also overrule explicit `lazy import`
+            # statements.
             sys.set_lazy_imports("normal")
             sys.set_lazy_imports_filter(None)
         return str(importer).partition(".")[0] in _LAZY_IMPORTERS
@@ -96,7 +99,8 @@ def _import_lazily() -> None:
 
 
 def _postpone_first_collection() -> None:
-    """Importing makes no garbage, and a short command ends before it has made much."""
+    """Delay the first garbage collection, which would be wasted time: imports create no garbage, and a short
+    command ends before it has created much."""
     usual = gc.get_threshold()
 
     def resume(*_: object) -> None:
@@ -108,7 +112,7 @@ def _postpone_first_collection() -> None:
 
 
 def _cause_of(error: Exception) -> str:
-    """For a bug, also print its traceback."""
+    """Describe an unexpected exception for the user. If it is a bug, also print its traceback."""
     if isinstance(error, MemoryError):
         return "out of memory"
     if isinstance(error, ModuleNotFoundError):
@@ -118,9 +122,10 @@ def _cause_of(error: Exception) -> str:
 
 
 def _exit(status: int) -> NoReturn:
-    """Exit without freeing each module, unless a thread or a handler of `atexit` has yet to finish."""
+    """Exit the process. To save time, skip the interpreter's cleanup, unless another thread or an `atexit`
+    handler still has to finish."""
     if not atexit._ncallbacks() and threading.active_count() == 1:
-        with suppress(OSError):  # Python's own exit then reports it
+        with suppress(OSError):  # if flushing fails, the regular exit below reports the error
             for stream in filter(None, (sys.stdout, sys.stderr)):
                 stream.flush()
             os._exit(status)
@@ -138,7 +143,7 @@ def main() -> None:
     arguments = [ETCDCTL, *sys.argv[1:]] if name in (ETCDCTL, "etcdutl") else sys.argv[1:]
     try:
         status = run(arguments)
-    except Exception as error:  # Python would exit with 1, which scripts take for an answer
+    except Exception as error:  # Python would exit with 1, which scripts read as "no such key"
         say_error(f"{_cause_of(error)}; the outcome is unknown")
         status = ETCDCTL_ERROR if arguments[:1] == [ETCDCTL] else UNKNOWN
     _exit(status)

@@ -103,7 +103,8 @@ class Mirror:
                 if not self.next_revision:
                     await self._copy_all_keys()
                 elif self._leases:
-                    # Nobody renews the leases that an earlier mirror has granted.
+                    # Copy the leased keys again, because nobody renews the leases that an earlier mirror has
+                    # granted for them.
                     await self._copy_leased_keys(lambda lease: True)
             while True:
                 responses = await source.retry(self._receive)

@@ -1,8 +1,9 @@
 """Service registration: a key that exists for as long as its process runs.
 
 The key is attached to a lease, and checked like the key of a lock. Whenever the key or the lease is gone, a
-task writes it again. Only a new registration takes a key from another one, so two of them never fight over
-it. Registrations recognize each other by the first bits of their lease ids, because the value is the user's.
+task writes it again. A registration takes the key from another registration only when it starts, so two of
+them never fight over the key. Registrations recognize each other by the first bits of their lease ids,
+because the key's value is chosen by the user and cannot carry a marker.
 """
 
 import secrets
@@ -34,7 +35,7 @@ _LEASE_PREFIX: Final = 0x726567
 _RANDOM_BITS: Final = 40
 
 
-def _is_registrations(lease_id: int) -> bool:
+def _is_registration_lease(lease_id: int) -> bool:
     return lease_id >> _RANDOM_BITS == _LEASE_PREFIX
 
 
@@ -141,11 +142,12 @@ class Registration:
         return self._client.lease(self._ttl, lease_id=lease_id)
 
     async def _delete_foreign_version(self) -> None:
-        """Delete the key if a put has just detached it from this registration's lease, which has ended."""
+        """Delete the key if someone overwrote it just before the block ended. Such a put detaches the key
+        from this registration's lease, so revoking the lease has not deleted it."""
         try:
-            while (found := (await self._client.get(self.key, keys_only=True)).kvs) and not _is_registrations(
-                found[0].lease
-            ):
+            while (
+                found := (await self._client.get(self.key, keys_only=True)).kvs
+            ) and not _is_registration_lease(found[0].lease):
                 unchanged = compare(self.key, "mod", "=", found[0].mod_revision)
                 if await self._client.txn([unchanged], [delete_request(self.key)]):
                     return
@@ -156,14 +158,15 @@ class Registration:
         log("the registration of %s could not check that its key is gone: %s", quoted(self.key), reason)
 
     async def _take_key(self) -> AsyncExitStack:
-        """Take the key, whoever has it: that is most likely a predecessor that has crashed. Returns the open
-        block of the key's lease."""
+        """Write the key even if it exists: its owner is most likely a predecessor that has crashed. Returns
+        the open block of the key's lease."""
         async with AsyncExitStack() as stack:
             self.lease = await stack.enter_async_context(self._new_lease())
             put = put_request(self.key, self.value, lease=self.lease.id)
-            # The read refuses a user with only write permission now, instead of at the first repair.
+            # Repairing the key later needs read permission. With this read, a user who lacks it fails right
+            # away.
             reply = await self._client.txn([], [range_request(self.key, count_only=True), put])
-            self._note(self.lease, reply.header.revision, has_key=True)
+            self._record_version(self.lease, reply.header.revision, has_key=True)
             return stack.pop_all()
 
     async def _keep_key(self) -> None:
@@ -176,7 +179,8 @@ class Registration:
                 except KeyValueError as error:
                     if not _is_rejection(error) or self.value == self._stored_value:
                         raise
-                    # It was set during an outage, so its caller has returned already.
+                    # The rejected value was set during an outage, so `set_value` has already returned, and
+                    # cannot raise the error.
                     log("the registration of %s keeps its old value: %s", quoted(self.key), error.text)
                     self.value = self._stored_value
                     await self._write(self.lease)
@@ -195,18 +199,18 @@ class Registration:
         """Give the key this registration's value and lease, unless it belongs to another registration."""
         reply = await self._client.get(self.key)
         found = reply.kvs[0] if reply.kvs else KeyValue()
-        if _is_registrations(found.lease) and found.lease not in (lease.id, self._last_lease_id):
-            self._note(lease, found.mod_revision, has_key=False)
+        if _is_registration_lease(found.lease) and found.lease not in (lease.id, self._last_lease_id):
+            self._record_version(lease, found.mod_revision, has_key=False)
             self._attempts.failed("another registration has taken the key", is_lasting=True)
         elif (found.lease, found.value) == (lease.id, self.value):
-            self._note(lease, found.mod_revision, has_key=True)
+            self._record_version(lease, found.mod_revision, has_key=True)
         else:
             unchanged = compare(self.key, "mod", "=", found.mod_revision)
             put = await self._client.txn([unchanged], [put_request(self.key, self.value, lease=lease.id)])
             # After a conflict, no version has this revision, so the next check starts over.
-            self._note(lease, put.header.revision if put else -1, has_key=put.succeeded)
+            self._record_version(lease, put.header.revision if put else -1, has_key=put.succeeded)
 
-    def _note(self, lease: Lease, mod_revision: int, *, has_key: bool) -> None:
+    def _record_version(self, lease: Lease, mod_revision: int, *, has_key: bool) -> None:
         self._checked = HeldKey(compare(self.key, "mod", "=", mod_revision), lease)
         self._has_key = has_key
         if has_key:

@@ -62,15 +62,16 @@ class _Clock:
         return now() + skipped_time.of(cluster_id)
 
     def without_new_skips(self, cluster_id: int) -> datetime:
-        """Like `now`, but without what was skipped since this clock was made. A test may skip time before a
-        schedule's first step, and expects the ticks of that time."""
+        """Like `now`, but without the time that was skipped since this clock was created. A test may skip
+        time before a schedule's first step, and expects the ticks of that time."""
         return now() + self._skipped_at_start.get(cluster_id, timedelta())
 
 
 @dataclass(slots=True)
 class _Claim:
-    """An attempt to replace `last`, as read from the cluster `cluster_id`, by `value`. It `is_uncertain` once
-    it may have succeeded unnoticed."""
+    """An attempt to claim the tick `due`, by writing `value` to the schedule's key. `last` is the version of
+    the key that was read from the cluster `cluster_id`. `is_uncertain` becomes True if the write may have
+    succeeded without a reply."""
 
     last: KeyValue
     cluster_id: int
@@ -81,8 +82,8 @@ class _Claim:
 
 class Schedule(Reader[Tick]):
     """Returned by `Client.every`: an async iterator over the ticks that this worker claims. If a step is
-    cancelled during its claim, the next step completes that. A claim that is in flight at `close` may
-    still deliver its tick."""
+    cancelled while it claims a tick, the next step completes the claim. A claim that is in flight at `close`
+    may still deliver its tick."""
 
     def __init__(
         self, client: RecipeClient, key: bytes, times: Times, limits: LeaseLimits, *, skip_missed: bool
@@ -99,7 +100,7 @@ class Schedule(Reader[Tick]):
         self._cluster_id = 0
         self._interrupted: deque[_Claim] = deque()
         self._clock = _Clock()
-        weakref.finalize(self, _warn_of, key, self._interrupted)
+        weakref.finalize(self, _warn_of_lost_ticks, key, self._interrupted)
 
     def __repr__(self) -> str:
         return f"<Schedule {quoted(self._key)}, {self._times}>"
@@ -117,7 +118,7 @@ class Schedule(Reader[Tick]):
                 claim.is_uncertain = True
                 self._interrupted.append(claim)
                 if self._is_closed:
-                    _warn_of(self._key, self._interrupted)
+                    _warn_of_lost_ticks(self._key, self._interrupted)
                 raise
             if revision:
                 self._claimed = claim.due
@@ -126,18 +127,19 @@ class Schedule(Reader[Tick]):
                 return Tick(due, revision, compare(self._key, "mod", "=", revision))
 
     def _log_skipped(self, claim: _Claim) -> None:
-        """Only the worker that gets the tick reports the ones before it, so each gap is logged once."""
+        """Log the ticks that were skipped before this claim. Only the worker that won the claim does so, so
+        each gap is logged once."""
         if (first := self._times.after(self._time_of(claim.last))) < claim.due:
             text = "schedule %s: skipped the ticks from %s until before %s, because no worker was waiting"
             log(text, quoted(self._key), first, claim.due)
 
     def close(self) -> None:
         super().close()
-        _warn_of(self._key, self._interrupted)
+        _warn_of_lost_ticks(self._key, self._interrupted)
 
     def warn_of(self, ticks: deque[Tick]) -> None:
         """Discard ticks that were claimed, but that their worker never came for, and report them."""
-        _warn_of(self._key, ticks)
+        _warn_of_lost_ticks(self._key, ticks)
 
     async def _next_claim(self) -> _Claim:
         """Wait until a tick is due."""
@@ -181,8 +183,9 @@ class Schedule(Reader[Tick]):
         """Return the time that the key should hold instead, if the schedule has changed, or if a restore has
         undone ticks."""
         stored = self._time_of(last)
-        # Only at a worker's start, or the workers of two schedules would keep resetting each other.
-        if self._claimed is None and self._is_of_other_times(last):
+        # A worker adopts the key only when it starts. Otherwise two workers with different schedules under
+        # the same name would keep resetting each other.
+        if self._claimed is None and self._describes_other_schedule(last):
             return max(self._starting_time(cluster_id), stored)
         if self._claimed and stored < self._claimed and differ(self._cluster_id, cluster_id):
             return self._claimed
@@ -196,9 +199,9 @@ class Schedule(Reader[Tick]):
     def _value_of(self, due: datetime) -> bytes:
         return f"{due.isoformat()} {secrets.token_hex(8)} {self._times}".encode()
 
-    def _is_of_other_times(self, claim: KeyValue) -> bool:
-        """True if the claim describes another schedule. An old claim has only two fields and describes none,
-        so it counts as this schedule's."""
+    def _describes_other_schedule(self, claim: KeyValue) -> bool:
+        """True if the claim describes another schedule. A claim in the older format "TIME CLAIM" describes no
+        schedule, and counts as this one's."""
         return claim.value.split(b" ", 2)[2:] not in ([], [str(self._times).encode()])
 
     def _time_of(self, claim: KeyValue) -> datetime:
@@ -214,7 +217,8 @@ class Schedule(Reader[Tick]):
 
     async def _attempt(self, claim: _Claim) -> int:
         """Return the revision of this worker's claim, or 0 if another worker was first."""
-        # A read comes first, or a caller whose waits are shorter than a write would never get its tick.
+        # Check with a read whether the earlier write has succeeded, before writing again. Otherwise a caller
+        # who cancels each wait sooner than a write completes would never get its tick.
         if claim.is_uncertain and (revision := await self._revision_of(claim)):
             return revision
         unchanged = compare(self._key, "mod", "=", claim.last.mod_revision)
@@ -242,7 +246,7 @@ class Schedule(Reader[Tick]):
         return found[0].mod_revision if found and found[0].value == claim.value else 0
 
 
-def _warn_of[Lost: (Tick, _Claim)](key: bytes, ticks: deque[Lost]) -> None:
+def _warn_of_lost_ticks[Lost: (Tick, _Claim)](key: bytes, ticks: deque[Lost]) -> None:
     with suppress(IndexError):  # another thread may take the last one
         while True:
             due = ticks.popleft().due

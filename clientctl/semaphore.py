@@ -55,7 +55,7 @@ class BaseSemaphore[Lease_co, Permit: BaseMutex[Any]](BaseMutex[Lease_co]):
         """Return a new permit for a single caller, not yet acquired. It has the same methods as a lock, and
         any task or thread may release it."""
         permit = self._new_lock()
-        permit._has_one_user, permit._waits.parent = True, self._waits
+        permit._is_permit, permit._waits.parent = True, self._waits
         return permit
 
     def _current(self) -> Held[Lease_co] | None:
@@ -63,8 +63,8 @@ class BaseSemaphore[Lease_co, Permit: BaseMutex[Any]](BaseMutex[Lease_co]):
         return next((permit._current() for permit in permits if permit.locked()), None)
 
     def _permits(self, caller: Caller) -> list[Permit]:
-        """Return a caller's permits, the likeliest first. While this object has had one user at a time,
-        anybody may stand in for that user."""
+        """Return the permits that may belong to `caller`, the best match first. If this object has only ever
+        had one user at a time, all permits are returned, so any caller may release them for that user."""
         holders = reversed(self._holders.copy().items())
         ranks = {permit: caller.likeness(holder.caller) for permit, holder in holders}
         permits = [permit for permit, rank in ranks.items() if rank or not self._is_shared]
@@ -72,7 +72,7 @@ class BaseSemaphore[Lease_co, Permit: BaseMutex[Any]](BaseMutex[Lease_co]):
 
     @contextmanager
     def _taking(self, caller: Caller, *, has_block: bool) -> Iterator[Permit]:
-        """Yield a new permit. If the block acquires it, it belongs to `caller`."""
+        """Yield a new permit. If the block acquires the permit, record `caller` as its holder."""
         permit = self.new_permit()
         self._acquiring[permit] = caller
         users = [*self._acquiring.copy().values(), *(held.caller for held in self._holders.copy().values())]

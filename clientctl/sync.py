@@ -137,7 +137,8 @@ class _Iterator[R](IteratorHandle[R], Generator[R]):
                 except StopAsyncIteration:
                     break
             try:
-                return self._items.popleft()  # last, or Ctrl-C could lose the item
+                # Take the item in the very last step. Otherwise Ctrl-C could lose it.
+                return self._items.popleft()
             except IndexError:  # another thread was first
                 continue
         raise StopIteration
@@ -157,7 +158,9 @@ def _as_async[T](make: Callable[[], T]) -> Callable[[], Awaitable[T]]:
 
 
 def _enter[T](context: HeldContext[T], handle: object, what: str, *, is_statement: bool) -> T:
-    """Enter a context for `handle`, and return its value. The caller abandons it after an exception."""
+    """Enter `context` for `handle`, and return its value. If this raises, the caller must abandon the
+    context. `is_statement` is True if the program is in a `with` statement, as opposed to a call such as
+    `acquire`."""
     context.abandon_with(handle)  # Ctrl-C can keep a `with` statement from calling `__exit__`
     value = context.enter().result()
     if not is_statement:
@@ -470,7 +473,7 @@ class Mutex(MutexHandle, Guard):
         `timeout`, which defaults to the one passed to `Client.lock`. With `blocking=False`, do not wait."""
         context = self._new_context(self._wait_s(blocking, timeout))
         try:
-            with self._noting_outcome(self._caller(threading.get_ident())):
+            with self._recording_attempt(self._caller(threading.get_ident())):
                 self._record_acquisition(
                     context, _enter(context, self, self._description, is_statement=False)
                 )
@@ -485,7 +488,8 @@ class Mutex(MutexHandle, Guard):
     def release(self) -> None:
         """Release the lock. Raises `LeaseLost` if it was lost while held, and RuntimeError if it has not been
         acquired."""
-        self._check_release(self._caller(None))  # a pool's thread may have worked for somebody else
+        # The thread does not identify the caller, because a thread pool reuses threads for different callers.
+        self._check_release(self._caller(None))
         _leave(self._to_release())
 
 
@@ -600,7 +604,7 @@ class Watch(WatchHandle):
 
     async def _start(self) -> None:
         self._on_trio()  # bad arguments raise here
-        with suppress(KeyValueError):  # entering or reading raises it again
+        with suppress(KeyValueError):  # entering or reading the watch raises the error again
             await self._open()
 
     def __enter__(self) -> Self:
@@ -675,9 +679,9 @@ class Cache(CacheHandle):
         on_trio, inherited = handle._client.on_trio, handle._latest
 
         def make() -> cache.Cache:
-            made = on_trio.cache(prefix, stale_after=stale_after)
-            made.fallback = None if inherited is None else inherited.snapshot()
-            return made
+            new_cache = on_trio.cache(prefix, stale_after=stale_after)
+            new_cache.fallback = None if inherited is None else inherited.snapshot()
+            return new_cache
 
         context = HeldContext(handle._client.thread, make)
         try:

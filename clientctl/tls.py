@@ -71,7 +71,7 @@ def certificate_incompatibilities(tls: Tls) -> list[str]:
     try:
         return incompatibilities_of_caller(Path(tls.cacert) if tls.cacert else None, Path(tls.cert))
     except CertificateRefused:
-        return []  # loading the credentials reports it
+        return []  # loading the credentials reports this error
 
 
 class Credentials:

@@ -33,7 +33,7 @@ class Deletion:
 
 
 class DeletionLog:
-    """Sums up the deletions that it is told of, in the order of their revisions."""
+    """Groups deleted keys by the revision that deleted them. Events must be reported in revision order."""
 
     def __init__(self, *, with_leased: bool) -> None:
         self._with_leased = with_leased
@@ -54,11 +54,12 @@ class DeletionLog:
         self._deleted_at.pop(key, None)
 
     def keys_of(self, revision: int) -> set[bytes]:
-        """Return the keys whose last change was this deletion."""
+        """Return the keys that were deleted at `revision` and have not changed since."""
         return {key for key, deleted_at in self._deleted_at.items() if deleted_at == revision}
 
     async def compare(self, client: Keys, key: bytes, range_end: bytes, timeout: float) -> list[Deletion]:
-        """Return the deletions, oldest first, with the numbers of keys that the cluster lacks now."""
+        """Return the deletions, oldest first. Each one's `missing` counts its keys that the cluster still
+        lacks."""
         missing = dict(self._deleted_at)
         if missing:
             async for page in client.get_pages(key, range_end, keys_only=True, timeout=timeout):

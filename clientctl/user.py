@@ -68,7 +68,7 @@ class User:
         """Get a token. Raises `SignInFailed`, or `NotDone` if no server answers."""
         try:
             await self.metadata(
-                lambda it: client.call_auth("Authenticate", name=it.name, password=it.password)
+                lambda login: client.call_auth("Authenticate", name=login.name, password=login.password)
             )
         except InvalidRequest as error:
             raise SignInFailed.from_status(error.as_status()) from None
@@ -214,11 +214,12 @@ class _UserLink(WrappedLink):
             self._user.refused(token)
         else:
             # Only raftd reports an outcome, and it accepts the placeholder while authentication is disabled.
-            # Keep sending it even if a lagging node claims that next, or later streams would stay anonymous.
+            # So keep sending the placeholder, even if a lagging node says next that authentication is
+            # disabled. Otherwise later streams would stay anonymous.
             self._user.forget(token)
 
     def _for_sign_in(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
-        """Return the metadata for logging in for a call that has this `metadata`."""
+        """Return the metadata for the login that precedes a call with this `metadata`."""
         is_last_resort = metadata is not None and metadata.get(HAS_OTHER_ENDPOINTS) == "false"
         return None if is_last_resort else self._sign_in_metadata
 

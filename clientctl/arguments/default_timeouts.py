@@ -13,10 +13,11 @@ DIAL_TIMEOUT_S: Final = 2.0
 """The command line's default timeout for connecting; the same as etcdctl's."""
 
 HEAD_START_S: Final = 0.25
-"""If an endpoint is silent for this long while it is dialled, the others are dialled beside it (RFC 8305)."""
+"""If an endpoint is silent for this long while it is dialled, the others are dialled in parallel (RFC
+8305)."""
 
 HEAD_START_SHARE: Final = 0.25
 """The head start is at most this fraction of the caller's timeout."""
 
 HEAD_START_MIN_S: Final = 0.02
-"""The head start of each further endpoint, and of one that has just been silent."""
+"""The shorter head start of each later endpoint, and of an endpoint that was silent on the last attempt."""

@@ -24,7 +24,8 @@ def timeout_of(timeout: Duration | None, default: float = math.inf) -> float:
 
 
 def whole_seconds_of(ttl: Duration) -> int:
-    """Return a TTL in the servers' unit. It is rounded up, so that a lease lasts at least as long."""
+    """Return a TTL in whole seconds, as servers need it. It is rounded up, so that a lease is never shorter
+    than requested."""
     if isinstance(ttl, int):
         return ttl
     if math.isinf(seconds := seconds_of(ttl, "ttl")):
@@ -33,14 +34,16 @@ def whole_seconds_of(ttl: Duration) -> int:
 
 
 def ttl_of(ttl: Duration) -> int:
-    """Like `whole_seconds_of`, but refuses a negative TTL, which a server would raise to its minimum."""
+    """Like `whole_seconds_of`, but refuses a negative TTL, which a server would silently replace by its
+    minimum TTL."""
     if seconds_of(ttl, "ttl") < 0:
         raise ValueError(f"ttl must not be negative, but is {seconds_of(ttl):g} s")
     return whole_seconds_of(ttl)
 
 
 def key_ttl_of(ttl: Duration) -> int:
-    """Like `ttl_of`, for a key that could also be permanent. A computed 0 must not pass for that."""
+    """Like `ttl_of`, but also refuses 0. A key without a TTL is permanent, and a computed TTL that happens to
+    be 0 must not be taken for that."""
     if not (seconds := ttl_of(ttl)):
         raise ValueError("ttl must be positive; for a key that never expires, pass None")
     return seconds

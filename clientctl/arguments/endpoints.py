@@ -150,7 +150,9 @@ class EndpointSelector:
         """
         self._failures += 1
         self._position = (self._position + 1) % len(self._addresses)
-        if self._addresses[self._position] == self.current:  # a redirect had led there
+        if (
+            self._addresses[self._position] == self.current
+        ):  # a redirect led to this endpoint, which just failed
             self._position = (self._position + 1) % len(self._addresses)
         self.current = self._addresses[self._position]
         if self._failures % len(self._addresses):
@@ -175,7 +177,8 @@ class EndpointSelector:
                 address = parse_endpoint(url)
             except ValueError:
                 continue
-            # The same path on this machine may belong to any other program.
+            # Dial a member's Unix socket only if the user listed it. The member may be on another machine,
+            # and on this one the same path may belong to any program.
             if not socket_path(address) or address in self._addresses:
                 return address
         return None

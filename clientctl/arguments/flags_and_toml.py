@@ -41,8 +41,9 @@ def name_and_password(user: str, password: str) -> tuple[str, str | None]:
 def variable_of(name: str) -> str:
     """Return the name of the environment variable that sets a flag, or "" if there is none.
 
-    An empty variable counts as unset, except for our own two that name the cluster. Those are refused later,
-    or `CLIENTCTL_ENDPOINTS=$UNSET` would select whatever cluster comes next in the order of precedence.
+    An empty variable counts as unset, except for those in `_NEVER_EMPTY`, which select the cluster. Their
+    empty value is refused later. Otherwise `CLIENTCTL_ENDPOINTS=$UNSET` would silently select whichever
+    cluster comes next in the order of precedence.
     """
     for variable in variables_of(name):
         if os.environ.get(variable) or (variable in _NEVER_EMPTY and variable in os.environ):
@@ -52,13 +53,13 @@ def variable_of(name: str) -> str:
 
 def installed_settings() -> dict[str, Any]:
     """Return the machine's settings, if it has any. Raises ValueError."""
-    if IS_WINDOWS:  # where any user may create that path
+    if IS_WINDOWS:  # on Windows, any user could create a file at that path
         return {}
     try:
         os.lstat(INSTALLED_FILE)
     except FileNotFoundError:
         return {}
-    except OSError:  # reading it reports the cause
+    except OSError:  # `read_config_file` reports the cause
         pass
     return read_config_file(INSTALLED_FILE)
 
@@ -84,7 +85,7 @@ def parse_interval(text: str) -> float:
 
 
 def described(parse: Callable[[str], Any], text: str) -> Any:
-    """Call a parser of `raftd.shared.settings.units`, and name the text in its ValueError."""
+    """Call a parser of `raftd.shared.settings.units`. If it raises ValueError, add `text` to the message."""
     try:
         return parse(text)
     except ValueError as expected:

@@ -23,8 +23,8 @@ _OF_ONE_CLUSTER: Final = _CERTIFICATES | {
 
 
 class Sources(NamedTuple):
-    """What each source contains. The last two are files that are read only if they matter, so that a broken
-    one does not stop a command that is meant for another cluster."""
+    """What each source contains. The last two fields are functions that read a file. They are called only if
+    the file matters, so that a broken file does not stop a command that is meant for another cluster."""
 
     flags: Values
     config_file: Values
@@ -41,22 +41,24 @@ def choose_settings(sources: Sources) -> dict[str, Any]:
     --dir with endpoints describes its cluster in full, so the environment adds only general settings, such
     as timeouts. And if another source has endpoints, the machine's file is about another cluster.
 
-    In both cases, endpoints that cannot be reached without certificates still get those that are at hand.
+    In both cases, if the endpoints need TLS and no certificates are set, the certificates of the environment
+    or of the machine's file are used after all.
     """
-    typed_files, variables = merged(sources.directory, sources.config_file), sources.variables
-    # An overridden user is still needed, to tell whose password is in the environment.
+    explicit_files, variables = merged(sources.directory, sources.config_file), sources.variables
+    # Keep the environment's user even if a flag overrides it: it tells whose password is in the environment.
     wanted = {name for name in variables if name not in sources.flags or name == "user"}
-    if "endpoints" in typed_files:
-        # A password on its own selects nobody: it is how a script supplies that of the user it has named.
+    if "endpoints" in explicit_files:
+        # Keep a password that is in the environment without endpoints or a user. That is how a script
+        # supplies the password of a user that it names elsewhere.
         has_other_owner = "endpoints" in variables or "user" in variables
         wanted -= _OF_ONE_CLUSTER | ({"password"} if has_other_owner else set())
-    values = merged(merged(_only(wanted, variables), typed_files), sources.flags)
-    if "endpoints" not in typed_files:
+    values = merged(merged(_only(wanted, variables), explicit_files), sources.flags)
+    if "endpoints" not in explicit_files:
         values = merged(sources.read_variable_file(), values)
     if "endpoints" not in values:
         return merged(sources.read_machine_file(), values)
     if _lacks_certificates(values):
-        return values | next(filter(None, _certificates_at_hand(sources)), {})
+        return values | next(filter(None, _fallback_certificates(sources)), {})
     return values
 
 
@@ -75,7 +77,7 @@ def _lacks_certificates(values: Values) -> bool:
     )
 
 
-def _certificates_at_hand(sources: Sources) -> Iterator[dict[str, Any]]:
+def _fallback_certificates(sources: Sources) -> Iterator[dict[str, Any]]:
     """Yield the certificates of the environment, unless it names a cluster too, and then the machine's."""
     if "endpoints" not in sources.variables:
         yield _only(_CERTIFICATES, sources.variables)
@@ -96,7 +98,8 @@ def merged(lower: Values, higher: Values) -> dict[str, Any]:
 
 
 def _belongs_to(user: str, password: str, owner: str) -> bool:
-    """`owner` is the user that was named together with a password, if any."""
+    """True if `password` may be used for `user`. `owner` is the user that the password's own source names, if
+    any."""
     if owner:
         return name_and_password(owner, password)[0] == name_and_password(user, password)[0]
     # To etcdctl, its variables and its flags are one source.

@@ -242,11 +242,13 @@ class Etcd3Client:
         """Run `success` if all comparisons hold, otherwise `failure`. Return whether they held, and the
         responses. The response to a read is a list of (value, metadata)."""
         reply = self.execute_transaction(compare, success, failure)
-        answers: list[Any] = [
-            list(_pairs(each.response_range, reply.header)) if each.HasField("response_range") else each
-            for each in reply.responses
+        responses: list[Any] = [
+            list(_pairs(response.response_range, reply.header))
+            if response.HasField("response_range")
+            else response
+            for response in reply.responses
         ]
-        return reply.succeeded, answers
+        return reply.succeeded, responses
 
     def execute_transaction(
         self,
@@ -256,7 +258,7 @@ class Etcd3Client:
     ) -> TxnResponse:
         """Like `transaction`, but return etcd's reply."""
         request = txn_request(
-            [each.build_message() for each in compare],
+            [condition.build_message() for condition in compare],
             [request_of(part) for part in success or ()],
             [request_of(part) for part in failure or ()],
         )
@@ -289,8 +291,8 @@ class Etcd3Client:
 
     def watch(self, key: Data, **options: Any) -> tuple[Iterator[Event], Any]:
         """Return an iterator over a key's events, and a function that cancels the watch."""
-        answers, cancel = self.watch_response(key, **options)
-        return (event for answer in answers for event in answer.events), cancel
+        responses, cancel = self.watch_response(key, **options)
+        return (event for response in responses for event in response.events), cancel
 
     def watch_prefix_response(self, key_prefix: Data, **options: Any) -> tuple[Iterator[WatchResponse], Any]:
         return self.watch_response(key_prefix, **options, range_end=_end_of(key_prefix))
@@ -359,8 +361,8 @@ class Etcd3Client:
     def members(self) -> Iterator[Member]:
         with translated():
             found = self._client.member_list(consistency="serializable")
-        for each in found.members:
-            yield Member(each.ID, each.name, each.peerURLs, each.clientURLs, self)
+        for member in found.members:
+            yield Member(member.ID, member.name, member.peerURLs, member.clientURLs, self)
 
     def add_member(self, urls: Sequence[str]) -> Member:
         with translated():
@@ -410,7 +412,7 @@ class Etcd3Client:
     def _alarms(self, request: AlarmRequest) -> list[Alarm]:
         with translated():
             found: AlarmResponse = self._client.call_once(MAINTENANCE["Alarm"], request)
-        return [Alarm(each.alarm, each.memberID) for each in found.alarms]
+        return [Alarm(alarm.alarm, alarm.memberID) for alarm in found.alarms]
 
     def snapshot(self, file_obj: BinaryIO, *, serializable: bool = False) -> None:
         """Write a snapshot of the database to a binary file object. A node without a quorum may lack

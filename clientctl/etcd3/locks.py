@@ -134,7 +134,8 @@ _by_lease: WeakValueDictionary[int, Lock] = WeakValueDictionary()
 
 
 def on_revoked(lease_id: int) -> None:
-    """Note that the program has ended a lease, and so the lock that it may belong to."""
+    """Record that the program has revoked a lease. If the lease belongs to a lock, the lock is no longer
+    held, so dropping it needs no warning."""
     if (lock := _by_lease.pop(lease_id, None)) is not None:
         lock._warn_if_dropped_within(0)
 

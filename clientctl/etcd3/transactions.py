@@ -125,7 +125,7 @@ def request_of(part: Part) -> Operation:
         case Txn():
             return txn_request(
                 [compare.build_message() for compare in part.compare],
-                [request_of(each) for each in part.success or ()],
-                [request_of(each) for each in part.failure or ()],
+                [request_of(operation) for operation in part.success or ()],
+                [request_of(operation) for operation in part.failure or ()],
             )
     raise TypeError(f"{part!r} is not a valid part of a transaction")

@@ -18,7 +18,7 @@ from clientctl.etcd3.utils import to_bytes
 from clientctl.requests import Data
 from clientctl.sync import Client
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
-from raftd.shared.pb.rpc_pb2 import WatchResponse as Future
+from raftd.shared.pb.rpc_pb2 import WatchResponse as ServerResponse
 
 _log = logging.getLogger(__name__)
 
@@ -59,14 +59,14 @@ class Watch:
         ended the watch on the server, or WatchTimedOut after `timeout` seconds."""
         try:
             with translated():
-                answer = self._thread.wait(partial(self._receive, timeout_of(timeout)))
+                response = self._thread.wait(partial(self._receive, timeout_of(timeout)))
         except trio.ClosedResourceError, ClientClosed:
             if self._is_closed or self._thread.was_closed_on_purpose:
                 return None
             raise
-        return WatchResponse(answer.header, [new_event(event) for event in answer.events])
+        return WatchResponse(response.header, [new_event(event) for event in response.events])
 
-    async def _receive(self, timeout: float) -> Future:
+    async def _receive(self, timeout: float) -> ServerResponse:
         with trio.move_on_after(timeout):
             return await self._watch.receive()
         raise WatchTimedOut

@@ -30,7 +30,7 @@ def names_standard_output(path: str | PathLike[str]) -> bool:
         return True
     try:
         named = os.stat(path)
-        # Windows gives all devices and pipes the number 0, so they would pass for one another.
+        # Windows gives all devices and pipes the number 0, so they cannot be told apart.
         return named.st_ino != 0 and os.path.samestat(named, os.fstat(_STANDARD_OUTPUT))
     except OSError:
         return False
@@ -55,7 +55,8 @@ class OutputFile:
     """A context manager for writing a file. An exception in the block leaves the old file in place.
 
     `mode` applies to a regular file, except on Windows; the default follows the umask. Methods may raise
-    OSError. They may block on a FIFO's reader, so they are safe to call from a thread that gets abandoned.
+    OSError. They may block while a FIFO's reader is slow, and are therefore written to be safe in a thread
+    that the caller abandons.
     """
 
     def __init__(self, path: str | PathLike[str], mode: int | None = None) -> None:
@@ -90,7 +91,7 @@ class OutputFile:
             self._target = Path(os.path.realpath(self._path))
             temporary = self._target.with_name(f"{self._target.name}.part")
             temporary.unlink(missing_ok=True)  # left by a process that was killed
-            flags = _WRITE_FLAGS | os.O_CREAT | os.O_EXCL  # which never follows a symbolic link
+            flags = _WRITE_FLAGS | os.O_CREAT | os.O_EXCL  # O_EXCL never follows a symbolic link
             self._descriptor = os.open(temporary, flags, 0o666 if self._mode is None else self._mode)
             self._temporary = temporary
             if self._mode is not None and not IS_WINDOWS:
@@ -125,7 +126,7 @@ class OutputFile:
             return
         try:
             os.fsync(self._descriptor)
-            if not self._claim(self._temporary):
+            if not self._prepare_to_move(self._temporary):
                 raise OSError(errno.EBUSY, "another program is also writing to it", str(self._path))
             move_into_place(self._temporary, self._target)
         finally:
@@ -136,14 +137,16 @@ class OutputFile:
         temporary, self._temporary = self._temporary, None
         if temporary is not None:
             with suppress(FileNotFoundError):  # `finish` has already renamed it
-                if self._claim(temporary):
+                if self._prepare_to_move(temporary):
                     temporary.unlink()
         self._close()
 
-    def _claim(self, temporary: Path) -> bool:
-        """Prepare to rename or delete the temporary file. Return False if it is not ours to touch."""
+    def _prepare_to_move(self, temporary: Path) -> bool:
+        """Prepare to rename or delete the temporary file. Return False if that is not possible: another
+        program has replaced the file, or on Windows, an abandoned thread is still writing to it."""
         if IS_WINDOWS:
-            # Nobody can rename or delete an open file there: not another program, and not this one.
+            # Windows lets no program rename or delete an open file. So the file cannot have been replaced,
+            # and we must close it first.
             self._close()
             return not self._is_writing
         return os.path.samestat(os.fstat(self._descriptor), os.stat(temporary))

@@ -18,12 +18,13 @@ _ENTRY_BYTES: Final = 300
 
 
 class Spool:
-    """Writes to file descriptors, in the order of the calls. A thread writes what they do not take at once.
-    After a failure the rest is dropped, and `write` and `drain` raise its OSError."""
+    """Writes to file descriptors, in the order of the calls. Whatever cannot be written without blocking is
+    queued, and written by a background thread. After a failure the rest is dropped, and `write` and `drain`
+    raise its OSError."""
 
     def __init__(self) -> None:
         self._queue: deque[tuple[int, memoryview, bool]] = deque()
-        """The thread runs while this has entries, and is writing the first."""
+        """The queued writes. The thread runs for as long as there are any, and works on the first one."""
         self._bytes = 0
         self._changed = threading.Condition()
         self._failure: OSError | None = None
@@ -80,11 +81,12 @@ class Spool:
 
 
 def _write_at_once(descriptor: int, content: memoryview) -> memoryview:
-    """Write as much as needs no reader, and return the rest. Raises OSError."""
+    """Write as much as possible without waiting for the reader, and return the rest. Raises OSError."""
     if stat.S_ISREG(os.fstat(descriptor).st_mode):
         write_all(descriptor, content)
         return content[:0]
-    # O_NONBLOCK would affect all programs that share the pipe. A writable terminal may take only one byte.
+    # Poll instead of setting O_NONBLOCK, which would affect all programs that share the pipe. That does not
+    # work for a terminal, which may report that it is writable and then take only one byte.
     if not IS_WINDOWS and not os.isatty(descriptor):
         writable = select.poll()
         writable.register(descriptor, select.POLLOUT)

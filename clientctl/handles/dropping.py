@@ -4,8 +4,8 @@ A watch or a cache ends, since nobody could read it. A lock, a lease or a job st
 still be relying on it.
 
 The garbage collector runs these callbacks on any thread, between any two lines, so they must not block. A
-handle detaches its finalizer when it is closed. Its collection then runs no Python code, in which a Ctrl-C
-would be lost.
+handle detaches its finalizer when it is closed. Collecting a closed handle then runs no Python code. That
+matters because a Ctrl-C that interrupts a finalizer is lost.
 """
 
 import os
@@ -30,18 +30,20 @@ class Finalizer(Protocol):
 
 
 def token_of(handle: object) -> object:
-    """Return an object that is freed with `handle`, to which its finalizers are attached.
+    """Return a token that is freed together with `handle`. Finalizers are attached to the token.
 
     In a cycle of garbage, the collector calls the callbacks of weak references first, and only then closes
-    generators, whose blocks may still use the handle. It does not track code objects, so one of those lives
-    until the handle is really gone.
+    generators, whose blocks may still use the handle. A finalizer on the handle itself would therefore run
+    too early. The token is a code object, which the collector does not track, so the token lives until the
+    handle is really gone.
     """
     return vars(handle).setdefault("_drop_token", _call_soon.__code__.replace())
 
 
 def when_dropped(handle: object, callback: Callable[[], object]) -> Finalizer:
-    """Call `callback`, which must not refer to `handle`, once that is garbage collected. It is called neither
-    at the interpreter's exit, nor in a forked child, where the handle still belongs to the parent."""
+    """Call `callback`, which must not refer to `handle`, once `handle` is garbage collected. The callback
+    runs neither at the interpreter's exit, nor in a forked child, where the handle still belongs to the
+    parent."""
     finalizer = weakref.finalize(token_of(handle), _call_in_process, os.getpid(), callback)
     finalizer.atexit = False
     return finalizer
@@ -54,7 +56,8 @@ def _call_in_process(pid: int, callback: Callable[[], object]) -> None:
 
 def close_when_dropped(reader: object, close: Callable[[], object]) -> Finalizer:
     """Call the bound method `close` in the current Trio run once `reader` is garbage collected."""
-    # Weakly, because its object may store an exception, whose traceback refers to `reader`.
+    # Refer to the method weakly. Its object may store an exception whose traceback refers to `reader`, which
+    # would then never be collected.
     method = weakref.WeakMethod(close)
     return when_dropped(reader, partial(_call_soon, trio.lowlevel.current_trio_token(), method))
 

@@ -10,13 +10,15 @@ import trio
 from raftd.shared.systems import IS_WINDOWS
 
 SUSPENSION_MIN_S: Final = 0.01
-"""Clocks that have drifted apart by less were only read at different moments."""
+"""A smaller difference between the two clocks is not a suspension: they are just read at different
+moments."""
 
 _known_s = 0.0
 
 
 def _measure_s() -> float:
-    """The clock that stops is read last, so that a delay between the two is not taken for a suspension."""
+    """Return the difference between a clock that runs during a suspension and one that stops. The clock that
+    stops is read last, so that a delay between the two reads is not taken for a suspension."""
     if IS_WINDOWS:
         return 0.0
     if sys.platform == "linux":
@@ -28,7 +30,7 @@ def _measure_s() -> float:
 
 
 def suspended_s() -> float:
-    """Return the total since the boot. Any thread may call this."""
+    """Return the total time for which the machine was suspended since it booted. Any thread may call this."""
     global _known_s
     if (measured_s := _measure_s()) > _known_s + SUSPENSION_MIN_S:
         _known_s = measured_s
@@ -36,7 +38,8 @@ def suspended_s() -> float:
 
 
 class Moment(NamedTuple):
-    """A time on Trio's clock, which later suspensions move into the past."""
+    """A point in time on Trio's clock, corrected for suspensions. Trio's clock stops during a suspension, so
+    `time` moves back by the length of each later one."""
 
     original: float
     suspended_s: float

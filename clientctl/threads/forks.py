@@ -26,8 +26,8 @@ def forget_parents_threads() -> None:
 
 
 def warn_if_uwsgi_will_fork() -> None:
-    """Warn if this is uWSGI's master. It forks without taking the GIL. If another thread holds that just
-    then, the worker waits for it forever, before any Python code could intervene."""
+    """Warn if this is uWSGI's master. uWSGI forks without taking the GIL. If another thread holds the GIL at
+    that moment, the worker waits for it forever, before any Python code could intervene."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "worker_id") or uwsgi.worker_id() or uwsgi.mule_id():
         return

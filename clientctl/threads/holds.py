@@ -26,14 +26,17 @@ from raftd.shared.etcd.lock_recipe import quoted
 
 @dataclass(frozen=True, slots=True)
 class Hold[T]:
-    """`what` is held, by a context from `new_context`. `value_of` takes that context's value and the context,
-    and returns the block's value, and the lease whose loss ends the block. `on_exit` is called with that
-    value and the body's exception, if any."""
+    """How to enter and leave one kind of block, whose value has the type `T`."""
 
     what: str
+    """Describes what is held, for warnings."""
     new_context: Callable[[], HeldContext[Any]]
+    """Creates the context that holds it on the client's thread."""
     value_of: Callable[[Any, HeldContext[Any]], tuple[T, Lease | None]]
+    """Takes the context's value and the context. Returns the block's value, and the lease whose loss ends the
+    block."""
     on_exit: Callable[[T, BaseException | None], None] = lambda value, error: None
+    """Called when the block ends, with the block's value and the body's exception, if any."""
 
 
 def _held[T](

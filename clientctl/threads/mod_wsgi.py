@@ -21,8 +21,8 @@ def leave_signals_to_apache() -> None:
 
 @contextmanager
 def explained_imports() -> Iterator[None]:
-    """Add the remedy if a module, such as `cryptography`, refuses to load in one of mod_wsgi's
-    subinterpreters."""
+    """If a module, such as `cryptography`, refuses to load in one of mod_wsgi's subinterpreters, raise an
+    ImportError that says how to configure Apache."""
     try:
         yield
     except ImportError as error:

@@ -39,7 +39,7 @@ class Promise[T]:
             pending.acquire()
 
             def wake() -> None:
-                with suppress(RuntimeError):  # it was called twice
+                with suppress(RuntimeError):  # the callback was called twice
                     pending.release()
 
             self.when_set(wake)

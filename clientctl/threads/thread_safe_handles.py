@@ -104,7 +104,7 @@ class _Acquisition(NamedTuple):
 
 
 class ThreadedClient(Protocol):
-    """A blocking or asyncio client. After a fork, it has another thread and another Trio client."""
+    """A blocking or asyncio client. In a forked child, both properties return new objects."""
 
     @property
     def thread(self) -> TrioThread: ...
@@ -127,11 +127,13 @@ class MutexHandle(BaseMutex[Lease]):
         holders: int = 1,
     ) -> None:
         self._acquisition: _Acquisition | None = None
-        """The latest one, even after its release. Read it once: another thread may replace it."""
+        """The latest acquisition, even after its release. Copy the attribute into a local variable before
+        using it, because another thread may replace it."""
         super().__init__(timeout, name_of(name))
         self._client, self._ttl, self._lease, self._holders = client, ttl, lease, holders
         self._mutexes: dict[TrioThread, Mutex] = {}
-        """The Trio mutex at which this handle's users take turns; a forked child has its own."""
+        """For each client thread, the Trio mutex that serializes the users of this handle. A forked child has
+        its own thread, and so its own mutex."""
 
     def _current(self) -> Lock | None:
         latest = self._acquisition
@@ -141,14 +143,14 @@ class MutexHandle(BaseMutex[Lease]):
         """Return a context that acquires the lock when it is entered."""
         thread, client = self._client.thread, self._client.on_trio
         if self._holders == 1:
-            fresh = client.lock(self.name, ttl=self._ttl, lease=lease_on_trio(self._lease))
+            new_mutex = client.lock(self.name, ttl=self._ttl, lease=lease_on_trio(self._lease))
         else:
-            fresh = client.semaphore(self.name, self._holders, ttl=self._ttl).new_permit()
-        fresh._waits = self._waits
-        for earlier in self._mutexes.copy():
-            if earlier.over.is_set:  # an asyncio client has another thread whenever it opens
-                self._mutexes.pop(earlier, None)
-        mutex = self._mutexes.setdefault(thread, fresh)
+            new_mutex = client.semaphore(self.name, self._holders, ttl=self._ttl).new_permit()
+        new_mutex._waits = self._waits
+        for earlier_thread in self._mutexes.copy():
+            if earlier_thread.over.is_set:  # an asyncio client starts a new thread each time it is opened
+                self._mutexes.pop(earlier_thread, None)
+        mutex = self._mutexes.setdefault(thread, new_mutex)
         return HeldContext(
             thread, partial(mutex.holding, timeout_s), waits_for_leave=True, client=self._client
         )
@@ -186,7 +188,7 @@ class ElectionHandle:
     @property
     def _election(self) -> Election:
         first = self._first_election
-        return first if self._client is None else first._at(self._client.on_trio)
+        return first if self._client is None else first._with_client(self._client.on_trio)
 
     def cancel(self) -> None:
         """Make this object's `campaign` and `lead` raise `WaitCancelled` instead of waiting, both in current
@@ -269,7 +271,7 @@ class QueueHandle:
 
     @property
     def _queue(self) -> Queue:
-        # The Trio client is another one after a fork, and when an asyncio client is entered again.
+        # The Trio client is replaced after a fork, and when an asyncio client is entered again.
         cached, current = self._cached, self._client.on_trio
         if cached.client is not current:
             cached = self._cached = _QueueOfClient(current, current.queue(self.name, **self._options))

@@ -52,7 +52,8 @@ class IteratorHandle[T](Closable):
 
     @contextmanager
     def _step(self) -> Iterator[None]:
-        """A step that is running at `close` still gets an item that arrives, such as a claimed tick."""
+        """Mark a step of the iteration as running. Items are not discarded while a step runs, so a step that
+        `close` overtakes still returns an item that arrives, such as a tick that was already claimed."""
         try:
             try:
                 self._steps.append(None)
@@ -92,8 +93,8 @@ def read_filters(arguments: dict[str, Any]) -> None:
 
 
 class WatchHandle:
-    """A handle to a watch. It references `client`, to keep that from being garbage collected. Only the handle
-    references the Trio watch, which therefore ends if the handle is dropped."""
+    """A handle to a watch. It references `client`, to keep the client from being garbage collected. Only the
+    handle references the Trio watch, which therefore ends if the handle is dropped."""
 
     def __init__(self, thread: TrioThread, make: Callable[[], Watch], client: object = None) -> None:
         self._thread = thread
@@ -120,7 +121,7 @@ class WatchHandle:
         def call() -> None:
             try:
                 watch = self._on_trio()
-            except Exception:  # it would end the thread; the next read raises it
+            except Exception:  # raising here would end the thread; the next read raises the same error
                 return
             method(watch)
 
@@ -142,8 +143,8 @@ class WatchHandle:
             self.close()
 
     def _begin_loop(self) -> None:
-        """Raise `ClientClosed` if the client has closed under an open watch. Only a loop that is running at
-        that time ends quietly."""
+        """Raise `ClientClosed` if the client was closed while this watch was open. Only a loop that is
+        running at that time ends quietly."""
         if not self._is_closed:
             self._thread.check_open()
         self._has_loop = True
@@ -157,7 +158,8 @@ class WatchHandle:
         await self._on_trio().subscription.until_created()
 
     async def _fill(self, timeout: Duration | None = None, *, takes_events: bool = False) -> None:
-        """Wait until a response is buffered, or with `takes_events` the rest of one."""
+        """Wait until a response is buffered. With `takes_events`, unread events of a response also
+        suffice."""
         timeout_s = timeout_of(timeout)
         deadline = trio.current_time() + timeout_s
         try:

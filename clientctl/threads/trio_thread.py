@@ -396,9 +396,9 @@ class HeldContext[T]:
         self.thread.call_soon(self._leaving.set)
         self._detach()
         if self.thread.is_gone or self.thread.is_current:
-            nothing: Promise[None] = Promise()
-            nothing.set(None)
-            return nothing
+            done: Promise[None] = Promise()
+            done.set(None)
+            return done
         return self.over
 
     def abandon(self) -> None:
@@ -420,7 +420,7 @@ class HeldContext[T]:
     def _on_dropped(self, what: str) -> None:
         self.orphan = what
         if self.is_over:
-            self.abandon()  # it is already lost, and was only waiting for the program to leave
+            self.abandon()  # the block is already cancelled, and was only waiting for the program to leave
         elif not (self.thread.over.is_set or _lease_of(self.value.result()).has_ended):
             warn_of_drop(unreleasable(what))
 
