@@ -74,8 +74,8 @@ class Workload:
 
     def with_default_connections(self, processes: int) -> Workload:
         """Connect each process as a real client would: the library once, etcd's client to every endpoint."""
-        each = 1 if self.protocol == "session" else len(self.endpoints)
-        return replace(self, connections=min(self.clients, processes * each))
+        per_process = 1 if self.protocol == "session" else len(self.endpoints)
+        return replace(self, connections=min(self.clients, processes * per_process))
 
     def share(self, worker: int, workers: int) -> Workload:
         """Return the share of process number `worker` of `workers`. There must be at least `workers`

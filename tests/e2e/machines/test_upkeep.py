@@ -34,7 +34,7 @@ def site(fleet, images):
     old = f"export PYTHONPATH={made.check_out_release(LAST)}"
     second = "--proxy p2=10.0.1.9 --ssh p2=203.0.113.9"
     made.laptop.shell(f"{old}; {SETUP.command} {second} --nginx && {DELIVER} --enable-auth")
-    for name in PROXIES:  # as checkouts before 0.1.0 have left it
+    for name in PROXIES:  # as an earlier `deliver` left it: installed while masked, then unmasked
         made[name].shell("systemctl unmask nginx")
     made["app"].shell("clientctl put app/greeting hello")
     return made

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[3]
 EARLY = "d6846621"
-"""The last checkout before 0.1.0."""
+"""A commit whose nodes are below format level 10, and so cannot be mixed with this version's."""
 
 
 class Mixture:

@@ -223,6 +223,6 @@ def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_duplicate
         ("undelete key --to 2024-01-01T00:00Z", 2, "need --from"),
     ],
 )
-def test_a_mistake_gets_one_line(clientctl, line, status, text):
+def test_a_bad_argument_gets_a_one_line_error(clientctl, line, status, text):
     found, said = clientctl(line)
     assert (found, said.count("\n"), text in said) == (status, 1, True), said

@@ -61,7 +61,7 @@ def report(rates=(200, 5000, 4800), **changes):
     }
 
 
-def test_it_begins_with_the_key_figures():
+def test_a_report_begins_with_the_key_figures():
     top = page(report()).partition("<section")[0]
     assert re.findall("</dt><dd>(.+?)<", top) == ["4 ms", "3,000 puts/s", "not measured", "80 ms"]
     assert "3,000 puts/s (12 clients; median 40 ms, 99 % within 40 ms)" in summary(report())
@@ -225,7 +225,7 @@ def test_servers_on_one_machine_do_not_count_as_each_others_disturbance():
     assert machines(before, restarted) == machines(before, stopped) == []
 
 
-def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
+def test_nginx_and_a_proxyd_that_has_not_answered_do_not_count_as_disturbance():
     def reading(seconds, answering, other):
         times = {"machine_busy_s": 3 * seconds, "machine_total_s": 4 * seconds, "process_cpu_s": seconds}
         resources = ServerResources(machine="m", nginx_cpu_s=seconds, **times)
@@ -269,7 +269,7 @@ def test_a_comparison_keeps_the_key_figures_and_the_caveats(tmp_path, encoding):
 
 
 @pytest.mark.parametrize("field", ["kind", "runs", "faults", "host", "flags", "versions"])
-def test_a_damaged_file_gets_one_line(tmp_path, field):
+def test_a_damaged_file_gets_a_one_line_error(tmp_path, field):
     whole = report()
     for damaged in {name: whole[name] for name in whole if name != field}, whole | {field: [None]}:
         (line,) = compared(tmp_path, whole, damaged).output.splitlines()
@@ -384,13 +384,13 @@ def saved_by_0_4_0():
     return old
 
 
-def saved_before_0_1_0():
+def saved_without_machines():
     old = saved_by_0_4_0()
     del old["machines"], old["cluster"]["nginx"], old["cluster"]["servers"]
     return old
 
 
-@pytest.mark.parametrize("saved", [saved_by_0_5_0, saved_by_0_4_0, saved_before_0_1_0])
+@pytest.mark.parametrize("saved", [saved_by_0_5_0, saved_by_0_4_0, saved_without_machines])
 def test_an_old_result_is_judged_only_by_the_figures_that_mean_the_same(tmp_path, saved):
     new = in_current_form(saved(), "old")
     assert "this needs a release later than 0.5.0" in page(new)
@@ -411,7 +411,7 @@ def test_failures_in_the_search_of_an_old_result_still_count(tmp_path, error, st
 
 
 @pytest.mark.parametrize("field", ["kind", "runs", "flags", "sustainable"])
-def test_a_damaged_old_result_gets_one_line(tmp_path, field):
+def test_a_damaged_old_result_gets_a_one_line_error(tmp_path, field):
     (line,) = compared(tmp_path, report(), saved_by_0_5_0() | {field: [None]}).output.splitlines()
     assert "other is damaged" in line
 

@@ -200,12 +200,12 @@ def test_a_client_needs_no_block_and_can_be_closed() -> None:
         asyncio.run(main(cluster.endpoint))
 
 
-def test_the_trio_client_names_the_one_for_asyncio() -> None:
+def test_the_trio_client_under_asyncio_points_to_the_asyncio_client() -> None:
     with pytest.raises(RuntimeError, match=r"from clientctl\.aio import Client"):
         asyncio.run(clientctl.Client().__aenter__())
 
 
 @pytest.mark.parametrize("kind", [clientctl.Client, clientctl.aio.Client])
-def test_a_plain_with_names_the_blocking_client(kind) -> None:
+def test_a_plain_with_statement_points_to_the_blocking_client(kind) -> None:
     with pytest.raises(TypeError, match=r"from clientctl\.sync import Client"), kind():
         pass

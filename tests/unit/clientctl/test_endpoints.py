@@ -51,7 +51,7 @@ def test_endpoints(text: str, address: str) -> None:
         ("unix://", "unix://PATH"),
     ],
 )
-def test_not_endpoints(text: str, complaint: str) -> None:
+def test_invalid_endpoints_are_refused(text: str, complaint: str) -> None:
     with pytest.raises(ValueError, match=complaint):
         parse_endpoint(text)
 
@@ -74,7 +74,7 @@ def test_an_answer_makes_the_next_attempt_immediate() -> None:
     assert endpoints.on_failure() == 0
 
 
-def test_a_named_leader_is_next_even_if_not_in_the_list() -> None:
+def test_a_redirect_is_followed_even_to_an_unlisted_leader() -> None:
     endpoints = choice("a:1", "b:1")
     assert endpoints.on_not_leader(["unix://z:1", "http://c:1"]) == 0
     assert endpoints.current == "c:1"
@@ -90,13 +90,13 @@ def test_a_named_leader_that_fails_is_not_dialled_again_at_once(leader: str) -> 
     assert endpoints.current != leader
 
 
-def test_without_a_named_leader_it_is_a_failure() -> None:
+def test_a_redirect_without_a_leader_counts_as_a_failure() -> None:
     endpoints = choice("a:1")
     assert endpoints.on_not_leader([]) == pytest.approx(0.02)
     assert endpoints.current == "a:1"
 
 
-def test_hints_in_a_circle_are_slowed_and_then_ignored() -> None:
+def test_circular_redirects_are_slowed_and_then_ignored() -> None:
     endpoints = choice("a:1", "b:1")
     pauses = [endpoints.on_not_leader(["http://c:1"]) for _ in range(4)]
     assert pauses == pytest.approx([0, 0, 0.02, 0.04])

@@ -47,7 +47,9 @@ async def test_many_leases_share_one_stream(autojump_clock: MockClock, server: W
     assert server.opened == 1
 
 
-async def test_a_lease_that_the_server_has_ended(autojump_clock: MockClock, server: WatchServer) -> None:
+async def test_a_lease_that_the_server_has_ended_is_lost(
+    autojump_clock: MockClock, server: WatchServer
+) -> None:
     server.renew = lambda lease: 0
     with trio.fail_after(3.5):
         async with client_of(server) as client:
@@ -76,7 +78,7 @@ async def test_an_unrenewed_lease_is_lost_after_its_ttl(
         assert trio.current_time() - started_at == pytest.approx(9 + 9, abs=0.1)
 
 
-async def test_another_server_renews(autojump_clock: MockClock) -> None:
+async def test_renewals_fail_over_to_another_server(autojump_clock: MockClock) -> None:
     first, second = WatchServer(History()), WatchServer(History())
     async with client_of(first, second) as client, client.keep_lease(7, 9) as lease:
         await trio.sleep(10)
@@ -86,7 +88,7 @@ async def test_another_server_renews(autojump_clock: MockClock) -> None:
     assert second.renewals >= 20
 
 
-async def test_a_server_that_is_silent_is_left(autojump_clock: MockClock) -> None:
+async def test_renewals_move_away_from_a_silent_server(autojump_clock: MockClock) -> None:
     silent, other = WatchServer(History(), renew=lambda lease: None), WatchServer(History())
     async with client_of(silent, other) as client, client.keep_lease(7, 9) as lease:
         await trio.sleep(60)
@@ -95,7 +97,7 @@ async def test_a_server_that_is_silent_is_left(autojump_clock: MockClock) -> Non
     assert other.renewals >= 18
 
 
-async def test_a_server_that_refuses_leases_loses_them(
+async def test_leases_are_lost_if_the_server_refuses_to_renew_them(
     autojump_clock: MockClock, server: WatchServer
 ) -> None:
     server.refusal = Status(errors.UNIMPLEMENTED, "unknown service etcdserverpb.Lease")
@@ -114,7 +116,7 @@ async def test_an_error_in_the_block_propagates_unchanged(
                 raise ZeroDivisionError
 
 
-async def test_one_lease_is_kept_once(autojump_clock: MockClock, server: WatchServer) -> None:
+async def test_a_lease_cannot_be_kept_alive_twice(autojump_clock: MockClock, server: WatchServer) -> None:
     async with client_of(server) as client, client.keep_lease(7, 9):
         with pytest.raises(ValueError, match="already being kept alive"):
             async with client.keep_lease(7, 9):

@@ -67,7 +67,7 @@ async def forever():
 @takes
 @pytest.mark.parametrize("is_given", [False, True])
 @each_client
-async def test_a_loss_is_read_from_the_clock(client, cluster, take, is_given):
+async def test_lost_is_computed_from_the_clock(client, cluster, take, is_given):
     """No task of the client runs between the pause and the question."""
     seen = []
 
@@ -164,7 +164,7 @@ async def test_a_loss_that_no_keepalive_has_noticed_is_raised_at_the_end(
 
 
 @each_client
-async def test_a_leader_that_resigns_has_lost(client, cluster, rival):
+async def test_lost_is_true_after_resigning(client, cluster, rival):
     async with block(client.election("name").campaign()) as leadership:
         await done(leadership.resign())
         assert leadership.lost
@@ -228,7 +228,7 @@ async def test_a_release_outlasts_an_outage_in_which_its_lease_is_lost(cluster, 
 
 @takes
 @each_client
-async def test_a_key_without_a_lease_is_named_and_not_waited_for(client, cluster, rival, take):
+async def test_a_key_without_a_lease_raises_instead_of_blocking_forever(client, cluster, rival, take):
     rival.put("name/state", "done")
     with pytest.raises(InvalidRequest, match="'name' would wait forever for the key 'name/state'"):
         async with block(take(client)):

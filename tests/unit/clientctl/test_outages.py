@@ -63,7 +63,7 @@ def without_quorum(cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3], ids=["the survivor", "all nodes"])
-def test_a_wait_that_begins_without_a_quorum_goes_on(count, caplog):
+def test_a_wait_that_begins_without_a_quorum_keeps_waiting(count, caplog):
     with ThreadPoolExecutor(len(WAITS)) as threads, Cluster(3) as cluster:
         other = cluster.client(timeout=BOUND_S)
         other.queue("queue").put("job")
@@ -152,7 +152,7 @@ def test_a_waiter_whose_lease_ends_joins_again(name):
 
 
 @pytest.mark.slow
-def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
+def test_a_key_released_during_an_outage_is_deleted_afterwards(monkeypatch):
     """The TTL is beyond the test's timeout."""
     monkeypatch.setattr("clientctl.client.LeaseLimits", partial(LeaseLimits, release_timeout_s=0))
     with Cluster(3) as cluster:
@@ -222,7 +222,7 @@ async def test_lead_resigns_and_passes_on_any_other_error(client, cluster, error
 
 @pytest.mark.slow
 @each_async_client
-async def test_lead_cancels_a_function_that_has_lost(client, cluster):
+async def test_lead_cancels_its_function_when_the_leadership_is_lost(client, cluster):
     terms = []
 
     async def work(leadership):
@@ -284,7 +284,7 @@ def test_a_failing_cleanup_hides_no_cancellation_from_lead(cluster):
 
 
 @pytest.mark.slow
-def test_a_wait_goes_on_while_the_sign_in_waits_for_a_quorum(caplog, monkeypatch):
+def test_a_wait_continues_while_the_login_waits_for_a_quorum(caplog, monkeypatch):
     async def hang(*_):
         await trio.sleep_forever()
 

@@ -19,7 +19,7 @@ CONTENT = b"new" * 100_000
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_a_plain_file_appears_when_it_is_whole(tmp_path: Path, is_there: bool) -> None:
+def test_a_regular_file_appears_only_when_it_is_complete(tmp_path: Path, is_there: bool) -> None:
     path = tmp_path / "file"
     if is_there:
         path.write_bytes(b"old")
@@ -33,7 +33,7 @@ def test_a_plain_file_appears_when_it_is_whole(tmp_path: Path, is_there: bool) -
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_a_failure_leaves_what_was_there(tmp_path: Path, is_there: bool) -> None:
+def test_a_failure_leaves_the_old_file(tmp_path: Path, is_there: bool) -> None:
     path = tmp_path / "file"
     if is_there:
         path.write_bytes(b"old")
@@ -77,7 +77,7 @@ def test_a_directory_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["-", "file"])
-def test_standard_output_is_written_after_what_it_has(tmp_path: Path, name: str) -> None:
+def test_standard_output_is_appended_to(tmp_path: Path, name: str) -> None:
     """Also if it is named as the file to which the shell has directed it."""
     program = f"""
 import sys
@@ -108,9 +108,7 @@ def test_two_programs_that_write_one_file_do_not_mix(tmp_path: Path) -> None:
     assert [each.read_bytes() for each in tmp_path.iterdir()] == [b"second"]
 
 
-def test_a_file_that_is_mounted_from_outside_is_written(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_bind_mounted_file_is_written_in_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"old")
 

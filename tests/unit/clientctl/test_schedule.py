@@ -172,7 +172,7 @@ def test_a_change_of_summer_time_neither_repeats_nor_skips(day, cron, hours):
     assert hours[0] <= min(gaps) <= max(gaps) <= hours[1]
 
 
-def test_a_worker_learns_that_no_server_is_there():
+def test_a_worker_raises_if_no_server_is_reachable():
     with Cluster() as cluster:
         cluster.members[0].kill()
         with pytest.raises(NotDone):
@@ -219,7 +219,9 @@ def stall_claim(monkeypatch):
 
 
 @pytest.mark.parametrize("is_done", [False, True])
-async def test_a_cancelled_claim_comes_at_the_next_wait(client, name, set_clock, stall_claim, is_done):
+async def test_the_tick_of_a_cancelled_claim_is_delivered_by_the_next_wait(
+    client, name, set_clock, stall_claim, is_done
+):
     set_clock(NOON + 5 * MINUTE)
     ticks = every_minute(client, name)
     with trio.CancelScope() as scope:
@@ -228,7 +230,7 @@ async def test_a_cancelled_claim_comes_at_the_next_wait(client, name, set_clock,
     assert [(await anext(ticks)).due for _ in range(2)] == [NOON + MINUTE, NOON + 2 * MINUTE]
 
 
-async def test_a_claim_that_nobody_comes_for_is_logged(client, name, set_clock, stall_claim, caplog):
+async def test_a_claimed_tick_that_is_never_delivered_is_logged(client, name, set_clock, stall_claim, caplog):
     set_clock(NOON + MINUTE)
     with trio.CancelScope() as scope:
         stall_claim(client, is_done=True, then=scope.cancel)

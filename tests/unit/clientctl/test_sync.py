@@ -102,7 +102,7 @@ def test_a_lost_lease_is_reported_when_its_block_ends(client: Client) -> None:
         lose()
 
 
-def test_an_error_in_a_block_comes_out(client: Client) -> None:
+def test_an_error_in_a_block_propagates(client: Client) -> None:
     with pytest.raises(ZeroDivisionError), client.lease(60) as lease:
         _ = 1 / 0
     assert client.lease_time_to_live(lease.id).TTL == -1
@@ -155,7 +155,7 @@ def test_a_watch_stays_open_after_a_timeout(client):
         assert watch.receive(timeout=BOUND_S).events[0].kv.value == b"v"
 
 
-def test_a_watch_says_that_no_server_is_there():
+def test_a_watch_raises_if_no_server_is_reachable():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         with Client([f"127.0.0.1:{unused.getsockname()[1]}"], timeout=0.05) as client:

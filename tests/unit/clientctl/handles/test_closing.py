@@ -72,7 +72,7 @@ async def test_a_tick_is_due_in_the_zone_of_its_schedule(client, cluster, other)
 
 
 @each_client
-async def test_cancel_ends_later_waits_but_no_hold(client, cluster):
+async def test_cancel_ends_later_waits_but_releases_nothing(client, cluster):
     lock, election = client.lock("lock"), client.election("election")
     async with block(lock) as held, block(election.campaign()) as leadership:
         lock.cancel()
@@ -153,7 +153,7 @@ def test_an_async_generator_that_is_collected_does_not_warn(cluster, warned):
 
 @pytest.mark.parametrize("way", ["block", "revocation"])
 @each_client
-async def test_a_lock_whose_lease_the_program_has_ended_says_nothing(client, cluster, caplog, warned, way):
+async def test_a_lock_whose_lease_the_program_has_revoked_does_not_warn(client, cluster, caplog, warned, way):
     async with block(client.lease(600)) as lease:
         lock = client.lock("name", lease=lease)
         await done(lock.acquire())

@@ -109,7 +109,7 @@ async def test_work_that_starts_over_is_one_failure(autojump_clock, caplog, paus
     assert logged(caplog) == [WARNING] * warnings
 
 
-async def test_a_refused_cache_says_so_once(cluster, caplog, monkeypatch):
+async def test_a_refused_cache_is_logged_once(cluster, caplog, monkeypatch):
     async def refuse(*_, **__):
         refusals.append(None)
         raise InvalidRequest(*errors.PERMISSION_DENIED_ERROR)

@@ -95,7 +95,7 @@ def test_the_clusters_own_data_is_unchanged_and_its_moment_is_local_too(file):
     assert adopted.notes[0].endswith("1970-01-02 00:00:00 UTC (1970-01-02 09:00:00 JST here)")
 
 
-def test_only_the_operator_opens_a_cluster(file):
+def test_only_the_operator_disables_authentication(file):
     assert adopt(file, protected(), OPEN, OURS).has_auth
     assert "GOES OFF" in str(adopt(file, protected(), accepts_open=True).notes)
     assert not adopt(file, observed(last_seen=LastSeen(False))).has_auth

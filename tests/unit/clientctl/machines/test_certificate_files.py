@@ -33,7 +33,7 @@ def receive(tmp_path, monkeypatch):
     return receive
 
 
-def test_an_older_copy_takes_nothing_back(made, tmp_path, receive):
+def test_an_older_copy_reverts_nothing(made, tmp_path, receive):
     copy = shutil.copytree(made / "n1", tmp_path / "copy")
     assert run(["certs", "revoke", f"--dir={made}", "app"]) == run(["certs", "extend", f"--dir={made}"]) == 0
     _, installed = receive(made / "n1")

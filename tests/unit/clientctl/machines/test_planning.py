@@ -119,7 +119,7 @@ def test_revocations_are_delivered_although_a_machine_and_the_cluster_are_down()
     assert [step[:3] for step in plan(seen).steps] == [(Phase.INSTALL_FOLDERS, "p1", "write client.crl")]
 
 
-def test_whatever_is_for_good_is_marked():
+def test_irreversible_steps_are_marked():
     def without(name):
         return replace(DESCRIPTION, machines=[it for it in DESCRIPTION.machines if it.name != name])
 
@@ -158,7 +158,7 @@ def test_a_teardown_deletes_only_what_it_is_told_to(data, backup):
     ).steps
 
 
-def test_what_stands_in_the_way_of_nginx_is_said_beforehand():
+def test_obstacles_to_nginx_are_reported_beforehand():
     seen = observed(description=replace(DESCRIPTION, nginx=16), software=NEWER)
     wipe(seen, "p1")
     seen.inspection.facts["p1"]["enforces_selinux"] = True

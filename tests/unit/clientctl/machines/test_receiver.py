@@ -77,7 +77,7 @@ def test_a_node_with_other_ports_is_not_broken(ask, made, etc):
     assert (etc / "n1.toml").read_text() == text
 
 
-def test_an_old_copy_of_a_folder_takes_nothing_back(ask, made, etc, tmp_path):
+def test_an_old_copy_of_a_folder_reverts_nothing(ask, made, etc, tmp_path):
     old = receiver.read_folder(made / "n1")
     assert run(["certs", "extend", f"--dir={made}"]) == 0
     assert run(["setup", f"--dir={made}", "--remove=p1"]) == 0

@@ -30,7 +30,7 @@ async def test_first_in_first_out(client, cluster):
 
 
 @each_client
-async def test_a_job_that_raises_returns_without_its_writes(client, cluster):
+async def test_a_job_whose_block_raises_is_requeued_without_its_writes(client, cluster):
     queue = client.queue("q", retry_delay=0)
 
     async def attempt(number, is_good):
@@ -64,7 +64,7 @@ async def test_a_worker_that_has_lost_its_job_writes_nothing(client, cluster):
 
 
 @each_client
-async def test_a_refused_write_returns_the_job(client, cluster):
+async def test_a_refused_write_requeues_the_job(client, cluster):
     queue = client.queue("q", retry_delay=0)
     await done(queue.put("job"))
     with pytest.raises(InvalidRequest, match="lease not found"):

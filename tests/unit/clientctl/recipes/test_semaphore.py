@@ -95,7 +95,7 @@ async def test_a_lost_permit_is_raised(client, cluster):
 
 
 @each_client
-async def test_bad_arguments_and_stray_keys_are_named(client, cluster):
+async def test_bad_arguments_and_stray_keys_are_reported(client, cluster):
     for limit in (0, -1, 1.5, "2"):
         with pytest.raises((TypeError, ValueError), match="limit must be"):
             client.semaphore("pool", limit)
@@ -107,7 +107,7 @@ async def test_bad_arguments_and_stray_keys_are_named(client, cluster):
 
 @pytest.mark.parametrize("kind_of_lock", ["lock", "semaphore"])
 @each_client
-async def test_a_caller_who_was_turned_away_releases_nothing(client, cluster, kind_of_lock):
+async def test_a_caller_whose_acquire_failed_releases_nothing(client, cluster, kind_of_lock):
     shared = client.lock("pool") if kind_of_lock == "lock" else client.semaphore("pool", 1)
 
     async def careless():
@@ -154,7 +154,7 @@ def test_a_block_that_changes_threads_releases_its_own_permit(cluster):
 
 @pytest.mark.parametrize("limit", [1, 2])
 @each_client
-async def test_a_permit_of_ones_own_needs_no_guess(client, cluster, monkeypatch, limit):
+async def test_new_permit_needs_no_inference_of_the_caller(client, cluster, monkeypatch, limit):
     monkeypatch.delattr(Caller, "of_method")
     semaphore = client.semaphore("pool", limit)
     *permits, late = (semaphore.new_permit() for _ in range(limit + 1))
