@@ -249,7 +249,7 @@ class _Body:
         except KeyValueError, ClientClosed:
             if error is None or is_ours:
                 raise
-        if is_ours:  # a body that was cut short must not pass for a finished one
+        if is_ours:  # raise `ClientClosed`, or the cancelled body would seem to have finished
             self._context.thread.check_open()
         return is_ours
 

@@ -114,7 +114,8 @@ def _headlines(*documents: _Document) -> list[dict[str, Figure]]:
 
 
 def failures(document: Any) -> Iterator[str]:
-    """Yield what went wrong in a run, whatever its speed. Failing quickly must not pass for being fast."""
+    """Yield what went wrong in a run, whatever its speed. A run in which calls fail quickly must not count as
+    a fast run."""
     has_problems = bool(document.get("problems"))
     match document["kind"]:
         case "measure":

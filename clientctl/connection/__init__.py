@@ -1,8 +1,8 @@
 """How the library connects to a cluster: its links, streams and sessions.
 
 Each `SharedLink` has one current server, and only the link itself switches to another. The other modules
-detect signs of trouble and report them to it. A client has three links, which switch servers independently:
-one for the session, one for watches and one for leases.
+detect faults and report them to it. A client has three links, which switch servers independently: one for the
+session, one for watches and one for leases.
 
 | sign                     | noticed by      | what moves                     | return                       |
 |--------------------------|-----------------|--------------------------------|------------------------------|

@@ -23,7 +23,7 @@ from raftd.shared.session.session import Session
 class PipelineDriver:
     """Opens session streams from one task, `run`, but only while operations are pending.
 
-    `lacks_sessions` becomes true for good if a server has no session stream (etcd). By then all pending
+    `lacks_sessions` becomes permanently true if a server has no session stream (etcd). By then all pending
     operations have failed as not done with UNIMPLEMENTED, and callers use unary calls on `link` instead.
     """
 

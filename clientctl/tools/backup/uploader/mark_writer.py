@@ -75,7 +75,7 @@ class MarkWriter:
             return live - {self._mark}
 
     def leave(self) -> None:
-        """Record that the uploader has stopped for good."""
+        """Record that the uploader has stopped permanently."""
         with self._lock:
             old, self._mark, self._has_left = self._mark, None, True
             if self._volume:

@@ -274,7 +274,7 @@ class Receiver:
         self.start()
 
     def retire(self) -> None:
-        """Stop the services for good, and delete their keys and settings. A node's data is set aside."""
+        """Stop the services permanently, and delete their keys and settings. A node's data is set aside."""
         self._remove_proxies(self._nginx_setup())
         for name in self._files:
             if (unit := unit_of(name)) and (self._configuration / name).exists():

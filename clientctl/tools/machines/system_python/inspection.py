@@ -208,7 +208,8 @@ def states_of(units: list[str]) -> dict[str, Unit]:
 
 def state_of(unit: str) -> Unit:
     """Return a unit's state, once systemd has finished starting or stopping it. After an interrupted
-    delivery, a restarting node would otherwise pass for stopped, and its ports for another program's."""
+    delivery, a restarting node would otherwise seem to be stopped, and its ports would seem to belong to
+    another program."""
     systemd = Systemd()
     for _ in range(SETTLING_POLLS):
         if not systemd.show(unit, "SubState").startswith(("start", "stop", "final", "reload")):
