@@ -16,7 +16,8 @@ from raftd.shared.pb.rpc_pb2 import CompactionRequest, PutRequest
 
 @dataclass(slots=True)
 class Compactions:
-    """`catch_up_s` is how long the cluster needed after the load to remove all remaining old versions."""
+    """The results of the compactions during a run. `catch_up_s` is how long the cluster needed after the load
+    to remove all remaining old versions."""
 
     count: int = 0
     catch_up_s: float = 0.0

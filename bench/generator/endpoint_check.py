@@ -104,7 +104,8 @@ async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) ->
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise
-        # It has no session stream. A unary read distinguishes etcd from a port that serves no clients at all.
+        # The server has no session stream. A unary read distinguishes etcd from a port that serves no clients
+        # at all.
         other = await _probe_range(endpoint, channel, request)
         if other.is_fatal:
             return other

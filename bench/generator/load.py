@@ -27,8 +27,8 @@ class Generator:
     n is due at `start + n / rate`, regardless of earlier ones. The next free client takes it. If there is
     none, its response time includes the wait for one.
 
-    With a `total`, the window opens only when the warm-up's operations have ended, so that it holds all of
-    the time of the operations that it counts.
+    With a `total`, the window opens only when the warm-up's operations have ended, so that every counted
+    operation lies entirely inside the window.
     """
 
     def __init__(self, workload: Workload, connections: Sequence[Connection], start: float) -> None:
@@ -271,8 +271,9 @@ class Generator:
 
 
 class _Client:
-    """A simulated caller with at most one operation, described by `kind` and `key`. `sent` is None unless
-    that is in flight. `waiting_since` is its due time if it had to wait for this client, or else None."""
+    """A simulated caller with at most one operation, described by `kind` and `key`. `sent` is when the
+    operation was sent, or None if it is not in flight. `waiting_since` is the operation's due time if it had
+    to wait for a free client, and otherwise None."""
 
     __slots__ = ("connection", "ended", "has_task", "is_awaited", "key", "kind", "sent", "waiting_since")
 

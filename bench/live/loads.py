@@ -20,9 +20,10 @@ _OPERATIONS: Final[tuple[Operation, ...]] = ("put", "get")
 
 
 class Loads:
-    """For puts and for gets: a light load, short steps with more and more clients, a long run that measures
-    the throughput, and half of that on schedule. The load of --min-rate comes last, because it may overload
-    the cluster. Together they write at most `writes_max` times."""
+    """Runs the loads of `raftd-bench measure`. For puts and for gets: a light load, short steps with more and
+    more clients, a long run that measures the throughput, and half of that on schedule. The load of
+    --min-rate comes last, because it may overload the cluster. Together they write at most `writes_max`
+    times."""
 
     def __init__(self, workload: Workload, document: MeasureDocument, writes_max: int) -> None:
         """Raises NoServer if the cluster has too little space."""

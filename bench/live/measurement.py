@@ -18,7 +18,7 @@ type OnTrial = Callable[[str, Trial], None]
 
 
 class Failovers(NamedTuple):
-    """`run` does `trials` trials of each fault."""
+    """The failover part of a measurement: `run` does `trials` trials of each fault."""
 
     run: Callable[[Workload, OnTrial], Awaitable[None]]
     trials: int

@@ -99,7 +99,7 @@ class _Observation:
     connection: Writer
 
     async def until_ready(self) -> Leader:
-        """Raises ClusterFailed."""
+        """Wait until all members follow one leader, and return that leader. Raises ClusterFailed."""
         missing = ""
         with trio.move_on_after(config.OBSERVATION_WAIT_S):
             while isinstance(found := await leader_of_whole_cluster(self.client), str):
@@ -165,7 +165,7 @@ def _outage(writes: Sequence[Write], lost_at: float, replaced_at: float) -> tupl
 
 
 async def _until_served(probe: Probe, since: float) -> None:
-    """Raises ClusterFailed."""
+    """Wait until one of the probe's writes has succeeded since the time `since`. Raises ClusterFailed."""
     with trio.move_on_after(config.FAILOVER_TRIAL_S):
         await probe.until_served_since(since)
         return

@@ -66,7 +66,7 @@ def run_over_ssh(order: Order) -> object:
 
 
 class _Run:
-    """Methods may raise Refused or Blocked."""
+    """One benchmark run that is driven over SSH. Methods may raise Refused or Blocked."""
 
     def __init__(self, order: Order, folders: MachineFolders, connections: Logins) -> None:
         self._order = order

@@ -111,7 +111,7 @@ def _failover_time(document: MeasureDocument) -> tuple[str, str]:
 
 
 def _rate_text(run: Step) -> str:
-    """A star marks a run in which the load generator was saturated."""
+    """Format a run's rate. A star marks a run in which the load generator was saturated."""
     return number(run["ops_per_s"]) + ("*" if run["generator"]["limited"] else "")
 
 

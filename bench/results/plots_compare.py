@@ -66,7 +66,8 @@ def _draw_groups(axes: Any, document: CompareResults, labels: dict[str, str], va
 
 
 def _finish_bars(axes: Any) -> None:
-    """Each bar has its number, so it needs no scale."""
+    """Remove the scale and most of the frame from a bar chart. Each bar is labelled with its number
+    instead."""
     axes.invert_yaxis()
     axes.margins(x=0.12, y=0.02)
     axes.set_xticks([])

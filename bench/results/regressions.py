@@ -150,7 +150,8 @@ def _measure_figures(document: MeasureDocument) -> Iterator[Figure]:
 
 
 def _measure_figures_with_steps(document: MeasureDocument) -> Iterator[Figure]:
-    """The results of 0.5.0 and earlier have no long run, but they have the same short steps."""
+    """Yield the usual figures, plus the best short step of each operation. The results of 0.5.0 and earlier
+    have no long run, so their throughput can only be compared by the short steps."""
     yield from _measure_figures(document)
     for operation in OPERATIONS:
         best = max((step["ops_per_s"] for step in short_steps(document, operation)), default=None)

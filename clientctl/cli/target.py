@@ -47,7 +47,7 @@ _BACKUP_SETTINGS: Final = "/etc/raftd/backup.env"
 
 
 def target_of(command: str) -> Target:
-    """`command` is a name such as `member list`."""
+    """Return the `Target` of a command. `command` is a name such as `member list`."""
     return _TARGETS.get(command) or _TARGETS.get(command.partition(" ")[0], Target.SERVERS)
 
 

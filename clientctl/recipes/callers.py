@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 
 class Caller(NamedTuple):
-    """`runner` is the task or thread, and `frames` are the function calls in progress, innermost first."""
+    """Identifies who has called a method of a lock. `runner` is the task or thread, and `frames` are the
+    function calls in progress, innermost first."""
 
     runner: object
     frames: list[FrameType]

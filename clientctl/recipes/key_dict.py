@@ -40,7 +40,8 @@ class KeyDict(dict[Any, bytes]):
         return KeyDict(self)
 
     def _stored(self, key: Any) -> Any:
-        """`update` and `|=` bypass these methods, so the program may have added str keys of its own."""
+        """Return the form in which `key` is stored: as given if the dictionary has it, and otherwise encoded.
+        `update` and `|=` bypass these methods, so the program may have added str keys of its own."""
         return key if super().__contains__(key) else _encoded(key)
 
 

@@ -150,7 +150,8 @@ def _is_local(found: ClusterStatus) -> bool:
 
 
 def _diagnose(found: ClusterStatus, directory: Path | None, *, accepts_no_backup: bool) -> Diagnosis:
-    """A missing backup is a problem, unless the user accepts that or has evidently not set one up."""
+    """Diagnose the cluster. A missing backup is a problem, unless the user accepts that or has evidently not
+    set one up."""
     if accepts_no_backup:
         return diagnose(found, expects_backup=False)
     if not _is_meant_to_have_no_backup(found, directory):
@@ -185,5 +186,6 @@ def _print(diagnosis: Diagnosis, *, as_json: bool) -> None:
 
 
 def _without_control_characters(line: str) -> str:
-    """A line can quote what servers and their clients have sent, which must not control the terminal."""
+    """Replace unprintable characters by "?". A line can quote what servers and their clients have sent, which
+    must not control the terminal."""
     return "".join(character if character.isprintable() else "?" for character in line)

@@ -47,7 +47,7 @@ def conditions_on(
 
 
 async def put_if(client: FastStartClient, conditions: Sequence[Compare], request: PutRequest) -> PutResponse:
-    """Raises `ConditionIsFalse`, or the client's errors."""
+    """Execute the put if all conditions hold. Raises `ConditionIsFalse`, or the client's errors."""
     if not conditions:
         return await client.execute_put(request)
     return await _write_if(client, conditions, request, PutResponse())
@@ -56,7 +56,7 @@ async def put_if(client: FastStartClient, conditions: Sequence[Compare], request
 async def delete_if(
     client: FastStartClient, conditions: Sequence[Compare], request: DeleteRangeRequest
 ) -> DeleteRangeResponse:
-    """Raises `ConditionIsFalse`, or the client's errors."""
+    """Execute the delete if all conditions hold. Raises `ConditionIsFalse`, or the client's errors."""
     if not conditions:
         return await client.execute_delete(request)
     return await _write_if(client, conditions, request, DeleteRangeResponse())

@@ -68,7 +68,7 @@ _ORDERS = ("ascend", "descend")
 
 
 class _ChoiceOrEmpty(click.Choice[str]):
-    """As in etcdctl, an empty value means the default."""
+    """A choice that also accepts an empty value. As in etcdctl, that selects the default."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         return param.default if param and value == "" else super().convert(value, param, ctx)

@@ -130,7 +130,7 @@ def _undelete(
 
 
 def _plan(request: _Request) -> _Plan:
-    """Raises _NoChoice."""
+    """Work out from the cluster's history which keys to restore. Raises _NoChoice."""
 
     async def choose(client: Client) -> tuple[int, list[int]]:
         timeout = request.settings.timeout
@@ -203,7 +203,8 @@ def _plan_from_backup(
     timeline: int | None,
     s3_endpoint: str | None,
 ) -> _Plan:
-    """Raises _NoChoice. The plan is valid until `stack` is closed."""
+    """Work out from a backup which keys to restore. Raises _NoChoice. The plan is valid until `stack` is
+    closed."""
     rev = request.deletion - 1 if request.deletion else request.rev or None
     with backup.opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()

@@ -46,7 +46,8 @@ def _declare(settings: Settings, users: str) -> int:
 
 
 def _user(entry: Mapping[str, Any]) -> User:
-    """Raises click's UsageError, KeyError or TypeError."""
+    """Build a declared user from one entry of the declaration. Raises click's UsageError, KeyError or
+    TypeError."""
     name, variable = entry["name"], entry["passwordVariable"]
     password = os.environ.get(variable, "").replace("\r", "").replace("\n", "")
     if variable and not password:

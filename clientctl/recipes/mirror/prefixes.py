@@ -18,7 +18,8 @@ class Prefixes:
         return self.source.startswith(self.destination) or self.destination.startswith(self.source)
 
     def at_destination(self, source_key: bytes) -> bytes:
-        """Raises `InvalidRequest` if the result would be empty."""
+        """Return the name that a key of the source has at the destination. Raises `InvalidRequest` if the
+        result would be empty."""
         key = self.destination + source_key.removeprefix(self.source)
         if not key:
             name = printable(source_key)

@@ -28,7 +28,8 @@ move would store the value again."""
 
 
 class JobClaims:
-    """`on_transient_error` is called whenever a step of `claim` has failed and will be retried."""
+    """Claims, finishes and releases the jobs of one queue. `on_transient_error` is called whenever a step of
+    `claim` has failed and will be retried."""
 
     def __init__(
         self,

@@ -87,7 +87,8 @@ class _Run:
 
 
 class Worker:
-    """`claim` waits for a job, and raises `WaitCancelled` once the worker is to stop."""
+    """Claims jobs and starts a handler for each. `claim` waits for a job, and raises `WaitCancelled` once the
+    worker is to stop."""
 
     def __init__(
         self,

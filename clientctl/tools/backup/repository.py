@@ -30,7 +30,8 @@ Progress = Callable[[str, int, int], None]
 
 
 class Repository:
-    """Methods may raise StorageError. Those that read raise Damaged."""
+    """Reads and writes a backup's objects in a `Storage`. Methods may raise StorageError. Those that read
+    raise Damaged."""
 
     def __init__(self, storage: Storage, progress: Progress = lambda label, done, total: None) -> None:
         self.storage = storage

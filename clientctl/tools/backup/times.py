@@ -106,7 +106,8 @@ def _clock_of(found: re.Match[str]) -> str:
 
 
 def _date_of(found: re.Match[str], present: datetime) -> date:
-    """Without a year, a date is the last such day. Raises ValueError."""
+    """Return the date in a matched time. A date without a year means the most recent such day. Raises
+    ValueError."""
     if found["date"]:
         return date.fromisoformat(found["date"])
     if found["month"]:

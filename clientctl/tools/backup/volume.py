@@ -26,7 +26,8 @@ locks of other processes without giving up its own, and it lets nobody lock a di
 
 
 class Volume:
-    """All methods block, and may raise StorageError or OSError."""
+    """The file system that holds a backup directory. All methods block, and may raise StorageError or
+    OSError."""
 
     def __init__(self, directory: Directory) -> None:
         self.path = directory.path

@@ -634,7 +634,8 @@ class Delivery:
         self._send(Request.START, machine)
 
     def _send(self, request: Request, machine: Machine) -> remote.Reply:
-        """Raises Refused."""
+        """Send a machine its folder with `request`, and record the changes that it reports. Raises
+        Refused."""
         files = read_folder(self._directory / machine.name)
         identity = self._description.identity_of(machine)
         reply = remote.ask(self._logins.to(machine), request, identity, files, self._outdated(machine))

@@ -109,7 +109,8 @@ def _fetch_cas(
 
 
 def _runs_plain_python(source: Machine, connections: Logins) -> bool:
-    """Raises InvalidSetup."""
+    """True if the release that is installed on `source` is neither compiled nor from a package. Raises
+    InvalidSetup."""
     try:
         name = connections.to(source).call(releases.installed_release)
         release = connections.to(source).call(releases.stored_releases).get(name)
@@ -130,7 +131,7 @@ def _described(manifest: Manifest, file: DescriptionFile) -> DescriptionFile:
 
 
 def _fetch_folder(machine: Machine, identity: str, connections: Logins, folder: Path) -> None:
-    """Raises Refused."""
+    """Copy a machine's delivered files into `folder`, after checking its identity. Raises Refused."""
     if not machine.ssh:
         raise Refused("it has no SSH address")
     if (found := connections.to(machine).call(claim.read, name=machine.name)["identity"]) != identity:

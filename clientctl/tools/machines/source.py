@@ -35,7 +35,7 @@ def files_of(checkout: Path) -> list[Path]:
 
 
 def pack(checkout: Path) -> Source:
-    """Raises OSError."""
+    """Pack a checkout's source files into a gzipped tar archive. Raises OSError."""
     digest, packed = hashlib.sha256(), io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=6) as archive:
         for path in files_of(checkout):
@@ -79,7 +79,7 @@ def texts_in(archive: bytes, patterns: Iterable[str]) -> list[str]:
 
 
 def unpack(packed: bytes, directory: Path) -> None:
-    """Raises OSError, or one of `DAMAGE`."""
+    """Extract a packed source into `directory`. Raises OSError, or one of `DAMAGE`."""
     with tarfile.open(fileobj=io.BytesIO(packed), mode="r:gz") as archive:
         archive.extractall(directory, filter="data")
 

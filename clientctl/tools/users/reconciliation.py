@@ -52,7 +52,7 @@ _ALREADY_DONE_ERRORS: Final = {
 
 
 async def read_accounts(client: Administration, declared: Sequence[User]) -> Accounts:
-    """Raises KeyValueError."""
+    """Read the cluster's users and roles, and the records of earlier declarations. Raises KeyValueError."""
     users = set((await client.call_auth("UserList")).users)
     roles = set((await client.call_auth("RoleList")).roles)
     pending = await _read_intents(client, roles)
@@ -85,7 +85,8 @@ def _names_after(prefix: str, roles: Set[str]) -> list[str]:
 
 
 async def permissions_of(client: Administration, role: str) -> Permissions:
-    """Raises KeyValueError."""
+    """Return a role's permissions: "read", "write" or "readwrite" for each range of keys. Raises
+    KeyValueError."""
     found = (await client.call_auth("RoleGet", role=role)).perm
     return {
         (permission.key, permission.range_end): Permission.Type.Name(permission.permType).lower()

@@ -15,7 +15,8 @@ user@host:/path, \\\\host\\share."""
 
 
 class Storage(Protocol):
-    """All methods block, and may raise StorageError. A name has the form FOLDER/FILE."""
+    """A place that stores named objects: a directory or a bucket. All methods block, and may raise
+    StorageError. A name has the form FOLDER/FILE."""
 
     parallel_reads: int
     """How many objects are worth reading at once, each in a thread."""

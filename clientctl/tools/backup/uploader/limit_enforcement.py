@@ -25,7 +25,8 @@ from raftd.shared.settings.units import format_size
 
 
 class SizeLimit:
-    """Does nothing for a bucket without a limit."""
+    """Deletes a backup's oldest objects to keep it within its size limit. Does nothing for a bucket without a
+    limit."""
 
     def __init__(self, context: Context, attachment: Attachment) -> None:
         self._context = context
@@ -113,7 +114,9 @@ class SizeLimit:
         repository, volume = self._context.repository, self._context.volume
         usage, record = None, self._record
         if volume:
-            usage = volume.usage()  # before the listing, or an object deleted in between counts twice
+            usage = (
+                volume.usage()
+            )  # measure before listing, or an object that is deleted in between counts twice
             # Another uploader may have raised the stored limit, and a full disk may have kept this uploader
             # from storing its own. So take the higher one.
             record = max(

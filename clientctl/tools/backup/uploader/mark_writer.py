@@ -13,7 +13,8 @@ _NONCE_BYTES = 4
 
 
 class MarkWriter:
-    """All methods block, may raise StorageError, and may be called from several threads."""
+    """Writes, renews and retires this uploader's mark. All methods block, may raise StorageError, and may be
+    called from several threads."""
 
     def __init__(self, repository: Repository, volume: Volume | None = None) -> None:
         self._volume = volume

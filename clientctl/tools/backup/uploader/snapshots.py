@@ -37,7 +37,8 @@ class Snapshot:
 
 @asynccontextmanager
 async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snapshot]:
-    """Raises KeyValueError, Diverged, NotBolt or OSError."""
+    """Download a snapshot of the cluster into a scratch directory. Raises KeyValueError, Diverged, NotBolt or
+    OSError."""
     directory = await run_sync(scratch_directory)
     try:
         path = Path(directory.name) / SNAPSHOT

@@ -36,7 +36,8 @@ class Source:
     @classmethod
     @asynccontextmanager
     async def open(cls, client: Client) -> AsyncIterator[Self]:
-        """Raises KeyValueError or Diverged."""
+        """Identify the cluster that `client` talks to, and yield it as a `Source`. Raises KeyValueError or
+        Diverged."""
         await current_header(client)  # its errors say more than those of a watch
         async with client.watch(b"\0", filters=("noput", "nodelete")) as sentinel:
             header, lineage = await read_cluster(client)

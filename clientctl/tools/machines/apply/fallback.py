@@ -21,7 +21,8 @@ _TRY_AGAIN: Final = "fix the cause and run the same command again"
 
 
 class Fallback:
-    """`start` starts a machine's stopped services, and may raise Refused.
+    """Returns machines to their previous release or settings after a failure. `start` starts a machine's
+    stopped services, and may raise Refused.
 
     `on_trial` is the release that an upgrade installs. It counts as untested until all servers run it. For a
     rollback, `on_trial` is empty, because that release has worked before.

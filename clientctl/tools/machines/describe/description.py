@@ -68,9 +68,9 @@ _HIDDEN: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)"
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """`backup` is a URL or empty, and `backup_on` names the machine that runs the uploader. `ssh_key` is a
-    path, `renew_on` names the machine that renews the certificates, and `lifetime_days` is their lifetime;
-    each is empty or 0 if it was not chosen."""
+    """A cluster as `cluster.toml` describes it. `backup` is a URL or empty, and `backup_on` names the machine
+    that runs the uploader. `ssh_key` is a path, `renew_on` names the machine that renews the certificates,
+    and `lifetime_days` is their lifetime; each is empty or 0 if it was not chosen."""
 
     cluster: str
     machines: Sequence[Machine]

@@ -58,7 +58,7 @@ class Manifest:
 
     @classmethod
     def parse(cls, text: str) -> Manifest:
-        """A missing or damaged record gives a manifest without `id`."""
+        """Parse a stored manifest. A missing or damaged record gives a manifest without `id`."""
         with suppress(ValueError, TypeError, KeyError):
             record = json.loads(text)
             content = str(record["authorities"]), dict(record["described"]), dict(record["digests"])

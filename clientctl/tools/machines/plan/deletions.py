@@ -98,7 +98,8 @@ def _history(settings: Settings) -> _Bound:
 
 
 def _quota(settings: Settings) -> _Bound:
-    """Only a node without a retention compacts to stay within its quota."""
+    """Return the quota that limits a node's history, if any. Only a node without a retention compacts to stay
+    within its quota."""
     text = settings.get("quota-backend-bytes", "0")
     is_in_force = "auto-compaction-retention" not in settings and parse_size(text) > 0
     return _Bound(text, parse_size(text)) if is_in_force else _NO_LIMIT

@@ -1,4 +1,4 @@
-"""Installs a machine's certificates, keys and revocation lists. Nothing else does.
+"""Installs a machine's certificates, keys and revocation lists. No other code writes these files.
 
 `receiver` calls this for `deliver` and `configure.sh`. The renewal runs it, with a tar archive of the
 machine's folder on standard input, and then ignores any keys in the archive:
@@ -65,7 +65,7 @@ def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str
         elif lists_by(new[ca], installed[name]) and not lists_by(new[ca], new[name]):
             verdicts[name] = _Verdict.DAMAGED
     for key, certificate in _PAIRS.items():
-        if (key in offered or certificate in offered) and not _fits(new[certificate], new[key]):
+        if (key in offered or certificate in offered) and not _matches_key(new[certificate], new[key]):
             verdicts[key], verdicts[certificate] = _Verdict.KEY_MISMATCH, _Verdict.COUNTERPART_KEPT
         if _is_newer(installed[certificate], new[certificate]):
             verdicts[certificate] = _Verdict.INSTALLED_IS_NEWER
@@ -82,7 +82,7 @@ class CertificateFiles:
         self.installed = {name: read_text(self.path(name)) or "" for name in NAMES}
         old, new = self.installed, self.installed | self._offered
         self.foreign = [name for name in _CA_FILES if are_foreign(old[name], new[name])]
-        """The CAs that have nothing in common with the installed ones."""
+        """The offered CA files that have no CA key in common with the installed ones."""
         self._verdicts = _judge(self.installed, self._offered)
         self.shrinking = self._names(_Verdict.DROPS_REVOCATIONS)
         self.newer = self._names(_Verdict.INSTALLED_IS_NEWER)
@@ -124,11 +124,11 @@ class CertificateFiles:
         """True if the installed revocation list is from the same CAs as the offered list, and has all the
         offered list's revocations."""
         ca_bundle = self._offered.get(_LISTS[name], "")
-        is_of_same = self.installed[_LISTS[name]] == ca_bundle
-        return is_of_same and not drops_revocations(ca_bundle, self._offered[name], self.installed[name])
+        has_same_cas = self.installed[_LISTS[name]] == ca_bundle
+        return has_same_cas and not drops_revocations(ca_bundle, self._offered[name], self.installed[name])
 
 
-def _fits(certificate: str, key: str) -> bool:
+def _matches_key(certificate: str, key: str) -> bool:
     try:
         public = load_pem_private_key(key.encode(), None).public_key()
         return x509.load_pem_x509_certificate(certificate.encode()).public_key() == public

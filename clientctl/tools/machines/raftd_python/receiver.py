@@ -350,7 +350,7 @@ class Receiver:
         return [edit for edit in edits if read_text(edit.path) != edit.text]
 
     def _edits_of(self, name: str, *, updates: bool) -> Iterator[_Edit]:
-        """Raises ValueError for invalid settings."""
+        """Work out the changes to the settings file `name`. Raises ValueError for invalid settings."""
         target, wanted = self._configuration / name, self._wanted(name)
         installed, delivered = read_text(target), read_text(self._delivered / name)
         if installed is not None and not updates:

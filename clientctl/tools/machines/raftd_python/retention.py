@@ -46,7 +46,8 @@ def retention_in(files: Mapping[str, str], root: str | None = None) -> dict[str,
 
 
 def _of_backup(text: str) -> dict[str, str]:
-    """A flag overrides its variable, and the last of several counts."""
+    """Return the backup's settings from the text of backup.env. A flag overrides its variable, and if a flag
+    is repeated, the last one counts."""
     variables = environment_of(text)
     found = {flag: variables[name] for name, flag in _VARIABLES.items() if variables.get(name)}
     words = iter(shlex.split(variables.get("BACKUP_FLAGS", "")))

@@ -100,8 +100,8 @@ class Restore(Delivery):
         return f"the restore is unfinished; run the same command again, or {undo}"
 
     def _fall_back_if_failed(self, phase: Phase) -> None:
-        """A restore never falls back: the former settings belong to the former cluster, and repeating a
-        restore would drop writes."""
+        """Do nothing. A restore never falls back: the former settings belong to the former cluster, and
+        repeating a restore would drop writes."""
 
     def _make_plan(self) -> Plan:
         if (delivery := super()._make_plan()).refusal:
@@ -196,7 +196,8 @@ class Restore(Delivery):
         return found[newest][1]._replace(warnings=warnings, time_ms=written_ms)
 
     def _read_backup(self) -> observation.Snapshot:
-        """Raises InvalidSetup."""
+        """Build the snapshot from the backup, on the first machine that can read the backup. Raises
+        InvalidSetup."""
         folder, failures = self._directory / self._description.backup_on, dict[str, str]()
         for reader in observation.readers_of_backup(self._seen):
             try:

@@ -48,7 +48,7 @@ class Snapshot(NamedTuple):
 
 
 def of_file(path: Path) -> Snapshot:
-    """Raises InvalidSetup or OSError."""
+    """Check a snapshot file, and describe its contents. Raises InvalidSetup or OSError."""
     try:
         digest = contents.checked_digest(path)
     except NotBolt:

@@ -318,7 +318,8 @@ def earlier_copies(seen: Observation, undo: Record) -> dict[str, list[str]]:
     paths = {name: _sources(seen, as_files, name) for name in undo["nodes"]}
 
     def rank(cluster_id: int) -> tuple[bool, bool, int]:
-        """A node that a recovery has left out has the data of an older cluster, at a lower revision."""
+        """A sort key that puts the current cluster highest. A node that a recovery has left out has the data
+        of an older cluster, at a lower revision."""
         names = by_cluster[cluster_id]
         revision = max(
             seen.data[path]["revision"] for name in names for path in paths[name] if path in seen.data

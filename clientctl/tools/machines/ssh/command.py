@@ -118,7 +118,8 @@ class SshCommand:
 
 @contextmanager
 def ssh_command(key: str = "") -> Iterator[SshCommand]:
-    """`key` is the path of a private key, or empty for ssh's own choice."""
+    """Yield the ssh command with which to log in to machines. `key` is the path of a private key, or empty
+    for ssh's own choice."""
     try:
         home = pwd.getpwuid(os.getuid()).pw_dir  # as ssh does, whatever HOME says
     except KeyError:

@@ -30,7 +30,8 @@ LOGIN_PAUSE_S: Final = 15.0
 
 
 class Logins:
-    """`progress` gets what ssh says about host keys that it has accepted, and why a login may be slow."""
+    """The SSH connections to a cluster's machines, one for each destination. `progress` gets what ssh says
+    about host keys that it has accepted, and why a login may be slow."""
 
     def __init__(self, ssh: SshCommand, progress: Callable[[str], None]) -> None:
         self.ssh = ssh
@@ -130,7 +131,7 @@ class Logins:
             self._failures[destination] = str(refused)
 
     def _connect(self, destination: str, *, may_prompt: bool = False) -> None:
-        """Raises Refused."""
+        """Open a connection to `destination`, and log in. Raises Refused."""
         with self._starting:
             if self._is_closed:
                 raise Refused("the command has ended")
@@ -175,7 +176,8 @@ class Logins:
 
 @contextmanager
 def logins(key: str, progress: Callable[[str], None]) -> Iterator[Logins]:
-    """`key` is the path of the SSH key, or empty. Leaving the context ends all connections."""
+    """Yield a `Logins`. `key` is the path of the SSH key, or empty. Leaving the context ends all
+    connections."""
     with ssh_command(key) as ssh:
         connections = Logins(ssh, progress)
         try:

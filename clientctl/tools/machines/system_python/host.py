@@ -1,4 +1,4 @@
-"""A machine's files and programs, as a delivery uses them there."""
+"""Helpers for the delivery code that runs on a machine: reading and writing files, and running programs."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def write_text(path: Path, text: str, mode: int | None = 0o644, group: str = "")
     if read_text(path) == text:
         return
     path.parent.mkdir(parents=True, exist_ok=True)
-    # A name of its own, because two deliveries may write the same file at once.
+    # Use a unique temporary name, because two deliveries may write the same file at once.
     descriptor, new = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         with open(descriptor, "wb") as file:
@@ -66,7 +66,7 @@ def write_text(path: Path, text: str, mode: int | None = 0o644, group: str = "")
 
 
 def entries_of(directory: Path) -> list[Path]:
-    """Return what is in a directory, other than what an empty file system has."""
+    """Return a directory's entries, except `lost+found`, which even an empty file system has."""
     return (
         [entry for entry in directory.iterdir() if entry.name != "lost+found"] if directory.is_dir() else []
     )

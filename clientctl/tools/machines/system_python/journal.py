@@ -32,7 +32,8 @@ class Run(NamedTuple):
 
 
 def last_run(unit: str) -> Run:
-    """The result is empty if the journal cannot be read."""
+    """Return the journal's record of a service's most recent run. The result is empty if the journal cannot
+    be read."""
     return [Run([], ""), *_runs(unit)][-1]
 
 
@@ -74,7 +75,8 @@ def _entries(unit: str) -> list[dict[str, Any]]:
 
 
 def _text_of(entry: dict[str, Any]) -> str:
-    """The journal gives a message with control characters as a list of bytes."""
+    """Return the message of a journal entry. The journal gives a message with control characters as a list of
+    bytes."""
     message = entry.get("MESSAGE") or ""
     return message if isinstance(message, str) else bytes(message).decode(errors="replace")
 

@@ -53,8 +53,9 @@ class Upgrade(TypedDict):
 
 
 def describe(name: str, packages: str, log_entry_module: str) -> Release:
-    """`packages` has lines that begin with the names of conda-forge's packages, as a checkout's pins and a
-    release's copyright file do. `log_entry_module` is the text of the release's `LOG_ENTRY_MODULE`."""
+    """Describe a release from the texts of its files. `packages` has lines that begin with the names of
+    conda-forge's packages, as a checkout's pins and a release's copyright file do. `log_entry_module` is the
+    text of the release's `LOG_ENTRY_MODULE`."""
     versions = dict(re.findall(r"(?m)^(python|openssl)-([\d.]+)-", packages))
     formats = re.findall(r"(?m)^\w+_FORMAT: Final = (\d+)$", log_entry_module)
     return Release(

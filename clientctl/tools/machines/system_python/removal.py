@@ -57,7 +57,8 @@ class Inventory(TypedDict):
 
 
 def inventory(name: str, backup: str) -> Inventory:
-    """`name` is the machine's, and `backup` the directory of its backup, or empty."""
+    """List what the cluster has on this machine. `name` is the machine's name, and `backup` is the directory
+    of its backup, or empty."""
     data = (
         path for ending in ("", ".removed-*", ".before-*", ".restore-*") for path in _DATA.glob(name + ending)
     )
@@ -116,7 +117,7 @@ def delete(paths: list[str]) -> None:
         *_UNITS.glob("raftd-*.d"),
         *_UNITS.glob("proxyd*.service.*"),
     ):
-        with suppress(OSError):  # `leftovers` names it
+        with suppress(OSError):  # `leftovers` reports a directory that is not empty
             os.rmdir(directory)
 
 

@@ -122,7 +122,8 @@ def _authorize(user: str, key: str) -> None:
     account = pwd.getpwnam(user)
 
     def as_user(script: str, text: str = "") -> str:
-        """The user can replace these files by links, so root must not write to them."""
+        """Run a shell script as the user, in the user's home directory. The user can replace these files by
+        links, so root must not write to them."""
         argv = ["sh", "-ec", f'cd "$0"; umask 077; {script}', account.pw_dir]
         done = subprocess.run(
             argv, input=text, capture_output=True, check=False, user=user, errors="surrogateescape"
