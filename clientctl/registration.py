@@ -85,7 +85,8 @@ class Registration:
         if self._running.cancel_called:
             raise RuntimeError("this registration has ended with its block")
         wanted = to_bytes(value)
-        async with self._writing:  # so that the task never tries a value that may still be rejected
+        # Hold the lock, so that the background task never writes a value that may still be rejected.
+        async with self._writing:
             previous, self.value = self.value, wanted
             try:
                 if not self.lease.has_ended:

@@ -88,7 +88,7 @@ class Credentials:
 
         Invalid new files are ignored: the old credentials stay in use until servers reject them.
         """
-        with suppress(ValueError, RuntimeError):  # the latter if no thread can be started just now
+        with suppress(ValueError, RuntimeError):  # RuntimeError: no thread can be started just now
             await trio.to_thread.run_sync(self._reload)
         return self._credentials
 

@@ -28,7 +28,7 @@ def fail_after_idle(seconds: float) -> Iterator[None]:
             scope.deadline = trio.current_time()
 
     with trio.fail_after(TIMEOUT_MAX_S) as scope:
-        # Not in a nursery, which would wrap the block's exceptions in a group.
+        # Do not use a nursery, which would wrap the block's exceptions in a group.
         trio.lowlevel.spawn_system_task(extend, scope)
         try:
             yield

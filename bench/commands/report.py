@@ -125,7 +125,7 @@ def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str
             )
         yield ""
     yield aligned(("", *names, "after : before"), _ROWS[before["kind"]](before, after))
-    if before["kind"] != "disk":  # it records no conditions
+    if before["kind"] != "disk":  # a disk result records no conditions
         yield wrapped(_circumstances(before, after, names))
 
 

@@ -22,7 +22,7 @@ from raftd.shared.reasons import NOT_SENT_REASONS
 from raftd.shared.transport.call import OUTCOME_TRAILER
 
 _OPTIONS: Final = (
-    ("grpc.use_local_subchannel_pool", 1),  # or channels to one server would share a connection
+    ("grpc.use_local_subchannel_pool", 1),  # otherwise channels to one server share a connection
     ("grpc.enable_http_proxy", 0),
 )
 _NOT_CONNECTED: Final = ("failed to connect to all addresses", "errors resolving ")

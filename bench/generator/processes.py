@@ -76,7 +76,7 @@ class _Worker:
         try:
             await self.process.stdin.send_all(json.dumps(message).encode() + b"\n")
         except trio.BrokenResourceError:
-            return  # it has exited, which its reader reports
+            return  # the process has exited; the task that reads its output reports that
 
 
 async def generate[T](

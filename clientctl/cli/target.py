@@ -74,7 +74,7 @@ def decide_target(context: click.Context, formats: Collection[str]) -> Settings:
             "this command acts on the cluster described in a directory, and ignores the endpoints in the "
             "environment; give --dir"
         )
-    if target is not Target.SERVERS or command == "doctor":  # these open the directory themselves
+    if target is not Target.SERVERS or command == "doctor":  # such commands open the directory themselves
         forget_directory(context)
     settings = settings_of(context, only_nodes=command == "snapshot save")
     if not follows_etcdctl(context):

@@ -257,7 +257,7 @@ class WatchStreams:
             self._attempts.succeeded()
             cluster_id = response.header.cluster_id
             self._seen.on_lineage(cluster_id)
-            if watch not in self._watches:  # it was closed before the server had created it
+            if watch not in self._watches:  # the watch was closed before the server had created it
                 self._send_cancel(watch)
             elif self._may_resume(watch.position, cluster_id):
                 watch.position.cluster_id = cluster_id or watch.position.cluster_id

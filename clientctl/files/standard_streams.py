@@ -37,7 +37,7 @@ class _Input(io.FileIO):
 def replace_standard_streams() -> None:
     """Call this before anything is read or written. Streams that a program has replaced stay as they are."""
     replace_standard_error()
-    if IS_WINDOWS:  # its console needs Python's own streams, and `select` takes only sockets
+    if IS_WINDOWS:  # the Windows console needs Python's own streams, and `select` takes only sockets
         return
     for name, kind in (("stdin", _Input), ("stdout", WholeOutput)):
         stream = getattr(sys, name)

@@ -27,7 +27,8 @@ class FailureLog:
 
     def on_failure(self, attempts: Attempts, cause: str, *, is_lasting: bool) -> None:
         if not self._failing and self.now() - self._idle_since > FAILURE_FORGOTTEN_S:
-            self._has_warned = False  # that work was given up, so nobody has seen the recovery
+            # The work that failed earlier was given up, so no recovery was ever seen. This is a new failure.
+            self._has_warned = False
         self._failing.add(attempts)
         if is_lasting and not self._has_warned:
             self._has_warned = True

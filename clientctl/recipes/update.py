@@ -124,7 +124,7 @@ class Update:
             put.lease = await self._call(partial(self._grant, self._ttl))
         try:
             self.is_written = await self._call(lambda: self._transact(txn_request([unchanged], [put])))
-        except NotDone:  # not after an unknown outcome, when the key may be attached to the lease
+        except NotDone:  # after an unknown outcome, keep the lease: the key may be attached to it
             await self._revoke(put.lease)
             raise
         if not self.is_written:

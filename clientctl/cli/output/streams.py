@@ -78,7 +78,7 @@ def write_line(text: str) -> None:
 
 def write(data: bytes) -> None:
     """Write bytes to standard output. Raises `NotShown`."""
-    # It is None if standard output was closed before this program started.
+    # `sys.stdout` is None if standard output was closed before this program started.
     if sys.stdout is None:
         raise NotShown("standard output is closed")
     with _reporting_failure():

@@ -36,7 +36,7 @@ async def refuse_own_source(
     # destination, and see whether the source has it.
     probe = await destination.lease_grant(_PROBE_TTL_S, lease_id=1 + secrets.randbits(62))
     is_same_cluster = await source.lease_time_to_live(probe.ID)
-    with suppress(KeyValueError):  # it expires by itself
+    with suppress(KeyValueError):  # if this fails, the lease expires by itself
         await destination.lease_revoke(probe.ID)
     if is_same_cluster:
         raise OwnSource(errors.FAILED_PRECONDITION, "the destination is the source itself")
@@ -52,7 +52,7 @@ async def refuse_other_keys(source: Side, destination: Side, prefixes: Prefixes,
         return
     original = await source.retry(originals.next)
     count, example = 0, b""
-    # Both are sorted by key, so one pass over each is enough.
+    # Both lists of keys are sorted, so one pass over each is enough.
     while copy is not None:
         wanted = prefixes.at_source(copy.key)
         while original is not None and original.key < wanted:

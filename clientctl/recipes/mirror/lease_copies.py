@@ -169,7 +169,7 @@ class LeaseCopies:
             self._lose(copy)
             return
         async with self._revoking:
-            with suppress(KeyValueError):  # it has no keys, and expires by itself
+            with suppress(KeyValueError):  # the lease has no keys, and expires by itself if this fails
                 await self._destination.client.lease_revoke(copy.id)
 
     def _on_source(self, *, answers: bool) -> None:

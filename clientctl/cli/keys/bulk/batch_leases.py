@@ -57,5 +57,5 @@ class BatchLeases:
     async def _revoke_if_unused(self, lease: int) -> None:
         client, make = self._calls.client, self._calls.make
         if not (await make(partial(client.lease_time_to_live, lease, keys=True))).keys:
-            with suppress(InvalidRequest):  # it has expired, or was never granted
+            with suppress(InvalidRequest):  # the lease has expired, or was never granted
                 await make(partial(client.lease_revoke, lease))

@@ -38,7 +38,7 @@ class Source:
     async def open(cls, client: Client) -> AsyncIterator[Self]:
         """Identify the cluster that `client` talks to, and yield it as a `Source`. Raises KeyValueError or
         Diverged."""
-        await current_header(client)  # its errors say more than those of a watch
+        await current_header(client)  # a plain call fails with a more helpful error than a watch
         async with client.watch(b"\0", filters=("noput", "nodelete")) as sentinel:
             header, lineage = await read_cluster(client)
             yield cls(client, header.cluster_id, lineage, header.raft_term, sentinel)

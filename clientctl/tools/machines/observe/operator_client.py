@@ -21,7 +21,8 @@ def refresh_operator(certificates: CertificateDirectory) -> None:
     """Extend the operator's certificate if it is due. That certificate never leaves the directory, so the
     daily renewal does not cover it. Raises CertificatesRefused if it cannot be read."""
     if certificates.is_due(OPERATOR, Role.ADMIN):
-        with suppress(CertificatesRefused, OSError), certificates.alone():  # it may still be valid
+        # Ignore a failure, because the old certificate may still be valid.
+        with suppress(CertificatesRefused, OSError), certificates.alone():
             certificates.extend(certificates.directory / OPERATOR, None)
 
 

@@ -512,7 +512,7 @@ class _Planner:
         preview = self._preview(machine) or Reply(stopped=units, stale=running)
         stopped, stale = set(preview.stopped), set(preview.stale)
         if self._seen.retiring:
-            stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
+            stale.add(BACKUP_UNIT)  # the uploader's endpoints change once the retiring node has gone
         if self._options.software.rolls_back:
             stale.clear()
         if self._options.software.replaces:

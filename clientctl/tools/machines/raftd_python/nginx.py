@@ -215,7 +215,8 @@ def _stride(ports: set[int]) -> int:
 def worker_connections(count: int, memory_bytes: int) -> int:
     """Return NGINX's `worker_connections`: enough for one worker to carry all clients that the proxyd
     processes admit, and a full backlog."""
-    rounded_bytes = 1 << (memory_bytes - 1).bit_length()  # or each update of the kernel would change the file
+    # Round up to a power of two. Otherwise each update of the kernel would change the file.
+    rounded_bytes = 1 << (memory_bytes - 1).bit_length()
     clients = min(count * PROXYD_FILES, rounded_bytes // MEMORY_PER_CLIENT_BYTES)
     return min(2 * (clients + BACKLOG), NGINX_FILES)
 

@@ -373,7 +373,7 @@ class Receiver:
         installed = {path.name: text for path in paths if (text := read_text(path)) is not None}
         coming = installed | {edit.path.name: edit.text for edit in edits if edit.path in paths}
         if not ((self._delivered / BACKUP_FILE).exists() or self._systemd.is_enabled(BACKUP_UNIT)):
-            installed.pop(BACKUP_FILE, None)  # it is left over from a backup that has moved
+            installed.pop(BACKUP_FILE, None)  # the file is left over from a backup that has moved
         if BACKUP_FILE not in self._files:
             coming.pop(BACKUP_FILE, None)
         return retention_in(installed, self._root), retention_in(coming, self._root)
@@ -513,7 +513,7 @@ class Receiver:
             if unit == NGINX_UNIT:
                 self._nginx_unit.unlink(missing_ok=True)
                 self._drop_in.unlink(missing_ok=True)
-                with suppress(OSError):  # it may have the operator's files too
+                with suppress(OSError):  # the directory may also hold the operator's own files
                     self._drop_in.parent.rmdir()
                 (self._delivered / COUNT_FILE).unlink(missing_ok=True)
                 self._systemd.control("daemon-reload")

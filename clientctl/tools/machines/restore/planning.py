@@ -229,7 +229,7 @@ def _change_of(seen: Observation, record: Record, name: str) -> Keep | Empty | R
         return ReplaceWith(earlier_data(name, number))
     if not has_ended or _has_stayed_out(seen, record, name):
         return Keep()
-    return Empty()  # it may have joined the restored cluster since
+    return Empty()  # the node may have joined the restored cluster since
 
 
 def incoming_of(seen: Observation, record: Record, name: str) -> str:

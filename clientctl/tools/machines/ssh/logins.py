@@ -83,7 +83,7 @@ class Logins:
             try:
                 return list(pool.map(function, items))
             except KeyboardInterrupt:
-                self.close()  # or the pool would wait for the machines
+                self.close()  # otherwise leaving the pool would wait for the running calls
                 raise
 
     def dialling(self, tls: Tls, *, renews_logins: bool = False) -> Dial:

@@ -132,7 +132,7 @@ def remove_remains() -> bool:
                 return False
         for directory in remains:
             shutil.rmtree(directory, ignore_errors=True)
-        with suppress(OSError):  # it has releases
+        with suppress(OSError):  # the directory is not empty, because it holds releases
             base_directory().rmdir()
     return True
 

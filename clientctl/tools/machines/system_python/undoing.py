@@ -62,7 +62,7 @@ def restore_settings(invocations: dict[str, str], exited: list[str]) -> list[str
             systemd.mark_fresh(unit)
             _record_of(systemd, unit).unlink()
     if names:
-        systemd.control("daemon-reload")  # one may be a drop-in
+        systemd.control("daemon-reload")  # a restored file may be a systemd drop-in
     return list(dict.fromkeys(names))
 
 
