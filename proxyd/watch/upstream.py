@@ -363,6 +363,9 @@ class Upstream:
         return None
 
     def _create(self, feed: Feed) -> WatchRequest:
+        # Without a response, a quiet feed would be a suspect whenever its node dies. The progress request
+        # follows in the same message, so that the node needs only one ReadIndex round for both.
+        self._asked += 1
         # Never reuse a watch id: responses for the old one may still be in flight.
         self._last_id += 1
         feed.upstream_id = self._last_id
@@ -472,7 +475,6 @@ class Upstream:
                 self.renew(feed)
         elif response.created:
             feed.is_confirmed = True
-            self.ask_progress()  # without a response, a quiet feed would be a suspect whenever its node dies
         elif response.events:
             try:
                 if (batch := fragments.add(response)) is not None:

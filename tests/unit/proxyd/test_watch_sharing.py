@@ -66,6 +66,17 @@ async def test_distinct_ranges_share_one_stream(autojump_clock: MockClock, setti
     assert [len(node.watching.streams) for node in serving(setting)] == [1]
 
 
+async def test_progress_is_requested_together_with_a_new_feed(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
+    """A request that waited for the node's confirmation would cost the node a second ReadIndex round."""
+    for node in setting.cluster.nodes.values():
+        node.watching.holds_creates = node.watching.holds_progress = True
+    await WatchClient(setting).create(b"a")
+    await wait_all_tasks_blocked()
+    assert [node.watching.progress_requests for node in serving(setting)] == [1]
+
+
 async def test_the_last_client_to_leave_ends_the_watch(autojump_clock: MockClock, setting: Setting) -> None:
     first, second = WatchClient(setting), WatchClient(setting)
     await first.create(b"a")
