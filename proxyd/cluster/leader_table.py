@@ -380,7 +380,7 @@ class LeaderTable:
 
     @property
     def revision(self) -> int:
-        return max((view.revision for view in self._views.values()), default=0)
+        return max([0, *[view.revision for view in self._views.values()]])
 
     @property
     def term(self) -> int:

@@ -42,7 +42,7 @@ def run_one(read: Read[Any], reader: Reader, budget: Budget) -> ReadAnswer | Non
 def reply_bytes(answer: ReadAnswer | None) -> int:
     if isinstance(answer, list):
         return sum(map(len, filter(None, answer)))
-    return len(answer) if isinstance(answer, bytes | Chunks) else 0
+    return len(answer) if isinstance(answer, (bytes, Chunks)) else 0  # building a union is slow
 
 
 class ReadBatch:

@@ -29,8 +29,9 @@ from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
 from raftd.shared.tasks.waiters import Waiters
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
 
-REQUESTS_PER_STEP: Final = 16
-"""After this many requests that have arrived together, other tasks get to run."""
+REQUESTS_PER_STEP: Final = 64
+"""After this many requests that have arrived together, which take about a millisecond,
+ other tasks get to run."""
 BURST_REQUESTS_MIN: Final = 4
 """If this many requests arrive together, as a proxy's do, their responses go through the outbox, so that they
 share a system call."""

@@ -26,6 +26,9 @@ _CANCELED: Final = 4
 _COMPACT_REVISION: Final = 5
 _CANCEL_REASON: Final = 6
 
+_NO_PUT: Final = WatchCreateRequest.NOPUT
+_NO_DELETE: Final = WatchCreateRequest.NODELETE
+
 
 class EventOptions(NamedTuple):
     """A watch's event filters and format. Watches with equal options share their serialized messages."""
@@ -40,9 +43,8 @@ PLAIN: Final = EventOptions()
 
 
 def event_options(request: WatchCreateRequest) -> EventOptions:
-    filters = list(request.filters)
-    no_put, no_delete = request.NOPUT in filters, request.NODELETE in filters
-    return EventOptions(no_put, no_delete, request.prev_kv, request.fragment)
+    filters = request.filters[:]
+    return EventOptions(_NO_PUT in filters, _NO_DELETE in filters, request.prev_kv, request.fragment)
 
 
 def reason_to_refuse(request: WatchCreateRequest, ids: Container[int]) -> str:

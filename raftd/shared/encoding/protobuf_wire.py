@@ -8,6 +8,7 @@ _BYTES: Final = 2
 _FIXED_SIZES: Final = {1: 8, 5: 4}
 """The sizes of the fixed-width wire types, in bytes."""
 
+_ONE_BYTE: Final = [bytes((value,)) for value in range(0x80)]
 _TWO_TO_THE_64: Final = 1 << 64
 """A negative number is encoded as its two's complement."""
 
@@ -61,7 +62,7 @@ def varint(value: int) -> bytes:
     """Encode a non-negative integer."""
     assert value >= 0, value
     if value < 0x80:
-        return bytes((value,))
+        return _ONE_BYTE[value]
     encoded = bytearray()
     while value > 0x7F:
         encoded.append(value & 0x7F | 0x80)
