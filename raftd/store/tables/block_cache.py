@@ -3,7 +3,7 @@
 With it, reading and counting a page of 100 keys takes a few binary searches and no per-row work.
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import Any
 
@@ -36,12 +36,27 @@ class BlockCache:
         self.commit = commit
         self.blocks: dict[bytes, Block] = {}
         """Blocks by their first key."""
+        self._starts: list[bytes] = []
+        """The sorted keys of `blocks`. After a race, the two may differ."""
         self.counts: dict[tuple[bytes, bytes | None], int] = {}
         """Row counts by (first key of a block, end key)."""
 
-    def evict(self) -> None:
-        """Drop the oldest blocks or all counts, whichever exceed their limit."""
-        for start in list(self.blocks)[:-MAX_CACHED_BLOCKS]:
-            self.blocks.pop(start, None)
-        if len(self.counts) > MAX_CACHED_BLOCKS:
+    def block_of(self, key: bytes) -> Block | None:
+        """Return the block that contains a key, if that block is cached."""
+        starts = self._starts
+        position = bisect_right(starts, key)
+        block = self.blocks.get(starts[position - 1]) if position else None
+        return block if block is not None and (block.end is None or key < block.end) else None
+
+    def add_block(self, start: bytes, block: Block) -> None:
+        """Cache a block, and evict the oldest ones beyond the limit."""
+        self.blocks[start] = block
+        for oldest in list(self.blocks)[:-MAX_CACHED_BLOCKS]:
+            self.blocks.pop(oldest, None)
+        self._starts = sorted(self.blocks)
+
+    def add_count(self, start: bytes, end: bytes | None, count: int) -> None:
+        """Cache a count. At the limit, all earlier counts are evicted."""
+        if len(self.counts) >= MAX_CACHED_BLOCKS:
             self.counts.clear()
+        self.counts[start, end] = count

@@ -18,7 +18,7 @@ from raftd.store.limits import FIRST_DECODE_ROWS, MAX_DECODE_BYTES, MAX_DECODE_R
 from raftd.store.meta.persistent_state import STATE_KEY, applied_index_of
 from raftd.store.tables.block_cache import Block
 from raftd.store.tables.buffered_rows import record_of
-from raftd.store.tables.row_counts import bounds_around, count_between, count_by_one, starts_between
+from raftd.store.tables.row_counts import FIRST, bounds_around, count_between, count_by_one, starts_between
 from raftd.store.tables.row_encoding import columns, decode_row, decode_rows
 
 
@@ -181,8 +181,8 @@ class FlushedTables:
         cache = self._environment.block_cache(table, self.lmdb.id())
         remaining = cache.counts.get((next_start, end))
         if remaining is None:
-            remaining = cache.counts[next_start, end] = self._count_flushed(table, next_start, end)
-            cache.evict()
+            remaining = self._count_flushed(table, next_start, end)
+            cache.add_count(next_start, end, remaining)
         return count + remaining
 
     def block_starts(self, table: str, start: bytes, end: bytes | None) -> Sequence[bytes]:
@@ -195,19 +195,17 @@ class FlushedTables:
         if block_table is None:
             return None
         cache = self._environment.block_cache(table, self.lmdb.id())
-        # A scan continues at a block's first key, so try the cache first: any LMDB call releases the GIL.
-        if (known := cache.blocks.get(key)) is not None:
-            return known
+        # The cache comes first, because any LMDB call releases the GIL. No row sorts before FIRST.
+        if (cached := cache.block_of(max(key, FIRST))) is not None:
+            return cached
         with self.lmdb.cursor(block_table) as blocks:
             bounds = bounds_around(blocks, key)
         if bounds is None:
             return None
         start, end = bounds
-        block = cache.blocks.get(start)
-        if block is None:
-            keys, values = next_rows(self._columns(table, start, end), sys.maxsize)
-            block = cache.blocks[start] = Block(keys, values, end)
-            cache.evict()
+        keys, values = next_rows(self._columns(table, start, end), sys.maxsize)
+        block = Block(keys, values, end)
+        cache.add_block(start, block)
         return block
 
 
