@@ -7,7 +7,7 @@ may change keys is unapplied, so write sets are all that the applied state can l
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
-from itertools import chain, islice
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
@@ -39,13 +39,6 @@ _revision_of: Final[Callable[[Change], int]] = attrgetter("revision")
 def _unmetered(rows_max: int, work: Callable[[], None]) -> int | None:
     work()
     return 0
-
-
-def _short_range(view: View, key: bytes, range_end: bytes) -> dict[bytes, KeyRow] | None:
-    rows = list(islice(view.live(key, range_end), SHORT_RANGE_KEYS_MAX + 1))
-    if len(rows) > SHORT_RANGE_KEYS_MAX:
-        return None
-    return {view.key_of(encoded_key, live): live for encoded_key, live in rows}
 
 
 class ProposedState:
@@ -133,7 +126,7 @@ class ProposedState:
         assert self._view is not None
         view, keys = self._view, range_of(key, range_end)
         self._index(view)
-        key_rows = self._scan(lambda: _short_range(view, key, range_end))
+        key_rows = self._scan(lambda: view.few_rows(key, range_end, SHORT_RANGE_KEYS_MAX))
         if key_rows is None:
             return None
         newer = [(found, version) for found, version in self._versions.items() if keys.holds(found)]

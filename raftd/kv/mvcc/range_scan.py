@@ -6,11 +6,10 @@ the versions of those keys are scanned instead.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from heapq import merge
-from itertools import chain, islice, starmap
-from operator import itemgetter
+from itertools import chain, compress, islice, starmap
 from typing import Final, NamedTuple
 
 from raftd.kv.mvcc.count_cache import CountCache
@@ -48,12 +47,35 @@ SEARCHED_CHANGES_MAX: Final = 1024
 """Changes that are searched for the newest or oldest keys, before falling back to a sort of all keys."""
 
 
-class _Changed(NamedTuple):
-    """A key that has changed since the revision being read."""
+class _Changes(NamedTuple):
+    """What has happened to a range since the revision being read."""
 
-    old_revision_key: bytes
-    """Its revision key at that revision; NO_REVISION_KEY if it did not exist."""
-    exists: bool
+    old_revision_keys: dict[bytes, bytes]
+    """Each changed key's revision key at that revision; NO_REVISION_KEY if the key did not exist then."""
+    growth: int
+    """How many more keys the range has now."""
+
+
+_UNCHANGED: Final = _Changes({}, 0)
+
+
+class _ScanBudget:
+    """Decides whether scanning the store's changes is cheaper than reading the history of a range's keys."""
+
+    def __init__(self, view: View, keys: KeyRange) -> None:
+        live = key_encoding.count(view.reader, *keys, view.has_links)
+        self._rows = CHANGES_MAX if live is None else live + 1
+        """The range's rows in `keys` and `history`, as far as they have been counted."""
+        self._anchors = key_encoding.walk(view.reader, key_encoding.HISTORY, *keys)
+
+    def allows(self, changes: int) -> bool:
+        """A range may have few keys but a long history, which is counted only as far as necessary."""
+        if changes > CHANGES_MAX:
+            return False
+        missing_rows = -(-changes // CHANGES_PER_ROW) - self._rows
+        if missing_rows > 0:
+            self._rows += len(list(islice(self._anchors, missing_rows)))
+        return changes <= CHANGES_PER_ROW * self._rows
 
 
 class _Strategy(Enum):
@@ -82,8 +104,8 @@ class RangeScan:
         """None for a single key."""
         self._counts = counts
         self._known_count: int | None = None
-        self._changed: dict[bytes, _Changed] = {}
-        """For the strategy CORRECTED: the keys that have changed since `revision`."""
+        self._changes = _UNCHANGED
+        """What the strategy CORRECTED undoes."""
         self._strategy = _Strategy.CURRENT if revision == view.revision else self._plan_past_scan(is_page)
         self._single = list(self._rows()) if self._keys is None else []
         """The row of a single-key range, if the key exists."""
@@ -95,11 +117,11 @@ class RangeScan:
         self._known_count = self._count_from_before(self._keys)
         if is_page and self._known_count is not None:
             return _Strategy.ALL_VERSIONS  # of a few keys
-        changed = self._changes_since(self._keys)
-        if changed is None:
+        changes = self._changes_since(self._keys)
+        if changes is None:
             return _Strategy.ALL_VERSIONS
-        self._changed = changed
-        return _Strategy.CORRECTED if changed else _Strategy.CURRENT
+        self._changes = changes
+        return _Strategy.CORRECTED if changes.old_revision_keys else _Strategy.CURRENT
 
     def count(self) -> int:
         if self._keys is None:
@@ -108,10 +130,7 @@ class RangeScan:
         if found is None and self._strategy is not _Strategy.ALL_VERSIONS:
             found = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
             if found is not None:
-                found += sum(
-                    (change.old_revision_key != NO_REVISION_KEY) - change.exists
-                    for change in self._changed.values()
-                )
+                found -= self._changes.growth
         if found is None:
             found = sum(1 for _ in self._view.revision_keys(self._key, self._range_end, self._revision))
         if self._revision < self._view.revision:
@@ -132,48 +151,43 @@ class RangeScan:
         return self._keys is not None and self._view.are_short(self._keys)
 
     def _rows(self) -> Iterator[Row]:
-        if self._strategy is _Strategy.CURRENT:
+        if self._strategy is _Strategy.CURRENT and self._keys is None:
             return self._view.live(self._key, self._range_end)
-        if self._strategy is _Strategy.ALL_VERSIONS or not self._are_short():
-            return self._rows_at(self._view.revision_keys(self._key, self._range_end, self._revision))
-        return chain.from_iterable(starmap(zip, self._corrected(self._changed)))
+        if self._strategy is _Strategy.CURRENT or self._is_correctable():
+            return chain.from_iterable(starmap(zip, self.columns()))
+        return self._rows_at(self._view.revision_keys(self._key, self._range_end, self._revision))
+
+    def _is_correctable(self) -> bool:
+        """Only the encodings of short keys sort like the keys, which `_corrected` relies on."""
+        return self._strategy is _Strategy.CORRECTED and self._are_short()
 
     def columns(self) -> Iterator[Columns]:
         """Like `rows`, in batches."""
         if self._keys is not None and self._strategy is _Strategy.CURRENT:
             return key_encoding.columns(self._view.reader, *self._keys, self._view.has_links)
-        if self._strategy is _Strategy.CORRECTED and self._are_short():
-            return self._corrected(self._changed)
-        return in_columns(self.rows())
+        return self._corrected() if self._is_correctable() else in_columns(self.rows())
 
-    def _corrected(self, since: Mapping[bytes, _Changed]) -> Iterator[Columns]:
+    def _corrected(self) -> Iterator[Columns]:
         """Yield the current rows, with the changed ones replaced by their old versions. Most batches contain
         no changed row."""
         assert self._keys is not None
-        changed = {
-            key_encoding.find(self._view.reader, key): change.old_revision_key
-            for key, change in since.items()
-        }
-        then = [
-            (encoded_key, revision_key)
-            for encoded_key, revision_key in sorted(changed.items())
-            if revision_key != NO_REVISION_KEY
-        ]
+        old_revision_keys = self._changes.old_revision_keys
+        existed = sorted([key for key, old in old_revision_keys.items() if old != NO_REVISION_KEY])
         merged = 0
         for encoded_keys, key_rows in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
-            up_to = bisect_right(then, encoded_keys[-1], merged, key=itemgetter(0))
-            if up_to == merged and changed.keys().isdisjoint(encoded_keys):
+            keys = key_encoding.short_keys(encoded_keys)
+            up_to = bisect_right(existed, keys[-1], merged)
+            if up_to == merged and old_revision_keys.keys().isdisjoint(keys):
                 yield encoded_keys, key_rows
             else:
-                unchanged = [
-                    (row, live)
-                    for row, live in zip(encoded_keys, key_rows, strict=True)
-                    if row not in changed
-                ]
-                others = self._rows_at(iter([revision_key for _, revision_key in then[merged:up_to]]))
-                yield from in_columns(merge(unchanged, others))
+                is_unchanged = [key not in old_revision_keys for key in keys]
+                unchanged = compress(zip(encoded_keys, key_rows, strict=True), is_unchanged)
+                yield from in_columns(merge(unchanged, self._old_rows(existed[merged:up_to])))
             merged = up_to
-        yield from in_columns(self._rows_at(iter([revision_key for _, revision_key in then[merged:]])))
+        yield from in_columns(self._old_rows(existed[merged:]))
+
+    def _old_rows(self, changed_keys: Sequence[bytes]) -> Iterator[Row]:
+        return self._rows_at(map(self._changes.old_revision_keys.__getitem__, changed_keys))
 
     def _count_from_before(self, keys: KeyRange) -> int | None:
         """Derive the count from the cached count of a range that started shortly before, if there is one."""
@@ -220,29 +234,28 @@ class RangeScan:
                 ]
         return found + [row for _, row in sorted(together)]
 
-    def _changes_since(self, keys: KeyRange) -> dict[bytes, _Changed] | None:
-        """Return the keys of the range that have changed since the revision; None if the store has had more
-        changes than the range has rows, so that the history of its own keys is the shorter way."""
-        reader, at_least = self._view.reader, self._view.revision - self._revision
-        if at_least > CHANGES_MAX:
+    def _changes_since(self, keys: KeyRange) -> _Changes | None:
+        """Return what has happened to the range since the revision. Return None if the store has had so many
+        changes that reading the history of the range's keys is faster."""
+        budget = _ScanBudget(self._view, keys)
+        if not budget.allows(self._view.revision - self._revision):  # each revision has at least one change
             return None
-        live = key_encoding.count(reader, *keys, self._view.has_links)
-        most = CHANGES_MAX if live is None else min(CHANGES_MAX, CHANGES_PER_ROW * (live + 1))
-        # A range may have few keys but a long history, which is counted only as far as it matters.
-        anchors = key_encoding.walk(reader, key_encoding.HISTORY, *keys)
-        changes = reader.scan(REVISIONS, revision_key_of(self._revision + 1, 0), None)
-        found: dict[bytes, _Changed] = {}
-        for number, (_, version) in enumerate(changes, 1):
-            while max(number, at_least) > most:
-                if most >= CHANGES_MAX or next(anchors, None) is None:
-                    return None
-                most += CHANGES_PER_ROW
-            key = key_of(version)
-            if keys.holds(key):
-                first = found.get(key)
-                old_revision_key = previous_of(version) if first is None else first.old_revision_key
-                found[key] = _Changed(old_revision_key, change_of(version) != DELETED)
-        return found
+        start, end = keys
+        old_revision_keys: dict[bytes, bytes] = {}
+        scanned = growth = 0
+        for _, versions in self._view.reader.scan_columns(
+            REVISIONS, revision_key_of(self._revision + 1, 0), None
+        ):
+            scanned += len(versions)
+            if not budget.allows(scanned):
+                return None
+            for version in versions:
+                key = key_of(version)
+                if start <= key and (end is None or key < end):
+                    previous = previous_of(version)
+                    old_revision_keys.setdefault(key, previous)
+                    growth += (previous == NO_REVISION_KEY) - (change_of(version) == DELETED)
+        return _Changes(old_revision_keys, growth)
 
     def _rows_at(self, revision_keys: Iterator[bytes]) -> Iterator[Row]:
         """Yield the rows that `keys` held for the versions with these revision keys."""

@@ -189,10 +189,12 @@ class View:
             for part in in_batches(key_rows, READ_BATCH_VERSIONS):
                 yield from self.versions(live_revision_keys(part))
 
-    def few_keys(self, key: bytes, range_end: bytes, most: int) -> Sequence[bytes] | None:
-        """Return the live keys of the range, in order; None if there are more than `most`."""
+    def few_rows(self, key: bytes, range_end: bytes, most: int) -> dict[bytes, KeyRow] | None:
+        """Return the live keys of the range with their metadata; None if there are more than `most`."""
         encoded_keys, key_rows = next_rows(self._live_columns(key, range_end), most + 1)
-        return None if len(encoded_keys) > most else self.keys_of(encoded_keys, key_rows)
+        if len(encoded_keys) > most:
+            return None
+        return dict(zip(self.keys_of(encoded_keys, key_rows), key_rows, strict=True))
 
     def _live_columns(
         self, key: bytes, range_end: bytes

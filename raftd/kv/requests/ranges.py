@@ -26,6 +26,8 @@ from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.fast_codec import header_only
 
 _Request = rpc_pb2.RangeRequest
+_AnyRow = Any
+"""A `Row`. Given that type, compiled code would unpack and rebuild each row, which triples a scan's time."""
 
 _MORE: Final = b"\x18\x01"  # field 3, true: `RangeResponse.more`
 _COUNT: Final = b"\x20"  # field 4, varint: `RangeResponse.count`
@@ -39,6 +41,10 @@ KEYS_READ_TO_COUNT: Final = 1000
 """A range without a limit is read up to this many keys; only a longer one is counted separately."""
 KEYS_READ_FIRST: Final = 16
 CHUNK_BYTES: Final = 1 << 20
+_CREATE_REVISION: Final = 0
+_MOD_REVISION: Final = 1
+_VERSION: Final = 3
+"""Positions in a `KeyRow`."""
 _value_of: Final[Callable[[tuple[bytes, Row]], bytes]] = itemgetter(0)
 _row_of: Final[Callable[[tuple[bytes, Row]], Row]] = itemgetter(1)
 
@@ -222,7 +228,8 @@ def _selected(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) ->
 def _sorted_by_metadata(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
     if request.sort_target == _Request.KEY:
         return rows
-    return _sorted(rows, _SORT_KEYS.get(request.sort_target, _mod_revision), request.sort_order, limit)
+    by = _SORT_KEYS.get(request.sort_target, _SORT_KEYS[_Request.MOD])
+    return _sorted(rows, by, request.sort_order, limit)
 
 
 def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: int) -> Iterator[Any]:
@@ -242,22 +249,15 @@ def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]
         )
 
 
-def _create_revision(row: Row) -> int:
-    _, (create_revision, _, _, _, _) = row
-    return create_revision
+def _by_field(position: int) -> Callable[[_AnyRow], int]:
+    return lambda row: row[1][position]
 
 
-def _mod_revision(row: Row) -> int:
-    _, (_, mod_revision, _, _, _) = row
-    return mod_revision
-
-
-def _version(row: Row) -> int:
-    _, (_, _, _, version, _) = row
-    return version
-
-
-_SORT_KEYS: Final = {_Request.CREATE: _create_revision, _Request.VERSION: _version}
+_SORT_KEYS: Final = {
+    _Request.CREATE: _by_field(_CREATE_REVISION),
+    _Request.MOD: _by_field(_MOD_REVISION),
+    _Request.VERSION: _by_field(_VERSION),
+}
 
 
 def has_filter(request: rpc_pb2.RangeRequest) -> bool:
@@ -269,12 +269,13 @@ def has_filter(request: rpc_pb2.RangeRequest) -> bool:
     )
 
 
-def _filtered(rows: Iterator[Row], request: rpc_pb2.RangeRequest) -> Iterator[Row]:
+def _filtered(rows: Iterator[_AnyRow], request: rpc_pb2.RangeRequest) -> Iterator[_AnyRow]:
     """Apply the request's filters. As in etcd, 0 means no bound, but a negative bound does filter."""
     # Reading a field of a message costs more than the comparisons, and a lock filters its whole queue.
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
     min_create, max_create = request.min_create_revision, request.max_create_revision
     for row in rows:
-        _, (created, modified, _, _, _) = row
+        created: int = row[1][_CREATE_REVISION]
+        modified: int = row[1][_MOD_REVISION]
         if min_mod <= modified <= (max_mod or modified) and min_create <= created <= (max_create or created):
             yield row
