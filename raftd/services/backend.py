@@ -38,7 +38,8 @@ from raftd.shared.transport.call import Call
 
 DIGITS_MAX: Final = 19
 SORTED_LEASES_BYTES: Final = 128 * KIB
-"""A longer list, of about 10,000 leases, is not sorted by expiry: that would block the event loop."""
+"""A list of leases above this size (about 10,000) is not sorted by expiry, because sorting would block the
+event loop."""
 LARGE_UNARY_REPLY_BYTES: Final = 4 * config.LARGE_REPLY_BYTES
 """The size from which the reply to a unary range counts as large."""
 
@@ -122,11 +123,11 @@ class NodeBackend(Backend):
         def on_first_attempt(count: bytes | Exception) -> None:
             # A member that is behind uses its own state, or the leases would expire while it catches up.
             if isinstance(count, Status) and count.code == UNAVAILABLE:
-                check(deadline, on_own_verdict, False)
+                check(deadline, on_local_check, False)
             else:
                 on_counted(count)
 
-        def on_own_verdict(count: bytes | Exception) -> None:
+        def on_local_check(count: bytes | Exception) -> None:
             if isinstance(count, Status):  # this member may have missed a grant
                 check(deadline, on_counted, True)
             else:
@@ -144,7 +145,8 @@ class NodeBackend(Backend):
 
     def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
-        # later one. During the replay, it may be older than one that this node has shown before.
+        # later one. While the log is being replayed, the revision is left out, because it may be older than
+        # one that this node has shown before.
         header = self._headers.header(0 if self._node.replay.is_pending else self._node.revision)
         self._renewals.add(leases, call, deadline, partial(_respond, header, leases, done))
 
@@ -172,7 +174,7 @@ class NodeBackend(Backend):
         ):
             return reply
         (left_s,) = await self._ttl_queries.ask([request.ID], call, self._writes.deadline(call.deadline))
-        if left_s == UNKNOWN_LEASE_TTL_S:  # it has just expired
+        if left_s == UNKNOWN_LEASE_TTL_S:  # the lease has just expired
             header = self._headers.header(self._node.revision)
             return rpc_pb2.LeaseTimeToLiveResponse(
                 header=header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S

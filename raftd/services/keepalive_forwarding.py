@@ -54,7 +54,7 @@ class KeepAliveForwarder:
         """Later pass the result of `Leases.times` for these ids to `done`, unless the call finishes or the
         deadline passes first. An unexpected error fails the call. Raises Status if too much is pending."""
         assert len(ids) <= COMMANDS_AT_ONCE, len(ids)
-        # A stream has one batch in flight, so a flood comes in large ones.
+        # A stream has only one batch in flight, so a client that floods is recognized by its large batches.
         if not has_share(len(ids), self._pending + len(ids) - 1, KEEPALIVES_IN_FLIGHT_MAX):
             raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
         self._pending += len(ids)

@@ -29,7 +29,8 @@ OWN_SESSIONS: Final = "raftd-own-sessions"
 
 class _ApplyGate(ReplyGate):
     """A follower acknowledges a write only when it has applied it, so that all its later replies reflect the
-    write. The entry has left the leader before the reply, so this waits only at a member that is behind."""
+    write. The leader sends the entry before the reply, so the gate holds a reply only at a member that is
+    behind."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -103,7 +103,8 @@ class PeerService:
         return peer_pb2.HashReply(hash=found.hash, compacted_revision=found.compacted_revision)
 
     async def reclaim(self, request: peer_pb2.ReclaimRequest, call: Call) -> peer_pb2.ReclaimReply:
-        """As the leader, compact for a member, or give it its turn to defragment. Raises Status."""
+        """As the leader, compact the history for a member that lacks space, or permit the member to
+        defragment. Raises Status."""
         return await self._for_member(call).reclamation.answer(request)
 
     async def change_members(self, request: peer_pb2.MemberChange, call: Call) -> peer_pb2.MemberChangeReply:

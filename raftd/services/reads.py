@@ -75,8 +75,8 @@ def txn_read(
         execute, not is_serializable(request), config.LARGE_REPLY_BYTES, refuses_large
     )
     if request.ByteSize() > CHECKED_INLINE_BYTES_MAX:
-        read.cost = Cost.SCAN  # its operations take long even before they touch a row
-    if not read.linearizable:  # then all its operations are ranges
+        read.cost = Cost.SCAN  # so many operations are slow even without their rows
+    if not read.linearizable:  # a serializable transaction has only ranges
         read.named_revision = max(
             [operation.request_range.revision for operation in (*request.success, *request.failure)]
         )

@@ -1,12 +1,12 @@
 """While a member is out of rotation, redirects its clients to their other endpoints.
 
-Such a member may be far behind, and most calls wait until it has caught up. It refuses a call instead only if
+Such a member may be far behind, and most calls wait until it has caught up. The member refuses a call only if
 the client will retry that call by itself, so that a false suspicion causes no failures:
 
-- Our library says when it has other endpoints, and comes back if it reaches none of them.
-- etcd's library for Go does not say, but retries at each of its endpoints in turn. A call that keeps coming
-  back has nowhere else to go, and is served. Its streams are never closed: the others may have compacted what
-  a watch needs, and a client with a password would have to log in again.
+- Our library reports whether it has other endpoints, and comes back if it reaches none of them.
+- etcd's Go client does not report this, but retries at each of its endpoints in turn. A call that keeps
+  coming back has nowhere else to go, and is served. The Go client's streams are never closed: the other
+  members may have compacted what a watch needs, and a client with a password would have to log in again.
 """
 
 import math
@@ -32,7 +32,8 @@ from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
 
 REFUSALS_PER_CALL: Final = 6
-"""The library for Go makes 100 attempts. With three endpoints, at most one call in 700 returns this often."""
+"""A call that has been refused this often is served. The Go client makes 100 attempts; with three endpoints,
+at most one call in 700 returns to this member so often."""
 REMEMBERED_CALLS_MAX: Final = OPERATIONS
 NO_CONNECTION: Final = errors.Error(errors.UNAVAILABLE, "there is no connection available")
 """The library for Go repeats a write only after these very words."""
@@ -48,7 +49,8 @@ _MOVED_PATHS: Final = (
     *("/etcdserverpb.Lease/LeaseTimeToLive", "/etcdserverpb.Lease/LeaseLeases"),
     *("/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Auth/Authenticate"),
 )
-"""These streams and reads move even if they have begun. A range stays: the library hedges it."""
+"""Calls of these methods are redirected even after they have begun. A range is not, because the library
+hedges it."""
 
 
 class Redirector:

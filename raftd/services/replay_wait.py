@@ -8,7 +8,7 @@ from raftd.shared import errors
 
 async def until_replayed(node: Node, deadline: float, *, only_policy: bool = False) -> None:
     """Wait until the node's state is as new as before its restart. With `only_policy`, or without a quorum,
-    only its users and roles have to be. Raises Status."""
+    wait only for its users and roles. Raises Status."""
     replay = node.replay
     if replay.lacks_policy if only_policy else replay.is_pending:
         with trio.move_on_at(deadline), trio.CancelScope() as scope, node.quorum.cancelling(scope):

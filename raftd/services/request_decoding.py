@@ -96,7 +96,7 @@ def plain_gets(
 
 
 def _is_valid_get(key: bytes) -> bool:
-    """An invalid get is left to the path of all other reads, which reports why."""
+    """An invalid get is treated like any other range, whose validation then reports the error."""
     try:
         check_plain_get(key)
     except Status:
@@ -145,8 +145,8 @@ def _decode_command(
 
 
 def has_new_data(kind: int, serialized: bytes) -> bool:
-    """True if a command grows the data, and so is refused during a NOSPACE alarm. A delete frees more than it
-    takes, once it is compacted."""
+    """True if a command grows the data, and so is refused during a NOSPACE alarm. A delete does not count,
+    because after a compaction it has freed more space than it took."""
     if kind == Kind.TXN:
         return has_put(rpc_pb2.TxnRequest.FromString(serialized))
     return kind in (Kind.PUT, Kind.LEASE_GRANT)

@@ -68,7 +68,7 @@ _COMPACT: Final = int(Kind.COMPACT)
 READS_PER_STREAM_MAX: Final = OPERATIONS // 4
 """With this many reads pending, a session stream is not read."""
 RELAYED_BYTES_MAX: Final = 4 * config.MAX_ENTRY_BYTES
-"""The same for the commands that it has passed on to the leader."""
+"""With this many bytes of relayed commands pending, a session stream is not read either."""
 
 
 class SessionStreams:
@@ -132,10 +132,11 @@ class SessionStream(SessionFrontend):
         self._epoch = 0
         self._pending_commands = 0
         self._has_redirected = False
-        """The client leaves at a redirect, and would not wait for the result of a command taken after it."""
+        """True once the client has been sent to the leader. No further command is accepted, because the
+        client would not wait for its result."""
         self._reads: set[Read[Any]] = set()
         self._pending_reads = 0
-        """The number of requests behind `_reads`, which batches the gets of one message."""
+        """The number of requests in `_reads`, where one `Read` may answer many gets."""
         self._are_reads_paused = False
         """True while reads are paused because the client has not consumed earlier replies (backpressure)."""
 
@@ -162,11 +163,11 @@ class SessionStream(SessionFrontend):
         return READS_PER_STREAM_MAX - self._pending_reads
 
     def _start_commands(self, batch: Batch) -> None:
-        """Validate a batch and submit it, at once unless it has to wait for something.
+        """Validate a batch and submit it.
 
-        It has to if a transaction is too large to validate on the event loop, during an alarm or a write
-        stall, and if the quota must be measured first. It then becomes the stream's slow step, so later
-        batches cannot overtake it.
+        The batch has to wait if a transaction is too large to validate on the event loop, during an alarm or
+        a write stall, and if the quota must be measured first. Its submission then becomes the stream's slow
+        step, so that later batches cannot overtake it.
         """
         # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
@@ -190,8 +191,8 @@ class SessionStream(SessionFrontend):
         """
         if self._node.gates.write_stall is not None:
             await self._node.gates.write_stall.wait()
-        bounds = self._service.writes.limits
-        group = self._reply_to_refused(*await off_trio_if_large(batch.requests, self._check, batch, bounds))
+        limits = self._service.writes.limits
+        group = self._reply_to_refused(*await off_trio_if_large(batch.requests, self._check, batch, limits))
         quota = self._service.quota
         if self._has_alarm():
             group = await self._apply_alarms(group)
@@ -281,9 +282,9 @@ class SessionStream(SessionFrontend):
                     read = txn_read(machine, txn, self._user, limits, refuses_large=refuses_large)
                     read.origin = client_of(self._stream).name, "Txn", txn
                 else:
-                    asked = parse(rpc_pb2.RangeRequest, request.request)
-                    read = range_read(machine, asked, self._user, refuses_large=refuses_large)
-                    read.origin = client_of(self._stream).name, "Range", asked
+                    range_request = parse(rpc_pb2.RangeRequest, request.request)
+                    read = range_read(machine, range_request, self._user, refuses_large=refuses_large)
+                    read.origin = client_of(self._stream).name, "Range", range_request
                 checked.append(read)
             except Status as refused:
                 checked.append(refused)
@@ -393,7 +394,8 @@ class SessionStream(SessionFrontend):
         return named(Result, results)
 
     def _accept_if_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
-        """Turn the error of a compaction into success, if it was done already for lack of space."""
+        """Turn a compaction's error into success, if the cluster has already compacted that far to free
+        space."""
         session, sequence, _, _, _, _ = result
         compactor = self._service.compactor
         if compactor is None or group.kinds[number] != _COMPACT or not COMPACTED.matches(Result(*result)):
@@ -410,7 +412,7 @@ class SessionStream(SessionFrontend):
     def _on_read(self, read_id: int, read: Read[Any], answer: Serialized | Exception) -> None:
         if isinstance(answer, Exception):
             self._on_reads((read_id,), read, answer)
-        else:  # before the chunks are joined, which saves copying them twice
+        else:  # add the header before joining the chunks, which saves a second copy
             body = bytes(self._service.headers.complete_any(answer))
             self._finish_read(read, [ReadResult(read_id, OK, "", body)])
 
@@ -439,9 +441,10 @@ class SessionStream(SessionFrontend):
     def _redirect_to_leader(self) -> None:
         """Reply `not_leader` for all pending commands, naming the leader if it is known.
 
-        This does not claim that they were not done: some may be in the log, and commit under the next leader.
-        The client sends them there under the same numbers, and gets their stored results. A large reply is
-        not stored, so this node still sends the results of those that it has taken.
+        The reply does not claim that the commands were not done: some may be in the log, and commit under the
+        next leader. The client resends them to that leader under the same numbers, and gets their stored
+        results. A large reply is not stored, so this node still sends the results of the commands that it has
+        accepted.
         """
         leader, self._has_redirected = self._node.soft_state.leader, True
         self._replies.set_not_leader(
@@ -497,8 +500,8 @@ class SessionStream(SessionFrontend):
 
 
 class RelayedStream(SessionStream):
-    """The stream of a client that cannot reach the leader. It has a link of its own, because the client
-    chooses the ids of its sessions, and must not join those of another user."""
+    """The stream of a client that cannot reach the leader. Each such stream has its own link to the leader,
+    because the client chooses its session ids, and must not be able to use another user's session."""
 
     def __init__(self, service: SessionStreams, stream: ServedStream, link: LeaderLink) -> None:
         super().__init__(service, stream)
@@ -512,7 +515,8 @@ class RelayedStream(SessionStream):
         nursery.start_soon(self._redirect_at_each_election)
 
     async def _redirect_at_each_election(self) -> None:
-        """The client may be able to reach the next leader, or a member that still has one."""
+        """Redirect the client whenever the leader changes. It may be able to reach the new leader, or a
+        member that still has a leader."""
         while True:
             state = self._node.soft_state
             await self._node.wait_change()
@@ -557,12 +561,12 @@ class MemberStream(SessionStream):
         self._users: dict[int, str] = {}
         """The users of the current message's batches, by `_sender`."""
         self._member = int(stream.metadata.get("raftd-sender", "0"))
-        """0 for this node itself."""
+        """The id of the sending member; 0 for this node itself."""
         if self._member:
-            self._replies.complete = self._name_commit
+            self._replies.complete = self._add_commit_position
         self._has_own_sessions = OWN_SESSIONS in stream.metadata
         self._remaining_ms: dict[int, Sequence[int]] = {}
-        """By session, of the current message's batches that change users."""
+        """The timeouts in the current message's batches that change users or roles, by session."""
         self._held_answers: list[tuple[Callable[[], None], float]] = []
         """Answers to changes of users, and their deadlines. The member's pipeline bounds their number."""
         self._answer_held = Waiters()
@@ -602,7 +606,7 @@ class MemberStream(SessionStream):
         await self._service.writes.await_policy_replicas(deadline)
         answer()
 
-    def _name_commit(self, reply: session_pb2.Reply) -> None:
+    def _add_commit_position(self, reply: session_pb2.Reply) -> None:
         reply.commit_index, reply.commit_term = self._node.commit_index, self._node.commit_term
 
     def _batches(self, request: session_pb2.Request) -> list[Batch]:
@@ -622,5 +626,6 @@ class MemberStream(SessionStream):
 
 
 def _sender(session: int, sequences: Sequence[int]) -> int:
-    """Identify a batch by its session or, if it registers one, by its only command."""
+    """Identify a batch by its session id. A registration has no session yet, and is identified by its negated
+    sequence number."""
     return session or -sequences[0]

@@ -21,10 +21,11 @@ from raftd.shared.session.messages import Kind, Outcome
 from raftd.shared.transport.call import Call
 
 FAR_BEHIND_S: Final = 2 * REQUEST_TIMEOUT_S
-"""A write through a member that lags this much would be executed, and then time out with an unknown outcome.
-So it is refused instead."""
+"""A member that lags this much refuses writes, which would be executed and then time out with an unknown
+outcome."""
 _REFUSED_FAR_BEHIND: Final = frozenset({Kind.PUT, Kind.TXN, Kind.LEASE_GRANT})
-"""Not the writes that release a lock or renew a token, which help even without a reply."""
+"""Writes that release a lock or renew a token are not refused, because they are useful even without a
+reply."""
 
 
 class SessionWrites(UnaryWrites):
@@ -44,9 +45,9 @@ class SessionWrites(UnaryWrites):
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
         """Execute a write, and finish its call. Raises Status.
 
-        Normally the write goes straight into its user's session, and only the leader validates it. This node
-        validates it first, on a task, if there is no leader, so that an invalid write need not wait for one,
-        or if the write may exceed this node's own limits, which can differ from the leader's.
+        Normally the write goes straight into its user's session, and only the leader validates it. In two
+        cases this node validates the write first, in a task: without a leader, so that an invalid write fails
+        at once; and if the write may exceed this node's own limits, which can differ from the leader's.
         """
         if (
             kind in _REFUSED_FAR_BEHIND

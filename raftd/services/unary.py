@@ -90,7 +90,7 @@ class Unary:
                 call.fail(answer)
             else:
                 call.finish(self._headers.complete_any(answer))
-        except Exception as error:  # it must not end the node's turn
+        except Exception as error:  # an error here must not end the node's turn
             call.fail(error)
 
     def is_unrestricted(self, user: str) -> bool:

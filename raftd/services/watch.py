@@ -78,7 +78,8 @@ class Watch:
             del self._streams[call]
 
     async def hand_over(self, only: Container[Call] | None = None) -> None:
-        """Before the streams are ended: tell their clients where to resume, and wait until that is sent."""
+        """Tell the clients where to resume their watches, and wait until those messages are sent. Call this
+        before ending the streams."""
         streams = [stream for call, stream in self._streams.items() if only is None or call in only]
         for stream in streams:
             stream.notify_resume_points(is_behind=only is not None)
@@ -122,7 +123,7 @@ class WatchStream(WatchFrontend):
     def _catch_up(self, done: Callable[[bytes | Exception], None]) -> None:
         """Call `done` once this node has applied every write acknowledged so far, or with an error if that
         does not happen promptly."""
-        # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
+        # No timer is needed: a barrier never waits for a worker, so the node fails it at its deadline.
         self._barrier = Read(read_nothing, done, internal=True, deadline=current_time() + ATTEMPT_S)
         self._service.node.read(self._barrier)
 
@@ -131,8 +132,8 @@ class WatchStream(WatchFrontend):
         current revision would report writes that precede it, and any watch could miss the latest compaction
         or revocation. Without a leader, the watch starts from this node's state, as in etcd."""
         starts_now = not request.start_revision
-        if not starts_now and self._has_come_back(request):
-            done()  # catching up would apply the very compaction that has sent it back
+        if not starts_now and self._is_last_resort_for(request):
+            done()  # catching up would apply the compaction that has made the other members refuse this watch
         elif self._is_caught_up is None or (
             starts_now and not self._is_caught_up and self._service.node.has_leader
         ):
@@ -140,7 +141,7 @@ class WatchStream(WatchFrontend):
         else:
             done()
 
-    def _has_come_back(self, request: rpc_pb2.WatchCreateRequest) -> bool:
+    def _is_last_resort_for(self, request: rpc_pb2.WatchCreateRequest) -> bool:
         """True for a permitted watch that no other member could serve while this one is out of rotation."""
         return (
             self._service.node.is_out_of_rotation

@@ -23,7 +23,7 @@ class Writes:
         return min(deadline - limits.DEADLINE_MARGIN_S, current_time() + self._timeout_s)
 
     async def await_policy_replicas(self, deadline: float) -> None:
-        """On the leader: wait briefly for the followers to get the changes of users and roles so far. One
-        that lacks them would enforce the old policy if it restarted alone."""
+        """On the leader: wait briefly for the followers to get the changes of users and roles so far. A
+        follower that lacks those changes would enforce the old policy if it restarted alone."""
         latest = min(deadline, current_time() + POLICY_REPLICATION_S)
         await self._node.await_replicas(self._node.answered_index, latest)

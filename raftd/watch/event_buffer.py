@@ -95,8 +95,8 @@ class EventBuffer:
         """Queue an entry's events, or a gap in their place.
 
         Applying never waits for watchers, and never keeps unbounded memory for them. Whatever does not fit
-        becomes a gap, which the publisher reads from the tables when it gets there. The first line does the
-        same for the revisions that were applied while nobody watched, so that the queue has no holes.
+        becomes a gap, which the publisher reads from the tables when it gets there. The revisions that were
+        applied while nobody watched become a gap too, so that the queue has no holes.
 
         This may run on a worker while the Trio thread takes from the queue. That is why the size is the
         difference of two counters, each of which only one side writes.
@@ -216,7 +216,7 @@ class EventBuffer:
 
 
 def log_failure(consequence: str, error: Exception) -> None:
-    """Log an unexpected error in serving watches. It cancels one watch at most."""
+    """Log an unexpected error in serving watches. Such an error cancels at most one watch."""
     report("watch", error, method=METHOD, consequence=consequence)
 
 
@@ -260,8 +260,8 @@ def read_batch(
     revisions are skipped. Changes that do not match `only` may be omitted. With `is_large`, the limits of a
     first read apply. `on_huge` is called once the batch has `HUGE_BATCH_CHANGES`.
 
-    With `ranges`, the batch serves only watchers of those, and large revisions come `in_runs`. Raises
-    `RevisionTooLarge` if one does not fit in memory even so.
+    With `ranges`, the batch serves only the watchers of those ranges, and large revisions are packed by
+    `in_runs`. Raises `RevisionTooLarge` if a revision still does not fit in memory.
     """
     large_before = first + config.WATCH_FIRST_READ_REVISIONS if is_large else 0
     changes: list[Change] = []

@@ -67,7 +67,8 @@ class WatchersOutbox(Outbox):
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """One watch. It is synced while it has a `group` in the index, and `is_active` until it ends."""
+    """One watch. It is *synced* while it has a `group` in the index, and *lagging* while it is served from
+    the history. `is_active` is True until it ends."""
 
     outbox: WatchersOutbox
     id: int
@@ -86,8 +87,8 @@ class Watcher:
     """True until the first events are sent, if the client expects them in one large response."""
 
     def has_all_through(self, revision: int) -> bool:
-        """True if a progress notification for `revision`, which all synced watchers have reached, may be sent
-        to this watcher. One that starts at a later revision gets none yet."""
+        """True if this watcher may be sent a progress notification for `revision`, which all synced watchers
+        have reached. A watcher that starts at a later revision is not notified yet."""
         return self.group is not None and self.next_revision <= revision + 1
 
     def is_interested_in(self, change: Change) -> bool:
@@ -286,14 +287,14 @@ class Hub:
     def deliver_history(self, catch_up: CatchUp, batch: EventBatch) -> Iterator[None]:
         """Deliver a batch from the history to the chosen watchers, and sync those that have caught up.
 
-        A new watcher of a compacted revision is cancelled even if its events still exist; one that was synced
-        before is served as long as they do.
+        A new watcher that starts at a compacted revision is cancelled, even if its events have not been
+        removed yet. A watcher that was synced before is served as long as its events exist.
 
         Watchers may have been cancelled since they were chosen, and `revision` may have moved on, so both are
         rechecked. The last loop does not yield. A watcher is compared with `revision` and joins the synced
-        ones in one step, so no batch can be published in between and be missed. The loop also moves watchers
-        that had no events in the batch past it, but not the stuck ones, which would skip the events that they
-        could not take.
+        ones in one step, so no batch can be published in between and be missed. The loop also advances the
+        watchers that had no events in the batch, but not the watchers whose outbox was full, which would skip
+        their undelivered events.
         """
         compacted_revision = max(batch.compacted_revision, self._compacted_revision())
         index: RangeIndex[Watcher] = RangeIndex()
@@ -358,7 +359,8 @@ class Hub:
 
         A watcher gets all of its events or none. It gets none if its outbox is full, or if it wants previous
         values and the changes were collected without them. `hold_back` is then called with the revision of
-        the first event that it misses, and must see to it that the history serves the watcher from there.
+        the first event that it misses, and must arrange for the watcher to be served from the history,
+        starting there.
         """
         shared: dict[tuple[EventOptions, int], list[Serialized]] = {}
         for number, watcher in enumerate(watchers):
@@ -402,7 +404,7 @@ class Hub:
                 part, size_bytes, joined_pieces = [], 0, 0
             part.append(event)
             size_bytes += len(event)
-            if change.is_run:  # it is not copied, which would double the memory
+            if change.is_run:  # a run is not joined with its neighbours, which would double its memory
                 if len(part) > joined_pieces + 2:
                     part[joined_pieces:-1] = [b"".join(part[joined_pieces:-1])]
                 joined_pieces = len(part)
@@ -439,9 +441,10 @@ class Hub:
                 watcher.is_quiet = True
 
     def notify_resume_points(self, outbox: WatchersOutbox, *, is_behind: bool = False) -> None:
-        """Send a progress notification to each watcher that a compaction may have overtaken, whether it asked
-        for any or not. Its client can then resume it, although the stream is about to end. A
-        member that `is_behind` may not have heard of the compaction."""
+        """Before a stream ends, send a progress notification to each watcher whose start revision may be
+        compacted, even if the client did not ask for notifications. The client can then resume the watch from
+        that later revision. A member that `is_behind` notifies all watchers, since it may have missed a
+        compaction."""
         compacted_revision = self.complete_revision + 1 if is_behind else self._compacted_revision()
         for watcher in outbox.watchers.values():
             if watcher.start_revision < compacted_revision and watcher.group is not None:
@@ -452,8 +455,8 @@ class Hub:
         """Answer the progress requests that can be answered now.
 
         The answer tells the client that every watch of its stream has had all events up to a revision, and
-        the client may resume from there. So it waits while one of them lags, and while a batch is half
-        delivered.
+        the client may resume from there. So the answer waits while one of the watches lags, and while a batch
+        is half delivered.
         """
         for outbox in list(self._progress_requests):
             assert outbox.asked_progress is not None

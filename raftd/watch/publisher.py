@@ -3,8 +3,8 @@
 One task publishes the events of newly applied entries to the synced watchers. Another serves the lagging
 watchers from the history, at their own pace, and never delays the first.
 
-Events do not wait for the flush, since a majority has their entry. So they come from memory or from the
-tables, and the two must meet without a gap.
+Events are published before they are flushed, because their entry is already committed. Recent events come
+from the event buffer and older ones from the tables, and the two sources must leave no gap.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -99,7 +99,8 @@ class Publisher:
     async def run(self) -> None:
         """Run until cancelled. Store errors propagate and stop the node."""
         async with trio.open_nursery() as nursery:
-            # Separately, because a delivery that is cancelled halfway would leave watchers without events.
+            # The two tasks are supervised separately: if a failure of one cancelled the other in the middle
+            # of a delivery, watchers would miss events.
             start_supervised(nursery, self._publish, self._catch_up, is_fatal=is_fatal_store_error)
 
     async def _publish(self) -> None:
@@ -171,7 +172,8 @@ class Publisher:
                         else f"the watch of {cancelled.key_range} from revision {wanted.first} is cancelled",
                         error,
                     )
-                # Not before the read: new events would then keep the watchers from ever catching up.
+                # Yield only after the read. Events that were published during a yield before it would keep
+                # the watchers from ever catching up.
                 await trio.lowlevel.checkpoint()
 
     async def _serve_from_history(self, wanted: CatchUp, limiter: trio.CapacityLimiter) -> None:
@@ -206,8 +208,8 @@ class Publisher:
         """Read events from the tables, from `first` up to `last` or the size limit. Changes that do not match
         `only` may be omitted. For `is_large` and `ranges`, see `read_batch`.
 
-        A huge batch suspends full garbage collections until `holding` is closed. No other batch may, because
-        busy watches always have one in progress.
+        A huge batch suspends full garbage collections until `holding` is closed. Smaller batches must not
+        suspend them, because busy watches always have a batch in progress.
         """
         on_huge = partial(holding.enter_context, no_full_collections)
 

@@ -29,7 +29,7 @@ from raftd.store.meta.membership import decode_membership
 JOIN_REPLY_S: Final = 0.5
 """The part of REQUEST_TIMEOUT_S that is reserved for a refusal to reach the node."""
 AGE_MAX_MS: Final = 1 << 62
-"""Keeps any declaration's age within its field."""
+"""A declaration's age is capped at this, so that it fits its protobuf field."""
 
 _Change = peer_pb2.MemberChange
 
@@ -220,7 +220,8 @@ _NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
 
 
 def _check_same_transport(cluster: ClusterIdentity, update: rpc_pb2.MemberUpdateRequest) -> None:
-    """Refuse to move one member to TLS, or from it: a node uses one transport for all its peers."""
+    """Refuse to switch a single member between TLS and plaintext, because a node uses one transport for all
+    its peers."""
     others = {
         is_secure(url) for member in cluster.members if member.id != update.ID for url in member.peer_urls
     }

@@ -149,7 +149,7 @@ class Maintenance:
             return rpc_pb2.MoveLeaderResponse()
         health = self._node.health
         if request.targetID in health.conditions() and health.is_dispensable(request.targetID):
-            raise errors.BAD_LEADER_TRANSFEREE.status()  # it would hand the leadership on at once
+            raise errors.BAD_LEADER_TRANSFEREE.status()  # that member would transfer the leadership again
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             while self._node.soft_state.leader != request.targetID:
                 await self._node.attempt_transfer(request.targetID)

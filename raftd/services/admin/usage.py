@@ -43,7 +43,8 @@ class Usage:
         self._unary = unary
         self._state_machine = state_machine
         self._reports: dict[tuple[str, str, str], tuple[float, TopResponse]] = {}
-        """The latest report of each proxyd with its time, by its name, its host and its listen address."""
+        """The latest report of each proxyd and when it arrived, keyed by the proxy's name, host and listen
+        address."""
 
     def service(self) -> Service:
         descriptor = usage_pb2.DESCRIPTOR.services_by_name["Usage"]

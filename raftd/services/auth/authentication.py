@@ -107,7 +107,8 @@ _PARTLY_ROOT_ONLY: Final = frozenset(
 """Methods whose handlers restrict some requests to root."""
 _SESSION_STREAM: Final = "/raftd.session.Session/Stream"
 _NEED_ONLY_POLICY: Final = frozenset({_SESSION_STREAM, "/etcdserverpb.Lease/LeaseKeepAlive"})
-"""The leader answers these, so they begin during the replay. A session stream holds its own reads."""
+"""These methods may begin before the log replay has ended, because the leader answers them. A session stream
+delays its reads by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,7 +310,8 @@ class Authenticator:
         token = token_in(call.metadata)
         if not token:
             name = "" if call.identity is None else call.identity.user
-            # Even if authentication is disabled on this node: it may just have been enabled.
+            # This applies even if authentication is disabled on this node, because the cluster may just have
+            # enabled it.
             return policy.certified(name) if policy.enabled or name in policy.users else ""
         if not policy.enabled:
             known = self._tokens.get(token)
@@ -340,7 +342,7 @@ class Authenticator:
         if found is None:
             return None
         name, expires_s = found
-        if self._lifetime.is_short:  # a member with a longer lifetime may have issued it
+        if self._lifetime.is_short:  # the token may come from a member with a longer lifetime
             expires_s = min(expires_s, self._expiry_s)
         user = policy.signed_in(name, with_token_key=policy.version >= POLICY_VERSION)
         return self._cache(token, _Token(policy.token_key, user, expires_s))

@@ -37,8 +37,8 @@ _DUMMY_HASH: Final = bcrypt.gensalt(HASH_ROUNDS) + b"." * 31
 
 
 UNUSABLE_HASH: Final = b64encode(b"!").decode()
-"""A hash that no password matches. Unlike a user added without a password, its user can be given one
-later."""
+"""A hash that no password matches. A user with this hash can be given a password later, unlike a user who was
+added without a password."""
 _HASH: Final = re.compile(rb"\$2[aby]\$(0[4-9]|1[0-6])\$[./A-Za-z0-9]{53}")
 """A check at cost 16 takes 4 s, and each increment doubles that."""
 

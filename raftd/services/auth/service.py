@@ -111,7 +111,8 @@ class Auth:
     ) -> auth_pb2.AuthenticateResponse:
         hashed = _hash_of(await self._policy(call), request.name)
         is_correct = await self._passwords.check(_caller(call), request.name, request.password, hashed)
-        # The check may have queued for long, and a token is bound to the password in its policy.
+        # The password may have changed while the check was queued, and a token is signed with the password
+        # hash.
         policy = await self._policy(call)
         if is_correct and not policy.token_key:
             await self._renewals.prepare(policy, call.deadline)

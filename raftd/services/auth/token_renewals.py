@@ -42,7 +42,7 @@ class TokenRenewals:
         node.follow(self._on_applied)
 
     def renewed_until_s(self, token: str, stored_s: int) -> int:
-        """Return the expiry that a token's last renewal gave it. `stored_s` is the one in the tables."""
+        """Return a token's expiry after its last renewal. `stored_s` is the expiry that the tables record."""
         return self._renewed_until_s.get(digest_of(token), 0) if self.lifetime.is_short else stored_s
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
@@ -102,8 +102,8 @@ class TokenRenewals:
 
     async def _lead(self) -> None:
         """Keep the cluster time current. Members check expiry against the time of their last entry, so even
-        an idle leader writes one per period. Otherwise the next write would expire tokens that were just
-        issued or used."""
+        an idle leader writes an entry in each period. Otherwise the next write would expire tokens that were
+        just issued or used."""
         node = self._node
         while True:
             changed = node.soft_state_changed

@@ -20,8 +20,8 @@ EXPIRY_DIGITS_MAX: Final = 16
 class Lifetime:
     """How long a token stays valid after its last use. Expiries are rounded up to a multiple of `period_s`.
 
-    The tables record renewals with the default lifetime. With a shorter one, each member remembers them in
-    memory instead.
+    The tables record renewals with the default lifetime. With a shorter lifetime, each member keeps the
+    renewals in memory instead.
     """
 
     def __init__(self, ttl_s: int = TOKEN_S) -> None:

@@ -65,7 +65,8 @@ class FairAdmission(Admission):
         client = ticket.client
         client.calls += ticket.count
         client.in_flight += ticket.count
-        # Small replies, and those of writes, are sent even if they do not fit.
+        # Small replies and replies to writes are queued even beyond the budget, so only this refusal bounds
+        # them.
         if client.unsent_bytes > UNREAD_PER_CLIENT_BYTES_MAX and ticket.default_lane is not None:
             ticket.refuse(too_many_unread())
         else:
@@ -122,7 +123,8 @@ class ClientAccount(Holder):
         self._caller: Client = NOBODY
         self._caller_metadata: Metadata | None = None
         self._caller_epoch = 0
-        """In this epoch of `Clients`, calls with that metadata are `_caller`'s."""
+        """A cache: while `Clients.epoch` equals `_caller_epoch`, calls with `_caller_metadata` belong to
+        `_caller`."""
         self._uploader = Client("incomplete requests")
 
     def admit(self, call: Call) -> None:
@@ -218,7 +220,7 @@ class ClientAccount(Holder):
 
 
 class CallTicket(Ticket):
-    """The ticket of a gRPC or HTTP call, which is its `ticket` until it ends."""
+    """The ticket of a gRPC or HTTP call. `Call.ticket` refers to it until the call ends."""
 
     was_deferred = False
     reading_s = 0.0

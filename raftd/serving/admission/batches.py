@@ -1,6 +1,7 @@
 """Admits the batches of a session stream, and accounts for them as for calls.
 
-A batch counts as finished when its last operation is. Only the metrics and the audit log need each one.
+A batch counts as finished when its last operation is. Only the metrics and the audit log track individual
+operations.
 """
 
 import math
@@ -49,7 +50,7 @@ class BatchTicket(Ticket):
 
     def remaining_s(self) -> float:
         sent_ms = self.timeouts_ms()
-        # Its stream is not read meanwhile, so one without a deadline can wait for ever.
+        # A batch without a deadline may wait indefinitely, because its stream is not read meanwhile.
         return max(sent_ms) / 1000 - (time.monotonic() - self.began_at) if all(sent_ms) else math.inf
 
     @abstractmethod
@@ -115,7 +116,8 @@ class StreamMeter:
         self.admission.sweeps[self._sweep] = None
 
     def admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
-        """Pass commands or else reads to `on_admitted`, now or in turn. The next must wait until then."""
+        """Pass commands or else reads to `on_admitted`, now or in turn. The caller must not admit another
+        batch until then."""
         ticket = ReadTicket(self, reads) if batch is None else CommandTicket(self, batch)
         if batch is None:
             self._counts.on_reads(reads, ticket.numbers)
@@ -188,7 +190,7 @@ class StreamMeter:
         return _UNKNOWN
 
     def _finish(self, ticket: BatchTicket, reply_bytes: int, is_refused: bool) -> None:
-        """End a batch. Its last result stands for the others."""
+        """End a batch. For the usage statistics, its last result represents all of its results."""
         clients, samples, now = self._clients, self._clients.samples, time.monotonic()
         self._release(ticket, now)
         samples.countdown -= ticket.count

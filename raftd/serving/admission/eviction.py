@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 from raftd.serving.transport.admission import Connection
 
 EVICTED_FROM: Final = 16
-"""A client with fewer connections never loses one. Otherwise it loses one in this many at a time, up to the
-square of this."""
+"""A client with fewer connections than this is never evicted. From a client with more, each eviction closes
+one in this many connections, but at most this number squared."""
 
 
 class Candidate(NamedTuple):

@@ -5,9 +5,9 @@ short. A lane therefore admits only a `Window` of work.
 
 A *busy* client has many calls in flight, and they pass through the lanes. A *modest* one has few, which
 bypass them. The server is *contended* while it has a modest client. Only then do the windows of small
-requests adapt to the latency, because nobody else would gain from that.
+requests adapt to the latency, because only modest clients gain from a smaller window.
 
-A busy client loses some throughput meanwhile.
+While the server is contended, a busy client loses some throughput.
 """
 
 import heapq
@@ -114,8 +114,8 @@ class Lanes:
             self.contended_until = now + MODEST_S
 
     def expire(self, now: float) -> None:
-        """Refuse the tickets that have waited for a request timeout, as they do while there is no leader,
-        unless their callers will wait for another one."""
+        """Refuse the tickets that have waited for a request timeout, which happens while there is no leader.
+        A ticket stays if its caller's deadline is at least another request timeout away."""
         status = limit_reached(f"{REQUEST_TIMEOUT_S:.0f} s of queued requests")
         for lane in (self.large, self.commands, self.reads, *self.of_method.values()):
             for ticket in lane.queued_before(now - REQUEST_TIMEOUT_S):

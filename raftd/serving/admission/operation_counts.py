@@ -26,7 +26,7 @@ from raftd.shared.transport.method import Method, path_of
 UNANSWERED_S_MAX: Final = 600.0
 """An operation without a deadline, or with a later one, counts as timed out after this long."""
 READS: Final = -1
-"""Stands for the session of reads, which have none."""
+"""The session id under which reads are tracked, since they belong to no session."""
 
 _METHODS: Final = {
     method.name: Method.unary(path_of(method))
@@ -74,8 +74,9 @@ class _Group:
 
 
 class OperationCounts:
-    """The unanswered operations of the session stream `call`. A proxy's are only timed, because the proxy has
-    counted them. The counters are updated once for each run of equal results, not for each operation."""
+    """The unanswered operations of the session stream `call`. Operations from a proxy are timed but not
+    counted, because the proxy has counted them. The counters are updated once for each run of equal results,
+    not for each operation."""
 
     def __init__(self, traffic: Traffic, call: Call) -> None:
         self._traffic = traffic
@@ -93,7 +94,9 @@ class OperationCounts:
             self._add(batch.session, dict.fromkeys(batch.sequences, self._commands(kinds[0], timeout_s)))
         else:
             groups = {kind: self._commands(kind, timeout_s) for kind in set(kinds)}
-            self._add(batch.session, dict(zip(batch.sequences, [groups[it] for it in kinds], strict=True)))
+            self._add(
+                batch.session, dict(zip(batch.sequences, [groups[kind] for kind in kinds], strict=True))
+            )
 
     def on_reads(self, reads: Sequence[Read], ids: Sequence[int]) -> None:
         timeout_s = _timeout_s(list(map(_REMAINING_MS, reads)))

@@ -13,9 +13,10 @@ RESERVE_DIVISOR: Final = 5
 def has_share(held: int, total: int, bound: int) -> bool:
     """True if a client that holds `held` of `total` may take more.
 
-    Below the bound, any client may take more, so a lone client can use all of it. Beyond it lies a reserve,
-    of which a client may hold as much as remains free (Choudhury and Hahne's dynamic threshold). Whoever has
-    used up the bound is therefore refused, and each further client can get half of what is left.
+    Below the bound, any client may take more, so a lone client can use all of it. Beyond the bound lies a
+    reserve. A client may take from the reserve only while it holds less than the reserve has left (Choudhury
+    and Hahne's dynamic threshold). Whoever has used up the bound is therefore refused, and each further
+    client can get half of what is left.
     """
     return total < bound or held < bound + bound // RESERVE_DIVISOR - total
 

@@ -1,8 +1,8 @@
 """Accounts for all bytes that clients have not read yet, and decides when a client has stalled.
 
-It covers everything that waits for a client: in the socket, in HTTP/2's queues, and in a stream's `Backlog`.
-The size of a reply is known only once it has been built. If it does not fit, it is discarded and its read is
-executed again when there is capacity; that is safe, because the call is still open.
+The account covers everything that waits for a client: in the socket, in HTTP/2's queues, and in a stream's
+`Backlog`. The size of a reply is known only once it has been built. If it does not fit, it is discarded and
+its read is executed again when there is capacity; that is safe, because the call is still open.
 """
 
 from collections import OrderedDict
@@ -22,14 +22,16 @@ from raftd.shared.tasks.polling import Poller
 from raftd.shared.tasks.waiters import Waiters
 
 PRESSED_STALL_S: Final = 1.0
-"""Replaces `STALL_S` while the budget is used up and somebody else needs it."""
+"""The stall timeout while the budget is used up and another client needs capacity. Otherwise `STALL_S`
+applies."""
 STALL_CHECK_S: Final = PRESSED_STALL_S / 4
 RELIEVED_BYTES: Final = BUFFER_BYTES // 2
 """Under pressure, stalled clients are dropped until no more than this is left."""
 
 
 class Holder(Account):
-    """One connection's part of the account. It counts for `client`, the client of its last call."""
+    """One connection's part of the account. Its bytes are charged to `client`, who made the connection's last
+    call."""
 
     def __init__(self, unsent: UnsentBytes, connection: Connection) -> None:
         self.unsent = unsent
@@ -38,8 +40,9 @@ class Holder(Account):
         self.unsent_bytes = 0
 
     def has_capacity(self, size_bytes: int = 0) -> bool:
-        """True if more may be queued for this connection. A proxy's carries the replies of many. A reply of
-        known size must leave at least as much of the reserve as it takes."""
+        """True if more may be queued for this connection. A proxy's connection gets more, because it carries
+        the replies of many clients. A reply of known size must leave at least as much of the reserve as it
+        takes."""
         held_bytes = 0 if self.client.is_proxy else self.client.unsent_bytes
         return has_share(held_bytes + 2 * size_bytes, self.unsent.counted_bytes, BUFFER_BYTES)
 
@@ -68,8 +71,8 @@ class Backlog:
 
     @property
     def free_bytes(self) -> int:
-        """How much more it may hold now. This is positive if it is empty, so a producer that waits for it to
-        shrink is always woken."""
+        """How many more bytes the backlog may hold now. An empty backlog always has room, so a producer that
+        waits for the backlog to shrink is always woken."""
         has_capacity = self._holder is None or self._holder.has_capacity()
         return (self._limit_bytes if has_capacity else min(self._limit_bytes, SMALL_BYTES)) - self.size_bytes
 
@@ -86,7 +89,8 @@ class Backlog:
 
 
 class UnsentBytes(Admission):
-    """The account of one port. The peer port uses it alone, for the stall rule. `run` must be running."""
+    """The account of one port. The peer port has no admission, and uses this class only to detect stalled
+    peers. `run` must be running."""
 
     def __init__(self) -> None:
         self.total_bytes = 0
@@ -127,7 +131,8 @@ class UnsentBytes(Admission):
             Poller.get().call_soon(self._restart)
 
     def defer(self, holder: Holder, read: Ticket, size_bytes: int) -> None:
-        """Start a read again once its holder has capacity. The caller must call `forget` at its end."""
+        """Start a read again once its holder has capacity. The caller must call `forget` when the read
+        ends."""
         self.deferred.setdefault(holder, {})[read] = size_bytes
 
     def forget(self, holder: Holder, read: Ticket) -> None:
@@ -173,7 +178,7 @@ class UnsentBytes(Admission):
                         read.refuse(status)
 
     def _restart(self) -> None:
-        """Restart reads round robin, first those of connections that have read all their replies."""
+        """Restart deferred reads round robin. Connections that have read all their replies go first."""
         self._will_restart = False
         self._builders.unpark_all()
         turns = sorted(self.deferred, key=self._holders.__contains__)

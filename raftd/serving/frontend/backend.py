@@ -13,7 +13,8 @@ from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
 PENDING_TTL: Final = -2
-"""In place of a TTL: the renewal waits for a slow commit, and must be asked for again. No client sees it."""
+"""A marker in place of a TTL: the renewal is waiting for a slow commit, and must be requested again. No
+client sees this value."""
 OnRenewed = Callable[[Sequence[LeaseKeepAliveResponse]], None]
 
 
@@ -31,8 +32,8 @@ class Leadership(Protocol):
 class Backend(ABC):
     """Executes calls: `raftd.services.backend.NodeBackend`, or `proxyd.services.backend.ClusterBackend`.
 
-    Requests and replies are serialized unless typed otherwise. All methods may raise Status. Those that
-    take a request and are not coroutines finish their call, usually later.
+    Requests and replies are serialized unless typed otherwise. All methods may raise Status. A method that
+    takes a request and is not a coroutine finishes the call itself, usually later.
     """
 
     @abstractmethod

@@ -18,7 +18,8 @@ class BackupAge:
     def record(
         self, age_ms: int, oldest_ms: int = 0, missing_bytes: int = 0, space: BackupSpace | None = None
     ) -> None:
-        """The most current uploader counts, but one that finds its backup lost can retract its report."""
+        """Record an uploader's report. The uploader with the newest backup counts, but an uploader that finds
+        its backup lost can retract its own report."""
         self.oldest_ms, self.missing_bytes = oldest_ms, missing_bytes
         self.space = space or BackupSpace()
         now = current_time()

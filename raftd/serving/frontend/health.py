@@ -41,7 +41,7 @@ class Health:
         while True:
             sent = self._response(request.service)
             await call.send(sent)
-            while self._response(request.service) == sent:  # it may have changed during the send
+            while self._response(request.service) == sent:  # the state may have changed while sending
                 await self._leadership.wait_change()
 
     def _response(self, service: str) -> HealthCheckResponse:

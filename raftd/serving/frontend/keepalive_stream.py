@@ -25,8 +25,8 @@ PENDING_MAX: Final = OPERATIONS
 
 class KeepAliveStream:
     """Answers keepalives in order until the client half-closes. A lease that the caller may not renew ends
-    the stream, after all earlier responses are sent. Only a renewal that waits for a slow commit is
-    overtaken, or the client's other leases could expire behind it.
+    the stream, after all earlier responses are sent. The exception is a renewal that waits for a slow commit:
+    later renewals overtake it, or the client's other leases could expire meanwhile.
 
     One renewal is in flight at a time, and the next begins only when the responses are queued. So a client
     that floods or does not read is held back by flow control.
@@ -40,9 +40,9 @@ class KeepAliveStream:
         self._leases: list[int] = []
         """The unanswered keepalives that have been taken from the stream."""
         self._pending: list[int] = []
-        """Those before `_leases`, which wait for a commit."""
+        """The keepalives that arrived before `_leases`, and are waiting for a commit."""
         self._deadline = math.inf
-        """When the stream ends unless something is answered."""
+        """The stream ends at this time, unless a keepalive is answered first."""
         self._responses: Sequence[LeaseKeepAliveResponse] = ()
         self._is_renewing = False
         self._awaiting_leader: trio.CancelScope | None = None
@@ -61,7 +61,7 @@ class KeepAliveStream:
         self._responses = ()
         if not self._leases and len(self._pending) < PENDING_MAX:
             self._leases = [request.ID for request in call.take_all()]
-        # The pending ones come first, so that a refusal is always that of the oldest unanswered lease.
+        # The pending leases come first, so that a refusal always refers to the oldest unanswered lease.
         if batch := self._pending[:KEEPALIVES_AT_ONCE] + self._leases[:KEEPALIVES_AT_ONCE]:
             self._is_renewing = True
             backend = self._backend

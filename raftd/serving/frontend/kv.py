@@ -57,12 +57,13 @@ class KV:
             self._backend.write(Kind.COMPACT, request, call)
 
     async def _compact_physically(self, request: bytes, call: Call) -> Serialized:
-        """The wait is a step of its own. As a late result, it would hold up a session that others share."""
+        """Compact, and then wait until the space is free. The wait is not part of the command, because a slow
+        command would hold up the session that other clients share."""
         reply = await invoke(partial(self._backend.write, Kind.COMPACT), request, call)
         try:
             await self._backend.finish_compaction(call)
         except Status as failed:
-            raise failed.with_outcome(Outcome.UNKNOWN) from None  # it must not look as if nothing was done
+            raise failed.with_outcome(Outcome.UNKNOWN) from None  # the compaction itself has been committed
         return reply
 
     def txn(self, request: bytes, call: Call) -> None:

@@ -31,8 +31,9 @@ class LeaderGate:
         self._leadership = leadership
         self._refusal = refusal
         self._expected_until = math.inf
-        """Until when a leader is worth waiting for. The first second counts too, because clients that have
-        several endpoints return to a restarted server before it has heard from the leader."""
+        """Until when a leader is worth waiting for. A server also waits during its first second, because
+        clients that have several endpoints return to a restarted server before it has heard from the
+        leader."""
 
     async def run(self) -> None:
         """Follow the leadership until cancelled."""

@@ -1,8 +1,8 @@
 """Pushes a server's leader table to every proxy and client that watches it.
 
 Changes are sent immediately. Between changes, heartbeats show that the server is alive and carry its applied
-index. They would be a third of an idle cluster's work, so a node that applies nothing sends fewer of them to
-a proxy.
+index. Heartbeats would be a third of an idle cluster's work, so a node that applies nothing sends fewer of
+them to a proxy.
 
 The proxy then notices up to 0.4 s later that the node has fallen silent, or has an alarm.
 """

@@ -9,8 +9,8 @@ from raftd.shared.limits import WATCH_SEND_BYTES
 
 
 class Outbox:
-    """A queue of responses. If it is empty, a message is first offered to `send_at_once`, which returns False
-    if it cannot send directly. `notify` is called when the queue becomes non-empty."""
+    """A queue of responses. If the queue is empty, a message is first offered to `send_at_once`, which
+    returns False if it cannot send directly. `notify` is called when the queue becomes non-empty."""
 
     def __init__(
         self,

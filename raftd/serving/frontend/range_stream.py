@@ -21,8 +21,8 @@ SHRINK_ABOVE_BYTES: Final = 2 * PAGE_BYTES
 
 
 async def stream_range(read: Start, request: RangeRequest, call: Call) -> None:
-    """Send the pages, which `read` gets. Merged, they are the reply to Range; only the last has `header`,
-    `more` and `count`."""
+    """Fetch the pages with `read`, and send them. Merged, the pages are the reply to Range; only the last has
+    `header`, `more` and `count`."""
     _check_supported(request)
     wanted, page_keys = request.limit if request.limit > 0 else float("inf"), FIRST_PAGE_KEYS
     summary: RangeResponse | None = None

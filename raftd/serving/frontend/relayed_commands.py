@@ -1,6 +1,6 @@
 """Passes the commands of a client's session stream on to a pipeline, at a proxy or at a follower.
 
-Sessions and sequence numbers remain the client's, so it can resume at any other server.
+The client keeps its own sessions and sequence numbers, so it can resume at any other server.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,7 +23,7 @@ class RelayedCommands:
     """`finish` gets all results, refusals included. `deadline_of` turns a command's `remaining_ms` into its
     deadline. `number` and `user` are as in `Pipeline.take`.
 
-    Invariant: `_sessions` maps each session with pending commands to their number, and `commands` is the sum.
+    Invariant: `_sessions` maps each session to its count of pending commands, and `commands` is the sum.
     """
 
     def __init__(
@@ -51,8 +51,8 @@ class RelayedCommands:
         return self.commands + len(self._registrations)
 
     def start(self, batch: Batch) -> Sequence[int]:
-        """Queue a batch, which is sent to the leader as one. Return the numbers of the session's commands
-        that were taken."""
+        """Queue a batch, which is sent to the leader in one piece. Return the sequence numbers of the
+        accepted commands."""
         if not batch.session:
             self._register(batch.commands)
             return ()

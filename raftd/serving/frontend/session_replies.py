@@ -29,8 +29,8 @@ BACKLOG_BYTES_MAX: Final = budgets.CACHE_BYTES // 4
 
 
 class Replies:
-    """The unsent results of one stream. They are batched into messages, and count for `holder` until they are
-    sent. `meter` is told of each.
+    """The unsent results of one stream. They are batched into messages, and are charged to `holder` until
+    they are sent. Each result is reported to `meter`.
 
     The owner runs `run` as a task, and calls `send_now` or `send_soon` after adding results. `on_sent` is
     called after each message is sent.
@@ -123,13 +123,13 @@ class Replies:
             while self._full or self._open_bytes:
                 if not self._full:
                     self._close_message()
-                contents, size_bytes = self._full[0]  # it stays there, or `send_now` could overtake it
+                contents, size_bytes = self._full[0]  # left queued, or `send_now` could overtake it
                 reply = self._encode(contents)
                 if size_bytes > LARGE_MESSAGE_BYTES_MAX:
-                    await trio.lowlevel.checkpoint()  # packing and sending each copy it twice
+                    await trio.lowlevel.checkpoint()  # packing and sending each copy the reply twice
                 await self._stream.send(reply)
                 self._full.popleft()
-                del contents, reply  # it may be large, and the client slow
+                del contents, reply  # free a large reply before waiting for a slow client
                 await self._stream.idle()
                 self._release(size_bytes)
 

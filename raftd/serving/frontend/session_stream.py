@@ -67,8 +67,8 @@ class SessionFrontend(ABC):
                     self._start_some()
 
     def _on_requests(self, requests: Sequence[Request]) -> Sequence[Request] | None:
-        """Start what can be started at once. Return None to keep receiving in this callback, or an empty
-        sequence to wake `_receive`, which does not read the stream again until it has started the rest."""
+        """Start what can be started at once. Return None to keep receiving in this callback. Return an empty
+        sequence to wake `_receive`, which starts the remaining requests before it reads the stream again."""
         self._requests.extend(requests)
         self._start_some()
         return () if self._is_behind() else None
@@ -82,12 +82,12 @@ class SessionFrontend(ABC):
         return self._is_awaiting_admission or self._slow_step is not None or self._is_full()
 
     def _start_some(self) -> None:
-        """Start the next requests, but few enough that other work is not stalled.
+        """Start a limited number of the next requests, so that other work is not stalled.
 
-        A request is taken apart into its reads and its batches, and those start strictly in order: while one
-        waits for admission or for a slow step, everything behind it waits too. That keeps a session's
-        commands in the order in which they were sent. It also bounds the memory, because the stream is not
-        read meanwhile.
+        A request is taken apart into its reads and its batches, which start strictly in order: while one part
+        waits for admission or for a slow step, all later parts wait too. This keeps a session's commands in
+        the order in which they were sent. It also bounds the memory, because the stream is not read
+        meanwhile.
         """
         cost = 0
         while cost < COMMANDS_AT_ONCE and self._is_behind() and not self._is_blocked():
@@ -125,7 +125,7 @@ class SessionFrontend(ABC):
                 self._start_reads(reads)
             else:
                 self._start_commands(batch)
-        except Exception as error:  # it must end only this stream, not the admission that serves all
+        except Exception as error:  # end only this stream: the admission, our caller, serves all clients
             self._stream.fail(error)
 
     def _refuse_all(self, batch: Batch | None, reads: Sequence[Read], code: int, text: str) -> None:

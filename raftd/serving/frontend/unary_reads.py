@@ -59,10 +59,10 @@ class ReadBatches(ABC):
         """Add a call to the next batch.
 
         Most clients send their next read when they have the last answer, so the reads that were in flight
-        when the last batch left tell how many to expect. With few clients nothing waits: the first read
-        releases the batch at the end of the poller's round, with whatever else that round has brought. With
-        many, the first read starts a timer, and the batch leaves when all have returned or the timer ends.
-        After an idle period the estimate is dropped, or a lone read would wait for clients that have gone.
+        when the last batch left tell how many to expect. With few clients, the batch is sent at the end of
+        the poller's round, with all reads that have arrived in that round. With many clients, the first read
+        starts a timer, and the batch is sent when the expected reads have arrived or the timer fires. After
+        an idle period the estimate is dropped, or a lone read would wait for clients that have gone.
         """
         self._batch.append((call, request, txn))
         count = len(self._batch)
@@ -90,7 +90,7 @@ class ReadBatches(ABC):
         self._send()
 
     def _release(self) -> None:
-        """Send the batch. If many are in flight, leave that to the next answer or a timer."""
+        """Send the batch. If too many batches are in flight, it waits for the next answer or a timer."""
         if self._delay.due_at != math.inf:
             self._delay.stop()
             self._timer.deadline = math.inf

@@ -1,7 +1,7 @@
 """Executes the writes of stock clients exactly once, by numbering them in the server's own sessions.
 
-When the leader changes, a write waits and is retried under the same number. Its outcome is unknown to the
-client only if the node or proxy that took the call dies, or the deadline passes.
+When the leader changes, a write waits and is retried under the same number. The client is left with an
+unknown outcome only if the node or proxy that took the call dies, or the deadline passes.
 """
 
 from abc import ABC, abstractmethod
@@ -22,7 +22,8 @@ from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call
 
 MAX_SESSIONS: Final = 2_048
-"""A node keeps one session for each of this many users. Above this, an idle one is left to expire."""
+"""A node keeps one session for each of this many users. Beyond that, an idle session is dropped, and expires
+in the cluster."""
 _SESSION_LIMITS: Final = SessionLimits(window_bytes_max=SERVER_LIMITS.bytes_max)
 CLOSE_SESSIONS_S: Final = SHUTDOWN_STEP_S / 5
 """How long a stopping server waits for its sessions to be closed."""
@@ -38,7 +39,7 @@ class UnaryWrites(ABC):
         self.executed = 0
 
     def add(self, kind: Kind, request: bytes, call: Call) -> None:
-        """Execute a write, and finish its call. Raises Status if too many wait already."""
+        """Execute a write, and finish its call. Raises Status if too many writes are waiting already."""
         pipeline = self._pipeline
         if (
             pipeline.queues.count >= pipeline.limits.operations_max
@@ -71,13 +72,13 @@ class UnaryWrites(ABC):
     def _on_result(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
         """Finish a call with its command's result.
 
-        The batching hears of the answer first: a caller that has its reply is likely to call again, and the
-        next message waits a moment for such callers.
+        The batching is told first, because a caller that has its reply is likely to call again, and the next
+        message waits briefly for such callers.
         """
         self._pipeline.batching.on_caller_answered()
         if len(result.body) <= LARGE_MESSAGE_BYTES_MAX:
             self._finish(call, result)
-        else:  # it has just been decoded, and its header's fields copy it again: too much for one step
+        else:  # decoding has just copied the reply, and a second copy would block the event loop for too long
             Poller.get().call_later(partial(self._finish, call, result))
 
     def _finish(self, call: Call, result: Result) -> None:
@@ -87,7 +88,7 @@ class UnaryWrites(ABC):
                 call.finish(self._complete_reply(result.body, call.peer))
             else:
                 call.finish(self._status_of(result))
-        except Exception as error:  # it must not fail the other writes of the reply
+        except Exception as error:  # an error here must not fail the other writes in the same message
             call.fail(error)
 
     def _status_of(self, result: Result) -> Status:
@@ -117,5 +118,5 @@ class UnaryWrites(ABC):
 
     @abstractmethod
     def _complete_reply(self, body: bytes, peer: str) -> bytes:
-        """Return the reply to a successful write of the client at `peer`, and record its revision: as at a
-        single etcd node, the client's serializable reads must see it from now on."""
+        """Return the reply to a successful write of the client at `peer`, and record the write's revision. As
+        at a single etcd node, the client's serializable reads must see that revision from now on."""

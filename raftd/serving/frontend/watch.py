@@ -61,7 +61,8 @@ class WatchFrontend(ABC):
         self._is_in_burst = False
         self._filled = trio.Event()
         self._requests: deque[bytes] = deque()
-        """The rest of the requests that arrived together. Later ones stay in the stream (backpressure)."""
+        """The unhandled requests of those that arrived together. Later requests stay in the stream
+        (backpressure)."""
         self._is_busy = False
         """True while a request waits for the store. Requests are answered in order."""
         self._is_advancing = False
@@ -120,7 +121,7 @@ class WatchFrontend(ABC):
             else:
                 handled += 1
                 self._handle(parse(WatchRequest, self._requests.popleft()))
-        self._is_advancing = False  # not after an error, which ends the call
+        self._is_advancing = False  # an error skips this line, and ends the call
 
     def _has_request(self) -> bool:
         if not self._requests:
@@ -172,7 +173,7 @@ class WatchFrontend(ABC):
     def _refusal_of(self, request: WatchRequest) -> str:
         reason = self._reached_limit() or self._reason_to_refuse(request.create_request)
         if reason:
-            code = errors.RESOURCE_EXHAUSTED  # a cancellation has no code; any that means a refusal will do
+            code = errors.RESOURCE_EXHAUSTED  # a cancelled watch has no code, so use any refusal
             record_refusal(self._stream, "Watch", request.SerializeToString(), Status(code, reason))
         return reason
 
@@ -202,7 +203,7 @@ class WatchFrontend(ABC):
                     await self._pacing.next()
                     messages = [self._with_full_header(message) for message in outbox.next_batch()]
                     await self._stream.send_all(messages)
-                    for _ in messages:  # only now, or `_send_at_once` could overtake them
+                    for _ in messages:  # dequeued only now, or `_send_at_once` could overtake them
                         outbox.take()
                     self._outbox_shrank.unpark_all()
                     self._on_sent()

@@ -33,9 +33,11 @@ HEALTH_METHOD: Final = "/grpc.health.v1.Health/Check"
 """Permission to call this method also grants access to /health and /version."""
 
 PARSED_INLINE_BYTES: Final = SMALL_BYTES
-"""A larger request body is parsed on a thread. This one takes 10 ms if it is all small operations."""
+"""A larger request body is parsed on a thread. A body of this size takes 10 ms if it consists of small
+operations."""
 PARSER_THREADS: Final = 2
-"""They share the GIL, so the second one only keeps other bodies from waiting for a very large one."""
+"""The threads share the GIL, so a second thread adds no speed. It only keeps other requests from waiting
+behind a very large body."""
 _WRONG_METHOD: Final = errors.Error(errors.UNIMPLEMENTED, "Method Not Allowed")
 _NO_V2: Final = "etcd's v2 API is not served; use a v3 client\n"
 

@@ -20,7 +20,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 
 VALUES_MAX: Final = 1 << 18
-"""Objects, lists and their items in one request body. They take about 50 ms to decode."""
+"""The most objects, lists and items in one request body. So many take about 50 ms to decode."""
 NUMBER_CHARACTERS_MAX: Final = 64
 """The time to convert a number grows faster than its length, and no field has more than 20 digits."""
 DEPTH_MAX: Final = 100
@@ -84,7 +84,7 @@ def _member_writer(field: Any) -> Callable[[Any], str]:
         return lambda value: compact(as_dict(kind(**{field.name: value})))[1:-1]
     if hasattr(getattr(kind(), field.name), "append"):  # repeated
         return lambda values: f"{name}[{','.join(map(write, values))}]"
-    if field.cpp_type in _LONG_TYPES:  # the commonest, so it gets no Python function
+    if field.cpp_type in _LONG_TYPES:  # the most common types, so avoid a Python function call
         return f'{name}"%d"'.__mod__
     return lambda value: name + write(value)
 
@@ -131,8 +131,9 @@ def _message(value: Any, kind: type[Message]) -> Message:
 def _fill(message: Message, members: dict[str, Any], depth: int) -> None:
     """Set a message's fields from a JSON object.
 
-    Bytes and nested messages are converted here, and the other fields by json_format. Its base64 decoder
-    drops invalid characters, which would write to the wrong key, and it is slow for a large transaction.
+    Bytes and nested messages are converted here, and the other fields by json_format. json_format's own
+    base64 decoder drops invalid characters, which would write to the wrong key, and it is slow for a large
+    transaction.
     """
     if depth > DEPTH_MAX:
         raise ValueError(f"objects are nested more than {DEPTH_MAX} levels deep")

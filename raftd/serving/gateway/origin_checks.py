@@ -35,9 +35,9 @@ def check_host(method: str, path: str, headers: Mapping[str, str], allowed: Coll
 
 
 def check_site(headers: Mapping[str, str], allowed: Collection[str]) -> None:
-    """Raise Status if this is a cross-site request. Only browsers send these headers, and old ones send only
-    `origin`. Behind a reverse proxy that terminates TLS, `origin` may differ from `host`, and must then be in
-    `allowed`."""
+    """Raise Status if this is a cross-site request. Only browsers send these headers, and old browsers send
+    only `origin`. Behind a reverse proxy that terminates TLS, `origin` may differ from `host`, and must then
+    be in `allowed`."""
     site, origin, host = (headers.get(name, "") for name in ("sec-fetch-site", "origin", "host"))
     if site:
         is_own = site in _OWN

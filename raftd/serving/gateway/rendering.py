@@ -21,8 +21,8 @@ PIECE_BYTES: Final = 256 * KIB
 
 
 class Renderer:
-    """Renders the replies of one gateway. Large ones take turns, so the loop runs after every slice however
-    many there are."""
+    """Renders the replies of one gateway. Large replies take turns, so the event loop runs after every slice,
+    however many replies are being rendered."""
 
     def __init__(self) -> None:
         self._turn = trio.StrictFIFOLock()
@@ -46,7 +46,7 @@ class Renderer:
         piece, slices = bytearray(), json_slices(data, 0, len(data), kind)
         while True:
             async with self._turn:
-                await trio.lowlevel.cancel_shielded_checkpoint()  # so that the others queue behind this one
+                await trio.lowlevel.cancel_shielded_checkpoint()  # so that other replies queue up meanwhile
                 text = next(slices, None)
             if text is None:
                 break

@@ -25,8 +25,8 @@ def keep_freed_memory() -> None:
     if mallopt is not None:  # only glibc has it
         mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
         mallopt(_M_MMAP_THRESHOLD, LARGEST_BYTES)
-        # With an arena for each thread, each would keep its own peak, and memory would creep up for days.
-        # Threads hardly contend for the one, because they allocate under the GIL.
+        # With an arena for each thread, each arena would keep its own peak, and memory would creep up for
+        # days. Threads hardly contend for a single arena, because they allocate under the GIL.
         mallopt(_M_ARENA_MAX, 1)
 
 

@@ -59,8 +59,8 @@ and costs nothing under load."""
 
 GC_THRESHOLDS: Final = (5_000, 5, 40)
 """Makes full collections a fifteenth as frequent as with Python's default (700, 10, 10). With 1,000 open
-streams, each one stalls all threads, including heartbeats, for about 0.1 s, and finds only a few dozen
-objects."""
+streams, each full collection stalls all threads, including heartbeats, for about 0.1 s, and finds only a few
+dozen objects."""
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
@@ -225,7 +225,7 @@ async def _receive(
 async def _handle_stop_signals(
     daemon: Daemon, scope: trio.CancelScope, output: LogOutput, signals: AsyncIterator[int]
 ) -> None:
-    """The first signal starts a graceful shutdown, the second shortens it, and the third exits
+    """The first signal starts a graceful shutdown, the second shortens the grace period, and the third exits
     immediately."""
     async for number in signals:
         name = signal.Signals(number).name

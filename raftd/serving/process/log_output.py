@@ -1,8 +1,8 @@
 """Writes a daemon's log lines without ever blocking or failing the caller.
 
-The reader of a pipe, socket or terminal may stop or disappear. Lines for those go through a bounded queue and
-a thread, and are dropped and counted when the queue is full. A regular file has no reader to wait for, so it
-is written directly and is complete even after a SIGKILL.
+The reader of a pipe, socket or terminal may stop or disappear. Lines for such an output go through a bounded
+queue and a thread, and are dropped and counted when the queue is full. A regular file has no reader to wait
+for, so it is written directly and is complete even after a SIGKILL.
 """
 
 import atexit
@@ -73,7 +73,7 @@ class LogOutput:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._queue)
-            # Not through the stream: a thread that blocks while it holds its lock aborts Python's exit.
+            # Bypass the stream object: Python aborts at exit if a blocked thread holds the stream's lock.
             self._try(lambda: write_all(self._stream.fileno(), memoryview(self._queue[0])))
             with self._changed:
                 self._queued_bytes -= len(self._queue.popleft())

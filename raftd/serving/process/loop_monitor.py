@@ -1,7 +1,7 @@
 """Measures how long the event loop is blocked, and logs the cause if that exceeds the bound.
 
-A step's wall time is capped at the CPU time of its sample. So a pause of the process does not count, but a
-busy process that waits for a core can overstate a step.
+A step's wall time is capped at the CPU time that the process has used since the last sample. So a pause of
+the process does not count, but a busy process that waits for a core can overstate a step.
 """
 
 import time
@@ -34,7 +34,7 @@ class LoopMonitor(trio.abc.Instrument):
         """The number of tasks that are alive."""
         self._step_began = 0.0
         self._longest_s = deque([0.0, 0.0], maxlen=2)
-        """Of the last window and of the current one."""
+        """The longest step of the previous window, and that of the current window."""
         self._log = RefusalLog()
 
     @property
@@ -92,4 +92,4 @@ class LoopMonitor(trio.abc.Instrument):
 
 
 loop_monitor: Final = LoopMonitor()
-"""That of this process, which `raftd.serving.process.daemon` runs."""
+"""This process's monitor, which `raftd.serving.process.daemon` runs."""

@@ -126,7 +126,7 @@ def _by_api_version(traffic: Traffic) -> Metric:
 
 
 def _of_clients(admission: FairAdmission) -> Iterator[Metric]:
-    """Totals only: metrics need no credentials, so they name no client and no key."""
+    """Return totals only. Anybody may read the metrics, so they must name no client and no key."""
     clients = admission.clients
     about = "Requests rejected because of their credentials, their permissions or a limit."
     yield counter("raftd_client_refusals_total", about, clients.refusals)
@@ -141,8 +141,8 @@ def _of_clients(admission: FairAdmission) -> Iterator[Metric]:
 
 
 _WITH_ALL_CODES: Final = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/raftd.session.Session/")
-"""Their counters are served even while they are 0, because Prometheus misses the first rise of a new series.
-Doing so for every method would add a thousand series to each server."""
+"""The counters of these methods are served even while they are 0, because Prometheus misses the first rise of
+a new series. Doing so for every method would add a thousand series to each server."""
 _TYPES: Final = {
     (False, False): "unary",
     (False, True): "server_stream",

@@ -27,8 +27,8 @@ SHORT_SLICE_NS: Final = 500_000
 """About the longest step of a put. The default is 1.4 to 3 ms, depending on the number of cores."""
 DEFAULT_SLICE: Final = 0
 BUSY_CORES: Final = 0.3
-"""A process that uses more keeps the default. Waking early would make its batches smaller, which costs a
-tenth of the throughput if its clients share its cores."""
+"""A process that uses more cores than this keeps the default slice. Waking early would make its batches
+smaller, which costs a tenth of the throughput if its clients share its cores."""
 
 _SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}.get(platform.machine())
 """The number of the system call, for which only the newest C libraries have a function."""

@@ -84,12 +84,12 @@ class _Certificate:
 class Guard:
     """The access control of one listener. `roles` are the roles that it admits, and `listener` is its name in
     the log. `certificates` is None for plaintext, where callers are anonymous and may call everything. If
-    there are plaintext `networks`, such a listener admits connections only from them and from loopback. So
-    does one with TLS that asks for no certificates, for as long as `has_users` returns False.
+    there are plaintext `networks`, such a listener admits connections only from them and from loopback. The
+    same goes for a TLS listener that asks for no certificates, for as long as `has_users` returns False.
 
     The other arguments apply if the listener's own certificate has no identity: `cluster` is the cluster that
     callers' identities must name, if known, and with `names_users` the common name is a user name. With
-    `peer_rules`, a caller without an identity is a member, if it passes them, instead of a client.
+    `peer_rules`, a caller without an identity that passes those rules counts as a member instead of a client.
     """
 
     def __init__(
@@ -219,7 +219,7 @@ class Guard:
         """Log the refusal of a stream's certificate, which was valid earlier, and return the status to end it
         with."""
         status = self._refuse_certificate(path, reason, certificate)
-        # A client may retry what is unavailable, so it must not take a write in flight for undone.
+        # Clients retry after UNAVAILABLE, so the status must not suggest that a write in flight was not done.
         return status.with_outcome(None) if status.code == errors.UNAVAILABLE else status
 
     def refused_connection(self, reason: str, peer: str) -> None:
@@ -292,7 +292,7 @@ def _read(
     try:
         certificate = parse_certificate(pem)
         _ = certificate.subject, certificate.issuer, certificate.extensions
-    except PARSE_ERRORS as error:  # OpenSSL has accepted it, but is more lenient
+    except PARSE_ERRORS as error:  # OpenSSL has accepted it, but its parser is more lenient
         return _Certificate(None, f"it is malformed ({error}); reissue it", (b"", 0), _LONG_AGO, _LONG_AGO)
     identity, problem = None, ""
     try:

@@ -15,9 +15,9 @@ from raftd.shared.tls.reloader import Certificates
 
 
 class DaemonCertificates:
-    """Keeps a daemon's certificates up to date with their files. Each is passed under the name of the counter
-    that reports its expiry. `refusals` is shared by the guards of the daemon's ports. `networks` are those
-    on which it does without certificates."""
+    """Keeps a daemon's certificates up to date with their files. Each certificate is passed under the name of
+    the metric that reports its expiry. `refusals` is shared by the guards of the daemon's ports. On
+    `networks`, the daemon needs no certificates."""
 
     def __init__(self, networks: Networks = (), **by_counter: Certificates | None) -> None:
         self.plaintext_networks = [str(network) for network in networks]

@@ -33,7 +33,7 @@ def scope_of(
 ) -> dict[str, Any]:
     """Return the ASGI scope of a request."""
     if absolute := _ABSOLUTE_TARGET.match(target):
-        # Its host replaces the Host header (RFC 9112, 3.2.2).
+        # The host in an absolute URL replaces the Host header (RFC 9112, 3.2.2).
         others = [header for header in headers if header[0] != b"host"]
         headers = [(b"host", absolute[1].encode("latin-1")), *others]
         target = "/" + target[absolute.end() :]
@@ -51,7 +51,7 @@ async def answer(application: Application, scope: Scope, responder: Responder) -
     async def send(message: dict[str, Any]) -> None:
         nonlocal start, has_begun
         if message["type"] == "http.response.start":
-            start = message  # hold it back: the body's length may be known soon
+            start = message  # delay the headers: the body's length may be known soon
             return
         body, has_more = message.get("body", b""), message.get("more_body", False)
         if not has_begun:

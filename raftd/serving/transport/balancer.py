@@ -1,7 +1,8 @@
 """The load balancer in front of a port, and the clients that have come through it.
 
-A connection's source decides whether it has a PROXY header: NGINX connects from 127.0.79.0/24 when it sends
-one. So a proxyd serves both configurations during an upgrade, and never takes a client's header for NGINX's.
+The source address shows whether a connection begins with a PROXY header: NGINX connects from 127.0.79.0/24
+when it sends that header. So a proxyd serves both configurations during an upgrade, and never mistakes a
+header from a client for one from NGINX.
 """
 
 from raftd.serving.transport.connection import ServedConnection
@@ -20,7 +21,7 @@ class Balancer:
 
     @property
     def connections(self) -> int:
-        """How many are open, apart from those whose clients have been asked to move."""
+        """The number of open connections, without those whose clients have been asked to move."""
         return len(self._opened_at)
 
     def is_at(self, host: str) -> bool:
@@ -33,14 +34,15 @@ class Balancer:
         self._opened_at.pop(connection, None)
 
     def hand_back(self, count: int, opened_before: float) -> set[str]:
-        """Ask the clients of up to `count` connections to make their next calls on new ones, for which the
-        balancer chooses a server again. No call ends for that. Returns their peers."""
+        """Ask the clients of up to `count` connections to make their next calls on new connections, for which
+        the balancer chooses a server again. Running calls continue. Return the addresses of these clients."""
         movable = [
             connection
             for connection, opened_at in self._opened_at.items()
             if opened_at < opened_before and connection.can_move
         ]
-        # Evenly spaced, because neighbours tend to be of one program, and equally busy.
+        # Choose evenly spaced connections, because neighbours tend to belong to one program, and to be
+        # equally busy.
         chosen = movable[:: max(1, len(movable) // count)][:count]
         for connection in chosen:
             self.on_closed(connection)

@@ -48,7 +48,7 @@ class ServedCall(Call):
     """A call on an HTTP/2 stream."""
 
     has_begun = False
-    """True once it has been passed to the admission."""
+    """True once the call has been passed to the admission."""
     is_page = False
     """True if the request is not gRPC."""
 
@@ -187,7 +187,7 @@ class ServedConnection:
             if stream.call is None or not stream.call.is_page:
                 # The reply may be a write's, and stock clients take any other code for a rejection.
                 self._end(stream, Status(UNAVAILABLE, status.text, Outcome.UNKNOWN))
-            self._http2.reset(stream, ErrorCode.CANCEL)  # no effect if it has ended
+            self._http2.reset(stream, ErrorCode.CANCEL)  # no effect if the stream has ended
             self._cancel_call(stream)
         self._output.send()
         return bool(stalled)
@@ -199,7 +199,7 @@ class ServedConnection:
     def ping_if_silent(self) -> None:
         """Ping a client that has been silent since the last call, or disconnect it if it has stalled.
 
-        Many clients read only during a call, and answer no ping until then. They may stay.
+        An unanswered ping alone disconnects no idle client, because many clients read only during a call.
         """
         now, is_silent = awake_time(), self.received_bytes == self._checked_bytes
         self._checked_bytes = self.received_bytes
@@ -258,7 +258,8 @@ class ServedConnection:
                 self._finish_if_idle()
             elif kind is Broken:
                 self.port.on_refused(f"not HTTP/2: {event.text}", self.peer)
-        # The sender's ping waits behind its long message, perhaps in a middlebox, so show it a sign of life.
+        # The client's own ping may be queued behind its long message, perhaps in a middlebox. Pinging the
+        # client shows it that this server is alive.
         if self._http2.is_receiving and (now := current_time()) - self._pinged_at >= CHECK_S:
             self._pinged_at = now
             self._http2.ping()
@@ -436,7 +437,8 @@ class ServedConnection:
         return _GRACEFUL_AGENTS.search(str(dict(request.metadata).get("user-agent", ""))) is not None
 
     def ask_to_move(self) -> None:
-        """Ask the client to make its next calls on a new connection. Those on this one may take any time."""
+        """Ask the client to make its next calls on a new connection. Calls on this connection may take as
+        long as they need."""
         self._is_moving = True
         self._http2.go_away(STREAM_MAX)
         self._output.send()

@@ -34,8 +34,8 @@ def first_reserved(priority: Priority) -> float:
 
 
 def raise_soft_limit() -> None:
-    """Raise the limit of open files to the hard limit, as Go programs do. Most shells start with 1,024, and
-    those of macOS with 256."""
+    """Raise the limit of open files to the hard limit, as Go programs do. The soft limit is usually 1,024,
+    and 256 on macOS."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = SOFT_LIMIT_MAX if hard == resource.RLIM_INFINITY else min(hard, SOFT_LIMIT_MAX)
     while soft != resource.RLIM_INFINITY and soft < wanted:

@@ -51,8 +51,9 @@ PING_INTERVAL_S: Final = STALL_S / 6
 """How often silent clients are pinged, and checked for a stall."""
 HANDOVER_S: Final = 0.5
 HANDOVER_ACCEPTS_MAX: Final = 128
-"""When a port behind a balancer closes, it waits this long for the connections that are being opened, and
-accepts this many more. The balancer has chosen it for them, so their clients would get an error."""
+"""When a port behind a balancer closes, it waits this long for connections that are being opened, and accepts
+up to this many more. The balancer has already sent them here, so refusing them would give their clients an
+error."""
 _UNEXPECTED_HEADER: Final = "it sends a PROXY header, but is not in a proxy's --proxy-protocol-networks"
 
 
@@ -96,8 +97,8 @@ async def serve(
     provides TLS, if it has certificates, and access control; without one, all calls are served. `admission`
     decides when each call runs, by default at once. `traffic` counts calls and bytes.
     Messages are limited to `receive_bytes`, connections by `priority`, and the calls of each by
-    `streams_max`, unless that is 0. Without `serves_http2`, such connections are closed before they
-    are established. `why_closed` returns the status that they, and the calls that the drain ends, are given.
+    `streams_max`, unless that is 0. Without `serves_http2`, HTTP/2 connections are closed before they are
+    established. `why_closed` returns the status for those connections, and for the calls that the drain ends.
     `balancer` is the one in front of these ports, if any. Raises `AddressInUse` or `CannotListen`.
     """
     admission = admission or Admission()
@@ -287,7 +288,7 @@ class GrpcServer:
             wrapped.send(answer_in_text(refusal.text, encode_reason(refusal)))
             raise ConnectionResetError
         if reason := self._port.why_not(certificate):
-            self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason
+            self._port.on_handshake_failed(reason, peer)  # the client's calls fail with the same reason
 
     async def _start_http2(
         self, served: ServedConnection, wrapped: Socket, data: bytes, is_balanced: bool

@@ -57,8 +57,8 @@ def answer_in_text(message: str, encoded_reason: str = "") -> bytes:
 
 class Http1Connection:
     """One HTTP/1.1 connection; see `raftd.serving.transport.admission.Connection`. `scope` is added to the
-    ASGI scope of each request. Between requests it stays open, as with etcd, or a client that pools it would
-    lose its next request."""
+    ASGI scope of each request. As in etcd, an idle connection stays open, or a client with a connection pool
+    could lose its next request."""
 
     can_move = True
 
@@ -129,7 +129,8 @@ class Http1Connection:
             self._idle.scope.cancel()
 
     def ask_to_move(self) -> None:
-        """Make the next response the last, and say so in it. Unlike `stop`, this cannot cross a request."""
+        """Announce in the next response that the connection will close. Unlike `stop`, this cannot race with
+        a request that is on its way."""
         self._is_moving = True
 
     def ask_to_reconnect(self) -> None:
@@ -207,7 +208,8 @@ class Http1Connection:
 
     def begin(self, status: int, headers: Headers) -> None:
         farewell = [(b"connection", b"close")] if self._is_moving or self._is_stopping else []
-        # They leave with the body, as from etcd: a probe may stop reading its socket once it has the status.
+        # The headers are sent together with the body, as in etcd, because a probe may stop reading its socket
+        # once it has the status.
         self._unsent_headers = self._http.send(
             h11.Response(status_code=status, headers=[*headers, *farewell])
         )

@@ -30,9 +30,10 @@ Handler = Callable[[trio.SocketStream], Awaitable[None]]
 
 
 class Listener:
-    """Accepts waiting connections in batches. At one per round, a busy server would reach each connection
-    only after its client had given up and opened another. A connection that would use a reserved
-    descriptor replaces those that `evict` closes, or else is closed."""
+    """Accepts waiting connections in batches. If it accepted only one connection per round, a busy server
+    would reach each connection only after its client had given up and opened another. If a new connection
+    gets a reserved descriptor, `evict` closes other connections to make room. If it closes none, the new
+    connection is closed."""
 
     def __init__(
         self,
@@ -71,7 +72,8 @@ class Listener:
                 self._warn_of_refusal(accepted.socket, limit)
 
     def _below(self, accepted: trio.socket.SocketType, limit: float) -> trio.socket.SocketType | None:
-        """Evict other connections, and return a duplicate of this one with one of their descriptors."""
+        """Evict other connections, and return a duplicate of this connection's socket that uses a freed
+        descriptor."""
         if current_time() < self._next_eviction_at:
             return None
         if not self._evict():

@@ -49,8 +49,8 @@ class Port:
             path: route if route.method.client_streaming else Route(route.method, route.start, self.uncounted)
             for path, route in self.routes.items()
         }
-        """A proxy has already counted the calls that it forwards. Only the streams that it shares among its
-        clients are its own, and count here."""
+        """A proxy has already counted the calls that it forwards. So only the streams that the proxy shares
+        among its clients are counted here."""
         self.guard = guard
         self.log_failure = log_failure
         self.calls = Calls(guard)
@@ -68,7 +68,8 @@ class Port:
         return None if self.guard is None else self.guard.identity_in(certificate)
 
     def streams_max_for(self, identity: Identity | None) -> int:
-        """Return how many calls one connection may have open. A proxy's carries those of many clients."""
+        """Return how many calls one connection may have open. A proxy's connection gets more, because it
+        carries the calls of many clients."""
         is_exempt = not self._streams_max or (identity is not None and identity.role is Role.PROXY)
         return STREAMS_MAX if is_exempt else min(self._streams_max, STREAMS_MAX)
 

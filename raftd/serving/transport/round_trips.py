@@ -28,11 +28,11 @@ async def measure_round_trips(
     *,
     notices_slowness: bool = False,
 ) -> None:
-    """Report the round trip in seconds after each ping, until one fails or this is cancelled.
+    """Report the round trip in seconds after each ping, until a ping fails or this task is cancelled.
 
-    The value is the minimum of minutes of samples, because a busy process at either end only ever adds to
-    them. If it `notices_slowness`, it is the minimum of the last few while the server is slow, or its link is
-    full. `sampled` gets the regular samples.
+    The value is the minimum of minutes of samples, because a busy process at either end can only make a
+    sample longer. With `notices_slowness`, the value is the minimum of the last few samples while the server
+    is slow, or its link is full. `sampled` gets the regular samples.
     """
     samples: deque[float] = deque(maxlen=PINGS_KEPT)
     slow_samples: deque[float] = deque(maxlen=FIRST_PINGS)

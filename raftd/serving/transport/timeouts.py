@@ -15,7 +15,7 @@ from raftd.shared.transport.call import Call
 
 class Timeouts:
     """One per Trio run; `get` returns it. Hardly any call times out, so setting and clearing a timeout only
-    change a dictionary, which one task searches when the earliest of them would have been due."""
+    change a dictionary. One task searches that dictionary when the earliest timeout is due."""
 
     _current: Final[trio.lowlevel.RunVar[Timeouts | None]] = trio.lowlevel.RunVar("Timeouts", None)
 

@@ -44,7 +44,7 @@ _UNCERTAIN: Final = (
     *(errors.INTERNAL, errors.UNAVAILABLE),
 )
 QUEUED_BYTES_MAX: Final = 2 * budgets.CACHE_BYTES
-"""Beyond this backlog, records are dropped and counted. It shrinks with the server's memory."""
+"""Beyond this backlog, records are dropped and counted. The limit is lower on a server with little memory."""
 
 
 class Caller(NamedTuple):
@@ -125,7 +125,7 @@ class AuditLog:
         text = "".join([json.dumps(line, separators=(",", ":")) + "\n" for line in lines])
         with open(self._path, "a+b", buffering=0, opener=open_privately) as file:
             with suppress(OSError):  # some network file systems have no locks
-                fcntl.flock(file, fcntl.LOCK_EX)  # the proxyd of one machine share the file
+                fcntl.flock(file, fcntl.LOCK_EX)  # all proxies of a machine share the file
             size = os.fstat(file.fileno()).st_size
             is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
             data = b"\n" * is_torn + text.encode()

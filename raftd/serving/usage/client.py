@@ -13,8 +13,8 @@ HOST: Final = "host "
 
 
 class Client:
-    """A user, else a certificate, else a connection. The counters are plain integers, because every call
-    updates them."""
+    """A client, identified by its user, or else by its certificate, or else by its connection. The counters
+    are plain integers, because every call updates them."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -31,7 +31,7 @@ class Client:
         self.watched_keys: dict[object, Callable[[], Iterable[bytes]]] = {}
         """For each watch stream, a function that returns the keys of its watches."""
         self.demanding_at = -math.inf
-        """When it was last seen not to be modest."""
+        """When the client last had many or large calls in flight (`raftd.serving.admission.lanes`)."""
         self.calls = 0
         self.received_bytes = 0
         self.sent_bytes = 0
@@ -41,7 +41,7 @@ class Client:
 
     @property
     def user(self) -> str:
-        """The user's name; empty if it is not a user."""
+        """The user's name; empty if the client has no user."""
         return self.name.removeprefix(USER) if self.name.startswith(USER) else ""
 
     def next_window(self) -> bool:

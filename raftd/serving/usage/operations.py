@@ -21,7 +21,8 @@ OF_KIND: Final[dict[int, str]] = {
     Kind.LEASE_GRANT: "LeaseGrant",
     Kind.LEASE_REVOKE: "LeaseRevoke",
 }
-"""An operation is named by its gRPC method. These are the ones among a session stream's commands."""
+"""An operation is named by its gRPC method. This maps the kinds of a session stream's commands to those
+names."""
 
 _METHODS: Final = {
     method.name: method
@@ -105,7 +106,7 @@ def is_read(operation: str, request: bytes) -> bool:
 
 
 def prefix_of(key: bytes) -> bytes:
-    """Return the folder under which a key is counted; the key itself if it is in none."""
+    """Return the folder under which a key is counted; a key without a folder is counted under itself."""
     key = key[:LOGGED_BYTES]
     end = 0
     for _ in range(PREFIX_DEPTH):

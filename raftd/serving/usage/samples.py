@@ -6,7 +6,8 @@ from typing import Final
 from raftd.serving.usage.operations import first_keys, prefix_of
 
 EXACT_SAMPLES: Final = 32
-"""The first requests of a window are all sampled. The gap grows by about one after each this many samples."""
+"""The first requests of a window are all sampled. After every this many samples, the average gap between
+samples grows by one request."""
 SAMPLES_MAX: Final = 4_096
 """Pairs of client and prefix in one window; the rarer half is dropped when there are more."""
 
@@ -30,7 +31,7 @@ class PrefixSamples:
         self._random = random.Random(0)
 
     def add(self, client: str, operation: str, request: bytes, reply_bytes: int, is_refused: bool) -> None:
-        """Count a request for all those since the last sample."""
+        """Record a sampled request, weighted by the number of requests since the last sample."""
         weight = self._gap
         self._taken += 1
         # With regular gaps, a periodic workload could always be sampled at the same point.

@@ -27,8 +27,8 @@ TOP_ROWS_MAX: Final = 10 * TOP_ROWS
 def top(
     clients: Clients, owners: Iterable[str], rows: int, reports: Mapping[str, TopResponse] | None = None
 ) -> TopResponse:
-    """Return the `rows` highest in each measure. `owners` has a name for each open connection, and
-    `reports` are those of proxies, by their names."""
+    """Return the top `rows` clients and prefixes by each measure. `owners` has the owner's name of each open
+    connection, and `reports` has each proxy's own table, by its name."""
     rows = min(rows or TOP_ROWS, TOP_ROWS_MAX)
     seconds = max(time.monotonic() - clients.counted_since, 1.0)
     usage, prefixes = _clients(clients, owners, seconds, rows), _prefixes(clients, seconds, rows)
@@ -42,8 +42,8 @@ def top(
 
 
 def _clients(clients: Clients, owners: Iterable[str], seconds: float, rows: int) -> dict[str, ClientUsage]:
-    """Return the candidates for the table. Only they become messages, since there may be very many
-    clients."""
+    """Return the candidates for the table. Messages are built only for these candidates, since there may be
+    very many clients."""
     measures = {name: _measures(client, seconds) for name, client in clients.by_name.items()}
     hosts: dict[str, list[list[float]]] = {}
     for name, client in clients.by_name.items():

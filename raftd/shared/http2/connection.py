@@ -88,7 +88,7 @@ class Connection[T]:
         self._ungranted_bytes = 0
         self._grant_above_bytes = DEFAULT_WINDOW_GRANT_BYTES
         """A stream's window is replenished once this much of it is used. Until the other side has sent more
-        than the default window, it may have ignored the larger one in our settings."""
+        than the default window, it may have ignored the larger window in our settings."""
         self._due_for_grant: dict[int, Stream] = {}
         self._held_bytes = 0
         self._idle_frames = 0

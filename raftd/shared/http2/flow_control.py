@@ -20,7 +20,8 @@ class Stream:
     """Data that is waiting for the other side's window."""
     unsent_bytes = 0
     waiting_since = math.inf
-    """For the owner, who may set it to the time. It becomes infinite whenever some of `unsent` is sent."""
+    """For detecting stalls: the connection's owner sets this to the current time, and sending any of `unsent`
+    resets it to infinity."""
     ending: bytes | None = None
     """The frame that ends our side, to be sent after the data."""
     reader = NOTHING_READ
@@ -61,8 +62,7 @@ class Outgoing:
     def __init__(self) -> None:
         self.frames: list[bytes | memoryview] = []
         self.framed_bytes = 0
-        """The size of the data in `frames`, not counting small replies. It is exact for what `take` leaves
-        behind."""
+        """The size of the data in `frames`, not counting small replies. After `take`, the size is exact."""
         self.stream_window = frames.INITIAL_WINDOW
         """The window of a new stream."""
         self.frame_bytes = frames.FRAME_BYTES_MIN

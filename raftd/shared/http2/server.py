@@ -1,7 +1,7 @@
 """The server's side of an HTTP/2 connection: receives requests, and sends replies and statuses.
 
-Go's bandwidth pings are answered late while replies are small, or its client would ping after every reply.
-Its windows thus grow later on a long link.
+While replies are small, grpc-go's bandwidth pings are answered late, or that client would ping after every
+reply. As a result, its flow-control windows grow more slowly on a high-latency link.
 """
 
 from typing import Any, Final

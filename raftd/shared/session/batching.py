@@ -11,7 +11,8 @@ from typing import Final
 
 _PAUSE_MIN_S: Final = 0.001
 BURST: Final = 4
-"""The arrivals that make a pause repeat, and the fewest callers that are worth waiting for."""
+"""If this many operations arrive during a pause, the pause is repeated. Fewer callers than this are not worth
+waiting for."""
 _MESSAGES_IN_FLIGHT: Final = 4
 """With very many callers, their commands are spread over this many messages, to keep every server busy."""
 
@@ -66,8 +67,8 @@ class CommandBatching:
     """Decides when unsent commands are worth a message: Nagle's algorithm, counted in commands. A lone
     command is not delayed, a few callers share few messages, and very many keep every server busy.
 
-    `worth` commands always justify a message. `network_s` returns the network's share of the time for a
-    write.
+    A message is always sent once it has `worth` commands. `network_s` returns the network's share of the time
+    for a write.
     """
 
     def __init__(self, hold_max_s: float, worth: int, network_s: Callable[[], float] | None) -> None:
@@ -77,7 +78,8 @@ class CommandBatching:
         self._returning = 0
         """The callers in other processes that were answered since the last message, and may call again."""
         self._timed_at, self._ahead_of_timed = math.inf, 0
-        """When the message was sent that is being timed, and the commands in flight before it."""
+        """One message at a time is timed: when it was sent, and how many commands were in flight before
+        it."""
 
     def is_due(self, unsent: int, in_flight: int) -> bool:
         """True if the unsent commands are as many as all other active callers, or are a full batch."""

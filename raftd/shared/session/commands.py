@@ -90,8 +90,8 @@ class PendingCommands:
         self._next_registration = 1
         self.drains: list[Drain] = []
         self._held: dict[tuple[int, int], Result] = {}
-        """The current stream's responses on which a draining stream may improve, by session and number. Their
-        commands remain in `sent`."""
+        """Responses with an unknown outcome from the current stream, by session and number. They are held
+        because a draining stream may still deliver a definite result. Their commands remain in `sent`."""
 
     def waiting_for(self, session_id: int, finish: Finish) -> int:
         """Return the number of pending commands of this session whose results will go to `finish`."""
@@ -315,8 +315,8 @@ class PendingCommands:
             self.drains.append(drain)
 
     def receive_drained(self, drain: Drain, results: Iterable[Result], now: float) -> list[Ended]:
-        """Process results from a draining stream. Only a definite one ends its command, since any other says
-        nothing about the later attempts."""
+        """Process results from a draining stream. Only a definite result ends its command, because any other
+        result says nothing about later attempts."""
         deliveries: list[Ended] = []
         for result in results:
             session_id, number, _, _, _, outcome = result
@@ -341,7 +341,8 @@ class PendingCommands:
         return any((session_id, number) in drain.owed for drain in self.drains)
 
     def _release_held(self, now: float) -> list[Ended]:
-        """Process the held responses again. Those that a draining stream still owes stay held."""
+        """Process the held responses again. A response stays held while a draining stream may still answer
+        its command."""
         held, self._held = self._held, {}
         return self.receive(list(held.values()), (), now, ReplySummary(None))
 
@@ -417,7 +418,7 @@ class PendingCommands:
             outcome = Outcome.UNKNOWN if is_uncertain else if_not_done
             held = self._held.get((session.id, number))
             if held is not None and held.outcome == Outcome.UNKNOWN:
-                results.append(held)  # it may say that the write has happened
+                results.append(held)  # its text may say that the write has happened
             else:
                 results.append(Result(session.id, number, code, text, body, outcome))
         self._remove(session, numbers)

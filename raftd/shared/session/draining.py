@@ -1,8 +1,8 @@
 """What a pipeline still expects from a stream that it has left.
 
-A pipeline may leave a server on a mere suspicion. Its unanswered commands go to the next server too, but the
-old stream *drains*: it stays open until they have results. A large reply is not stored for retries, so only
-the attempt that has executed the command can deliver it.
+A pipeline may leave a server on a mere suspicion. The unanswered commands are resent to the next server, and
+meanwhile the old stream *drains*: it stays open until those commands have results. A large reply is not
+stored for retries, so only the attempt that has executed the command can deliver it.
 """
 
 from collections import deque

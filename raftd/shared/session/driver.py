@@ -15,7 +15,7 @@ SESSION_STREAM: Final = session_pb2.DESCRIPTOR.services_by_name["Session"].metho
 
 
 class Attempt(NamedTuple):
-    """A stream to be opened. `scope` cancels its block when another server has become the right one; the
+    """A stream to be opened. `scope` is cancelled when the pipeline should move to another server; the
     stream then drains (`raftd.shared.session.draining`). For the last field, see `Pipeline.drive`."""
 
     stream: AbstractAsyncContextManager[MessageStream]

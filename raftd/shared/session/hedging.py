@@ -2,8 +2,8 @@
 Scale").
 
 A read is *overdue* once it has taken much longer than reads usually do. If the second server then answers
-first, the caller avoids the first one for a while. If all servers are slow, the usual time grows. Until it
-has, the extra load is small, because callers hedge one read or batch at a time.
+first, the caller avoids the first one for a while. If all servers are slow, the usual time grows. Until then,
+the extra load is small, because callers hedge one read or batch at a time.
 """
 
 from typing import Final
@@ -35,5 +35,6 @@ class Hedging:
 
 
 def may_be_costly(read: WaitingRead) -> bool:
-    """True unless it gets a single key. If two servers are slow with such a read, a third would be too."""
+    """True unless the read gets a single key. If two servers are slow with such a read, a third would be
+    too."""
     return read.txn or plain_get(read.request) is None

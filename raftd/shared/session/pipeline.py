@@ -50,7 +50,8 @@ class DriveResult:
 
 
 class ReplyGate:
-    """Holds back a pipeline's replies until their results may be passed on. This one holds back none."""
+    """Holds back a pipeline's replies until their results may be passed on. This base class admits all
+    replies."""
 
     def admits(self, reply: Reply) -> bool:
         return True
@@ -96,7 +97,7 @@ class Pipeline:
         self._stream: MessageStream | None = None
         """The stream that `drive` serves; None between streams."""
         self._is_busy = False
-        """True while callbacks run that may add operations. Those are sent afterwards."""
+        """True while callbacks are running. Any operations that they add are sent afterwards."""
         self.queues = CommandQueues()
         self.batching = CommandBatching(
             self.limits.hold_max_s, self.limits.message_operations_worth, network_s
@@ -126,7 +127,7 @@ class Pipeline:
 
     @property
     def is_draining(self) -> bool:
-        """True while a stream that was left still owes results."""
+        """True while results are still expected on a stream that the pipeline has left."""
         return bool(self._pending.commands.drains)
 
     @property
@@ -170,7 +171,8 @@ class Pipeline:
     # Commands
 
     def gather(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
-        """Record that commands were added to a queue. It is asked for them when the next message is due."""
+        """Record that commands were added to a queue. The pipeline takes them from there when the next
+        message is due."""
         if self.batching.is_expecting_callers and not self.queues.gathered:
             self.batching.forget_callers_if_idle(current_time())
         self.queues.on_added(queue, count, size, deadline)
@@ -306,8 +308,9 @@ class Pipeline:
         leader.
 
         With `leave_when_unavailable`, also return when the server responds UNAVAILABLE. Only one stream is
-        driven at a time; cancel this call to switch streams. The caller closes the stream. If it passes
-        `drain`, that records what the stream still owes, until the caller calls `end_drain`.
+        driven at a time; cancel this call to switch streams. The caller closes the stream. If the caller
+        passes a `drain`, the results that are still expected on the stream are recorded there, until
+        `end_drain`.
         """
         assert self._stream is None, "a pipeline drives one stream at a time"
         self._stream = stream
@@ -329,7 +332,8 @@ class Pipeline:
         return end
 
     async def drain(self, stream: MessageStream, drain: Drain) -> None:
-        """Take the results that a stream still owes after `drive`, while the next one is driven."""
+        """Receive the results that are still expected on a stream after `drive`, while the next stream is
+        driven."""
         with suppress(StreamEnded, Status):
             while drain.owed:
                 if not drain.unread:
@@ -416,9 +420,9 @@ class Pipeline:
         """Process replies until the stream ends, or a reply says that it should be left.
 
         A reply that arrives alone is processed by the connection's callback, without waking this task.
-        Several are handed to the task, which yields between them, as is one that the gate holds back. `take`
-        cannot return from this function, so it leaves the reason to stop in `ends`. Replies wait for the task
-        in `unread`, which outlasts a cancellation.
+        The task gets replies that arrive together, and yields between them; it also gets a reply that the
+        gate holds back. `take` cannot return from this function, so it leaves the reason to stop in `ends`.
+        Replies wait for the task in `unread`, which outlasts a cancellation.
         """
         served = False
         ends: list[DriveResult] = []
@@ -474,13 +478,15 @@ class Pipeline:
         while not self._gate.admits(unread[0]):
             while commands.is_registering and searched < len(unread):
                 results = results_of(unread[searched])
-                if registered := [it for it in results if not it.session and it.code == errors.OK]:
+                if registered := [
+                    result for result in results if not result.session and result.code == errors.OK
+                ]:
                     take(encode_reply(registered))
                 searched += 1
             with trio.move_on_after(POLL_S):  # a registration may begin at any time
                 has_received = False
                 if commands.is_registering:
-                    with suppress(StreamEnded, Status):  # the caller gets it after the unread replies
+                    with suppress(StreamEnded, Status):  # the caller gets this error after the unread replies
                         unread.extend(await stream.receive_all())
                         has_received = True
                 if not has_received:
@@ -500,12 +506,12 @@ class Pipeline:
     def _send_now(self) -> None:
         """Send the messages that are due, on the caller's task.
 
-        This spares a lone write a switch to the sending task. That task, `_send`, is left with whatever has
-        to wait: for a stream that is not writable, for a backoff, or for the batching timer, which the last
-        line starts.
+        This spares a lone write a switch to the sending task. The sending task handles only the messages that
+        have to wait: for a stream that is not writable, for a backoff, or for the batching timer, which the
+        last line starts.
 
-        Nothing is sent while `_is_busy`, because the caller is then a callback in the middle of a reply or of
-        a queue, and the operations that further callbacks add should share its message.
+        Nothing is sent while `_is_busy`, because the caller is then one of several callbacks that run in a
+        row, and the operations that they add should share one message.
 
         Between streams, the commands still move from their sessions' queues into the pipeline. A queue fails
         a late command as not done, and only the pipeline knows that a resumed command may have run already.

@@ -18,8 +18,8 @@ Invariants:
 - Within a session, a command keeps its sequence number across all retries, and no number is reused.
 - A command that may have run is never sent under another number or in another session. If its session
   expires, its outcome is reported as unknown.
-- A session belongs to one lineage (`raftd.shared.lineage`). In another, its id may be somebody
-  else's.
+- A session belongs to one lineage (`raftd.shared.lineage`). In another lineage, its id may belong to another
+  client.
 - `first_outstanding` never decreases, and passes a number only once its result has arrived or its caller has
   given up.
 - The window stays within `SessionLimits`. Commands queue, in order of arrival, while it is full.
@@ -127,8 +127,9 @@ class _Registration:
         self.numbering = Numbering[_Command]()
         self.finish = partial(finish, self)
         self.used_at = math.inf
-        """When it was registered, or a command last ended that has entered the log, or may yet. Infinite for
-        a resumed session, whose first command must keep its number."""
+        """When the session was last renewed: by its registration, or by a command that has entered the log or
+        still may. Infinite for a resumed session, which must not be replaced, because its first command must
+        keep its number."""
 
 
 class Session(CommandQueue):
@@ -235,7 +236,8 @@ class Session(CommandQueue):
         self, registration: _Registration, deadline: float, finish: Callable[[Result], None]
     ) -> Callable[[], None]:
         command = _Command(self, Kind.CLOSE, b"", deadline, finish)
-        command.expired_sessions = self._limits.registrations_max  # no new session is needed to close it
+        # An expired session need not be replaced just to close it.
+        command.expired_sessions = self._limits.registrations_max
         self._submit(registration, [command])
         return command.withdraw
 
@@ -267,9 +269,9 @@ class Session(CommandQueue):
         """Number the queued commands that fit in the window, and pass them to the pipeline. Return True if
         some remain.
 
-        A command gets its number only here, and not when it arrives. While it has none, no server can have
-        seen it, so it can fail as not done, or be withdrawn without a trace. Late commands are failed last,
-        because their callbacks may add commands to the queue that is being walked.
+        A command gets its number only here, and not when it arrives. No server can have seen a command
+        without a number, so such a command can fail as not done, or be withdrawn without a trace. Late
+        commands are failed last, because their callbacks may add commands to the queue that is being walked.
         """
         if self._pipeline.refusal is not None:
             self.end_all(*self._pipeline.refusal)
@@ -354,14 +356,15 @@ class Session(CommandQueue):
         All numbers are settled before the first callback runs, so that a command which the callback adds
         finds the window open, and carries the new `first_outstanding`.
 
-        SESSION_EXPIRED arrives here only for a command of which no attempt can have run: for any other, the
-        pipeline has turned it into UNKNOWN. Only that makes it safe to send the command under a new number in
-        a new session. It returns to the front of the queue, ahead of the commands that arrived after it.
+        SESSION_EXPIRED arrives here only for a command of which no attempt can have run: for any other
+        command, the pipeline has changed the outcome to UNKNOWN. So it is safe to send the command under a
+        new number in a new session. The command returns to the front of the queue, ahead of the commands that
+        arrived after it.
         """
         results = each_of(ended)
         commands = self._settle(registration, [result.sequence for result in results])
-        # A refused command may not have renewed the session. One whose outcome is unknown may still run, and
-        # only a later command of the same session rules that out.
+        # A refused command may not have renewed the session, so it does not count as a use. A command with an
+        # unknown outcome counts, because it may still run until a later command of the same session has.
         if any(result.code == errors.OK or result.outcome == Outcome.UNKNOWN for result in results):
             registration.used_at = current_time()
         retries = []

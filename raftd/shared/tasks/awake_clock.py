@@ -1,7 +1,7 @@
 """A clock for timeouts that detect failed peers. It stops while this process is paused.
 
 A process that was paused, as in a frozen virtual machine, has not been listening, and its peers' answers wait
-in the kernel. So the pause must not count as their silence. A timer detects it by firing late.
+in the kernel. So the pause must not count as their silence. A pause is detected when a timer fires late.
 
 An overloaded server therefore takes longer to notice a dead peer. Callers' deadlines and a lock holder's
 estimate of its lease use the real clock, because others keep running.
@@ -21,7 +21,7 @@ from raftd.shared.tasks.containment import spawn_supervised
 
 TICK_S: Final = CHECK_S
 TICKS_PER_TIMEOUT: Final = 4
-"""A pause is noticed only at the next tick, so it can take up to one of these parts from a timeout."""
+"""A pause is noticed only at the next tick, so up to one tick of a pause may count towards a timeout."""
 LATE_S: Final = 0.05
 """A tick that is no later than this shows load, not a pause."""
 

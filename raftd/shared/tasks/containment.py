@@ -28,12 +28,14 @@ STABLE_S: Final = HOUSEKEEPING_S
 """A task that has run for this long has recovered."""
 REPEATED_FAILURES: Final = 3
 REPEATED_WITHIN_S: Final = 24 * 3600.0
-"""A task keeps failing if it has failed this often within this time. Some work only once an hour."""
+"""A task keeps failing if it has failed this often within this time. The time is long, because some tasks
+work only once an hour."""
 
 contained_errors: Final[Counter[str]] = Counter()
 """The number of unexpected errors in this process, by piece."""
 task_owner: Final[ContextVar[object]] = ContextVar("task_owner", default=None)
-"""Whom the supervised tasks that start in this context work for. Tests run several servers in one process."""
+"""The server that owns the supervised tasks started in this context. Tests run several servers in one
+process."""
 _failing: Final[dict[_Failures, None]] = {}
 
 
@@ -44,8 +46,8 @@ def report(piece: Piece, error: BaseException, **fields: object) -> None:
 
 
 class Contained:
-    """A context manager that reports an exception instead of raising it, and then calls `end` to end the
-    piece. `fields` are logged."""
+    """A context manager that reports an exception instead of raising it, and then calls `end`, which closes
+    whatever has failed. `fields` are logged."""
 
     def __init__(self, piece: Piece, end: Callable[[], object] | None = None, **fields: object) -> None:
         self._piece: Piece = piece
@@ -137,7 +139,7 @@ class _Failures:
 
     def add(self, error: Exception) -> None:
         self._times.append(current_time())
-        # Only the type: any client may read the report, and the message may contain another one's data.
+        # Only the type: any client may read the report, and the message may contain another client's data.
         self.last_error = type(without_groups(error)).__name__
         _failing[self] = None
 

@@ -21,7 +21,8 @@ from raftd.shared.tasks.steps import NOTED_S, long_steps
 _SOCKETS_PER_ROUND: Final = 256
 """After this many sockets, other tasks get to run."""
 CALLBACK_ATTEMPTS: Final = 3
-"""A deferred call that fails is repeated, because most of them work off a queue in which others wait."""
+"""A deferred call that fails is retried, because most such calls process a queue in which other clients are
+waiting."""
 
 
 class Watched(Protocol):
@@ -95,7 +96,7 @@ class Poller:
         self._readers: dict[int, Callable[[], None]] = {}
         self._due: list[Callable[[], object]] = []
         self._due_later: dict[Callable[[], object], int] = {}
-        """Each with the number of its failed attempts."""
+        """The functions for `call_later`, each with the number of its failed attempts."""
         self._later = trio.Event()
         self._at_deadlines: list[Callable[[], None]] = []
         self._is_in_round = False
@@ -138,7 +139,8 @@ class Poller:
             self._at_deadlines.remove(function)
 
     def serve_deadlines(self) -> None:
-        """Run a round for a deadline of Trio that has passed. Its owner may do the work, and move it."""
+        """Run the functions of `at_deadlines`, because one of Trio's deadlines has passed. A `Timer` can thus
+        fire and move its deadline without waking its task."""
         self._is_in_round = True
         for function in self._at_deadlines:
             _call(function)

@@ -15,7 +15,7 @@ WAIT_MAX_S: Final = 0.002
 
 
 class LoopPriority:
-    """Whether an event loop has work. Unless a loop reports to it, nobody ever waits."""
+    """Tracks whether an event loop has work. If no loop reports to this object, `yield_until` never waits."""
 
     def __init__(self) -> None:
         self._is_busy = False
@@ -37,6 +37,6 @@ class LoopPriority:
         but not beyond the deadline (monotonic clock)."""
         if self._is_busy and (left_s := deadline - time.monotonic()) > 0:
             with self._slept:
-                self._is_awaited = True  # first, so that either the loop sees this or we see it sleep
+                self._is_awaited = True  # set first: either the loop sees the flag, or we see the loop sleep
                 if self._is_busy:
                     self._slept.wait(min(left_s, WAIT_MAX_S))

@@ -17,13 +17,14 @@ class LongSteps:
         self._took_s = 0.0
 
     def note(self, name: str, took_s: float) -> None:
-        # A part of a step ends first and has the more telling name, so it stays if it took most of the time.
+        # A nested part of a step is recorded first, and has the more specific name. That name is kept if the
+        # part took most of the time.
         if took_s > 2 * self._took_s:
             self._name = name
         self._took_s = max(self._took_s, took_s)
 
     def take(self) -> tuple[str, float]:
-        """Return its name and duration, and start afresh."""
+        """Return the longest step's name and duration, and reset the record."""
         longest, self._name, self._took_s = (self._name, self._took_s), "", 0.0
         return longest
 

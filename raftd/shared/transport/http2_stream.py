@@ -36,8 +36,8 @@ class Carrier(Protocol):
 
 
 class StreamMessages:
-    """Implements `raftd.shared.transport.stream.MessageStream` once `carry` has been called, which it never
-    is for a unary call."""
+    """Implements `raftd.shared.transport.stream.MessageStream` once `carry` has been called. A unary call is
+    never carried."""
 
     is_carried = False
     on_ready: Callable[[], None] | None = None
@@ -72,7 +72,7 @@ class StreamMessages:
         if self._consumer is not None and self._arrived:
             if len(self._arrived[-1]) <= LARGE_MESSAGE_BYTES_MAX:
                 self._pass_on(self._consumer)
-            else:  # it has just been copied, and decoding copies it again: together too much for one step
+            else:  # the message has just been copied, and decoding it now too would block the event loop
                 Poller.get().call_later(self._pass_on_waiting)
         if self._consumer is None or self._has_ended:
             self._arrival.unpark_all()

@@ -74,5 +74,5 @@ LINK_OPTIONS: Final = ClientOptions(
 """For proxyd's long-lived links to nodes: a hung node is detected in about two seconds."""
 
 PEER_OPTIONS: Final = LINK_OPTIONS._replace(liveness=Liveness(1.0, 4.0, without_calls=True))
-"""For the links between nodes. Raft itself detects a hung leader. One that is merely short of CPU still
+"""For the links between nodes. Raft itself detects a hung leader. A leader that is merely short of CPU still
 answers, and cutting its link would leave the outcome of its pending writes unknown."""

@@ -4,7 +4,8 @@ The kernel buffers our output, and a slow link can take minutes to drain it. Dur
 show no progress, but the peer's acknowledgements do.
 
 Acknowledgements alone prove nothing, though: the kernel of a hung process also acknowledges data, until its
-buffer is full. It does so at once. So they count only if the previous sample found data still waiting.
+buffer is full. Such acknowledgements come at once, so progress counts only if the previous sample found data
+still waiting.
 """
 
 import math

@@ -39,7 +39,8 @@ CALL_ATTEMPTS: Final = 3
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
 """If this is a function, it is called for each new connection, so that renewed certificates are picked up."""
 ConnectionCheck = Callable[["Channel"], Awaitable[None]]
-"""Gets a channel whose calls all use one connection, and raises Status if that must carry no others."""
+"""Checks a new connection, through a channel whose calls all use that connection. Raises Status if the
+connection must not be used."""
 _CLOSED: Final = "the channel was closed"
 
 
@@ -70,7 +71,8 @@ class Server:
         self.address = address
         self.channels = 0
         self.checks: dict[Channel, ConnectionCheck] = {}
-        """Each new connection must pass these, for as long as the channels that added them are open."""
+        """The checks that each new connection must pass. A check applies while the channel that added it is
+        open."""
         self.fallback: Fallback | None = None
         self._credentials = credentials
         self._options = options

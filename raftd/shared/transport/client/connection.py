@@ -291,8 +291,8 @@ class DialedConnection:
             self._slots.unpark_all()
 
     async def _keep_alive(self) -> None:
-        """Ping the server, and close the connection if it neither answers nor takes the output behind which
-        the ping waits. Its process may be hung even though its machine is up."""
+        """Ping the server, and close the connection if the server neither answers nor reads the output that
+        is queued before the ping. The server's process may be hung even though its machine is up."""
         after_s, timeout_s, without_calls, pause_s = self._liveness
         pause_s = ping_pause_s(self._authority, pause_s)
         asked_at = -math.inf
